@@ -4,8 +4,7 @@
 --
 -- It is made for Debian 12's Copas (lua-copas 1.2.0, which reports the version 1.1.7) on LuaJIT.
 -- This version has no timers, so the adapter keeps the deadlines and `copas.step` checks them.
--- Looking up a host name blocks all coroutines: use numeric addresses. A handler of
--- copas.addserver that has waited for dqlite must close its client itself.
+-- A handler of copas.addserver that has waited for dqlite must close its client itself.
 local adapter = require "dqlite.adapter"
 local copas = require "copas"
 

@@ -14,8 +14,6 @@
 -- Everything else in dqlite works as under luv, in the coroutines of `spawn` and in others, which
 -- the loop then resumes. In these the option `loop` may be left out. A program can have several
 -- such loops. They need LuaJIT, or Lua 5.2 or later.
---
--- Looking up a host name blocks. Numeric addresses avoid that, and so can the option `dial`.
 -- @module dqlite.host
 -- @alias hosts
 

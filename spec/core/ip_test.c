@@ -27,23 +27,6 @@ static void test_peer(void)
   peer_unpair(&peer, &sock);
 }
 
-static void test_lookup(void)
-{
-  struct dqc_ip ips[8];
-  size_t count;
-  const char *reason;
-  CHECK_EQ(dqc_ip_lookup("127.0.0.1", ips, 8, &count, &reason), DQC_DONE);
-  CHECK_EQ(count, 1);
-  CHECK_TEXT(ips[0].text, "127.0.0.1");
-  CHECK_EQ(dqc_ip_lookup("::1", ips, 8, &count, &reason), DQC_DONE);
-  CHECK_TEXT(ips[0].text, "::1");
-  CHECK_EQ(dqc_ip_lookup("localhost", ips, 1, &count, &reason), DQC_DONE);
-  CHECK_EQ(count, 1);
-  CHECK_EQ(dqc_ip_lookup("no..such.name", ips, 8, &count, &reason), DQC_EOS);
-  CHECK_EQ(count, 0);
-  CHECK(reason && *reason);
-}
-
 static void test_unused_port(void)
 {
   struct peer peer;
@@ -88,7 +71,6 @@ static void test_ipv6(void)
 int main(void)
 {
   test_peer();
-  test_lookup();
   test_unused_port();
   test_ipv6();
   return check_done();

@@ -17,8 +17,10 @@ describe("nginx connects", function()
   setup(function()
     place, one = scratch.new(), cluster.start { nodes = 1 }
     port = ports.free()
+    scratch.write(place.path .. "/names", "0 " .. NAME .. " 127.0.0.1")
     local command = subprocess.lua_command("-e",
-      ("require 'spec.support.dns_answer'.serve(%d, %q, '127.0.0.1')"):format(port, NAME))
+      ("require 'spec.support.dns_answer'.serve('127.0.0.1', %d, %q)"):format(port,
+        place.path .. "/names"))
     names = leashed.start(command, place:fresh "dns")
     eventually("names are known", function() return names:output():find "ready" end)
   end)

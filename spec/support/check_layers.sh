@@ -190,9 +190,9 @@ output='(v?f?printf|f?puts|putchar|perror|abort|_?exit|assert)'
 rule 'src/core knows no Lua' \
   uses "$include(.*/)?(lua|lauxlib|lualib|luajit|luaconf)\.h" "${core[@]}"
 client=(src/{core,lua,host}/*.[ch])
-rule 'in the client, sockets are known to src/core/sock.c and ip.c alone' \
+rule 'in the client, sockets are known to src/core/sock.c, ip.c and names.c alone' \
   uses "$include$socket_headers" \
-  $(except src/core/ip.c $(except src/core/sock.c "${client[@]}"))
+  $(except src/core/names.c $(except src/core/ip.c $(except src/core/sock.c "${client[@]}")))
 rule 'in the client, poll(2) is known to src/core/poll.c alone' \
   uses "$include(poll|sys/poll)\.h" $(except src/core/poll.c "${client[@]}")
 rule 'nothing in src/core uses the socket' \

@@ -29,15 +29,12 @@ end
 
 --- Answers a message.
 -- @tparam string message of a client
--- @tparam table names by name: `A` and `AAAA`, lists of addresses in bytes; false to leave that
--- type unanswered
--- @treturn string|nil nil for no answer
+-- @tparam table names by name: `A` and `AAAA`, lists of addresses in bytes
+-- @treturn string
 function dns_answer.to(message, names)
-  if #message <= HEADER then return nil end
   local name, kind, last = question_of(message)
   local known = names[name]
   local found = known and known[kind]
-  if found == false then return nil end
   local records = {}
   for i, bytes in ipairs(found or {}) do records[i] = record(kind, bytes) end
   -- the id, flags for success or "no such name", the question
@@ -45,17 +42,29 @@ function dns_answer.to(message, names)
     .. string.char(#records) .. "\0\0\0\0" .. message:sub(HEADER + 1, last) .. table.concat(records)
 end
 
---- A program that answers questions for the IPv4 address of one name on UDP, and reports that
--- others do not exist. It prints "ready".
-function dns_answer.serve(port, name, address)
-  local uv = require "luv"
-  local names = { [name] = { A = { dns_answer.bytes(address) } } }
+--- A program that answers questions for IPv4 addresses on UDP, and reports that other names do not
+-- exist. It prints "ready".
+-- @string ip where it listens
+-- @number port
+-- @string path a file that is read for each question: the seconds until the answer, or "never", and
+-- then lines of a name and its address
+function dns_answer.serve(ip, port, path)
+  local scratch, uv = require "spec.support.scratch", require "luv"
   local socket = uv.new_udp()
-  assert(socket:bind("127.0.0.1", port))
+  assert(socket:bind(ip, port))
   socket:recv_start(function(err, message, from)
     assert(not err, err)
-    local answer = message and dns_answer.to(message, names)
-    if answer then socket:send(answer, from.ip, from.port, function() end) end
+    local delay, rest = scratch.read(path):match "^(%S+)(.*)$"
+    if not message or delay == "never" then return end
+    local names = {}
+    for name, address in rest:gmatch "(%S+) (%S+)" do
+      names[name] = { A = { dns_answer.bytes(address) } }
+    end
+    local timer = uv.new_timer()
+    timer:start(math.floor(delay * 1000), 0, function()
+      timer:close()
+      socket:send(dns_answer.to(message, names), from.ip, from.port, function() end)
+    end)
   end)
   io.stdout:write "ready\n"
   io.stdout:flush()

@@ -202,38 +202,18 @@ end
 
 -- ---- fake host names and servers ----
 
--- Replaces uv.getaddrinfo for any name.
-local function answer_later(ips, asked)
-  return function(host, _, _, callback)
-    local answers, timer = {}, uv.new_timer()
-    asked[#asked + 1] = host
-    for i, ip in ipairs(ips) do answers[i] = { addr = ip } end
-    timer:start(0, 0, function()
-      timer:close()
-      callback(nil, answers)
-    end)
-    return timer
-  end
-end
-
--- Replaces core.lookup for any name.
-local function answer_at_once(ips, asked)
-  return function(host)
-    asked[#asked + 1] = host
-    return ips
-  end
-end
-
 --- Calls `use` while every host name has these addresses. `use` gets a list to which the names that
 -- are looked up are added.
 function live.with_names(ips, use)
-  local asked, getaddrinfo, lookup = {}, uv.getaddrinfo, core.lookup
-  local names = live.loop == "cqueues" and require "dqlite.loop.cqueues_dns" or {}
-  local look_up = names.look_up
-  uv.getaddrinfo, core.lookup = answer_later(ips, asked), answer_at_once(ips, asked)
-  names.look_up = core.lookup
+  local methods, asked = debug.getmetatable(core.socket()).__index, {}
+  local look_up, addresses = methods.look_up, methods.addresses
+  function methods.look_up(sock, host)
+    asked[#asked + 1] = host
+    return look_up(sock, "127.0.0.1")
+  end
+  function methods.addresses(sock) return addresses(sock) and ips end
   local ok, err = pcall(use, asked)
-  uv.getaddrinfo, core.lookup, names.look_up = getaddrinfo, lookup, look_up
+  methods.look_up, methods.addresses = look_up, addresses
   if not ok then error(err, 0) end
 end
 

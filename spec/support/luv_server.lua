@@ -9,6 +9,7 @@
 -- `server.source` has its answers. These are functions of the request and the peer, and may keep
 -- the peer to `write` later. `server.received` counts bytes, `server.peers` the open connections.
 local assert = require "luassert"
+local core = require "dqlite.core"
 local handles = require "spec.support.handles"
 local uv = require "luv"
 local wire = require "dqlite.wire"
@@ -151,10 +152,12 @@ function Server:hang_up()
 end
 
 --- Asserts that the client has left nothing: no connection, handle or descriptor, and nothing that
--- keeps the loop running.
+-- keeps the loop running. A thread that looks up a name closes its own descriptors.
 -- @tparam[opt] string where the place of the check, for the message
 function Server:verify(where)
   handles.settle(function() return self.peers == 0 end)
+  local deadline = core.now() + 5
+  while handles.descriptors() > self.descriptors and core.now() < deadline do uv.sleep(1) end
   assert.same({ peers = 0, handles = {}, descriptors = self.descriptors, is_idle = true },
     { peers = self.peers, handles = handles.list(), descriptors = handles.descriptors(),
       is_idle = handles.is_idle() }, where)

@@ -35,7 +35,9 @@ end
 core.now = function() return now() + skipped end
 core.sleep, core.poll, core.poll_fds = hurried(core.sleep, 1), hurried(core.poll, 3),
   hurried(core.poll_fds, 4)
-core.lookup = function() return nil, "there are no names here" end
+debug.getmetatable(core.socket()).__index.look_up = function()
+  return nil, "connect", "there are no names here"
+end
 local socket_methods = debug.getmetatable(core.socket()).__index
 for name, fn in pairs(socket_methods) do socket_methods[name] = hurried(fn, 3) end
 

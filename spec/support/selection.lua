@@ -45,7 +45,7 @@ end
 -- Files that do not run in Lua 5.1, because their coroutines wait where it does not allow that.
 -- spec/unit/coroutines_spec.lua tests the errors there.
 local WAITING = set_of_files("unit/", [[abandoned_wait adapter agreement busy_connection
-  cancel_abandoned cancel_luv cqueues cqueues_controllers cqueues_names foreign host_connection
+  cancel_abandoned cancel_luv cqueues cqueues_controllers foreign host_connection
   host_loop late_loop luv misuse pool_broken_off pool_closed pool_deadlines pool_schedules
   scheduler search search_nodes search_retries search_sharing stream task
   virtual_loop]])

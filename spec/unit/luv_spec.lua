@@ -2,7 +2,7 @@
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local handles = require "spec.support.handles"
-local luv = require "dqlite.loop.luv"
+local live = require "spec.support.live"
 local luv_server = require "spec.support.luv_server"
 local scripted = require "spec.support.scripted"
 local simulated = require "spec.support.simulated"
@@ -306,76 +306,18 @@ describe("connecting under luv", function()
     uv.run()
   end)
 
-  describe("with a slow or failing look-up", function()
-    local real_lookup, real_cancel, asked, cancelled = uv.getaddrinfo, uv.cancel, nil, nil
-
-    -- `answers` is nil if the look-up never ends.
-    local function look_up(answers, err)
-      asked, cancelled = 0, 0
-      local request = {}
-      uv.getaddrinfo = function(_, _, _, callback)
-        asked = asked + 1
-        if answers or err then luv.scheduler:later(function() callback(err, answers) end) end
-        return request
-      end
-      uv.cancel = function(it)
-        assert.equal(request, it)
-        cancelled = cancelled + 1
-        return 0
-      end
-    end
-
-    after_each(function() uv.getaddrinfo, uv.cancel = real_lookup, real_cancel end)
-
-    it("gives up at the deadline", function()
-      look_up(nil)
-      dqlite.run(function()
-        local conn, err = dqlite.connect("slow.test:9001", { connect_timeout = 0.01 })
-        assert.is_nil(conn)
-        assert.equal("timeout", err.kind)
-        assert.matches("its name was not found in time", err.message)
-      end)
-      assert.same({ 1, 1 }, { asked, cancelled })
-    end)
-
-    it("reports the error of the look-up", function()
-      look_up(nil, "EAI_AGAIN")
-      dqlite.run(function()
-        local conn, err = dqlite.connect "some.test:9001"
-        assert.is_nil(conn)
-        assert.equal("connect", err.kind)
-        assert.matches("EAI_AGAIN", err.message)
-        assert.is_true(err.retryable)
-      end)
-    end)
-
-    it("tries every address", function()
-      look_up { { addr = "127.0.0.3" }, { addr = "::1" }, { addr = "127.0.0.1" } }
+  it("tries every address of a name, and reports what happened at each", function()
+    live.with_names({ "127.0.0.3", "::1", "127.0.0.1" }, function()
       dqlite.run(function()
         local conn = assert(dqlite.connect("many.test:" .. port()))
         assert.equal(1, conn:fetchval "SELECT 1")
         conn:close()
       end)
     end)
-
-    it("reports what happened at every address", function()
-      look_up { { addr = "127.0.0.3" }, { addr = "127.0.0.4" } }
-      dqlite.run(function()
-        local conn, err = dqlite.connect("many.test:" .. port())
-        assert.is_nil(conn)
-        assert.equal("connect", err.kind)
-        assert.matches("127.0.0.3: .*refused; 127.0.0.4: .*refused", err.message:lower())
-      end)
-    end)
-
-    it("fails if there is no address", function()
-      look_up {}
-      dqlite.run(function()
-        local conn, err = dqlite.connect("none.test:" .. port())
-        assert.is_nil(conn)
-        assert.equal("connect", err.kind)
-        assert.is_string(err.message)
-      end)
+    live.with_names({ "127.0.0.3", "127.0.0.4" }, function()
+      local _, err = dqlite.run(dqlite.connect, "many.test:" .. port())
+      assert.equal("connect", err.kind)
+      assert.matches("127.0.0.3: .*refused; 127.0.0.4: .*refused", err.message:lower())
     end)
   end)
 

@@ -30,33 +30,12 @@ int dqc_ip_parse(const struct dqc_addr *addr, struct addrinfo **list)
   return getaddrinfo(host, port, &hints, list) ? DQC_EVALUE : DQC_DONE;
 }
 
-static int text_of(const struct sockaddr *sa, socklen_t len, struct dqc_ip *ip)
+int dqc_ip_text(const struct sockaddr *sa, unsigned len, struct dqc_ip *ip)
 {
   return getnameinfo(sa, len, ip->text, sizeof ip->text, NULL, 0,
                      NI_NUMERICHOST)
              ? DQC_EVALUE
              : DQC_DONE;
-}
-
-int dqc_ip_lookup(const char *host, struct dqc_ip *ips, size_t max,
-                  size_t *count, const char **reason)
-{
-  struct addrinfo hints, *list;
-  *count = 0;
-  *reason = NULL;
-  memset(&hints, 0, sizeof hints);
-  hints.ai_socktype = SOCK_STREAM;
-  int rc = getaddrinfo(host, NULL, &hints, &list);
-  if (rc) {
-    *reason = rc == EAI_SYSTEM ? NULL : gai_strerror(rc);
-    return DQC_EOS;
-  }
-  for (struct addrinfo *a = list; a && *count < max; a = a->ai_next) {
-    if (!text_of(a->ai_addr, a->ai_addrlen, &ips[*count])) ++*count;
-  }
-  freeaddrinfo(list);
-  if (*count == 0) *reason = "the name has no address";
-  return *count ? DQC_DONE : DQC_EOS;
 }
 
 /* An IPv4 address has its port in the same place. */
@@ -74,7 +53,7 @@ int dqc_ip_of_peer(int fd, struct dqc_ip *ip, uint16_t *port)
   if (getpeername(fd, (struct sockaddr *)&sa, &len)) return DQC_EOS;
   if (sa.ss_family == AF_UNIX) return DQC_EVALUE;
   *port = port_of(&sa);
-  return text_of((struct sockaddr *)&sa, len, ip);
+  return dqc_ip_text((struct sockaddr *)&sa, len, ip);
 }
 
 /* If a certain port is wanted, old connections that linger on it do not

@@ -1,4 +1,4 @@
-/* Numeric addresses: of host names, of peers, and with a free port. */
+/* Numeric addresses: of peers, and with a free port. */
 #ifndef DQC_IP_H
 #define DQC_IP_H
 
@@ -7,6 +7,7 @@
 #pragma GCC visibility push(hidden)
 
 struct addrinfo;
+struct sockaddr;
 
 /* A numeric address, as text. */
 #define DQC_IP_SIZE 64
@@ -18,11 +19,8 @@ struct dqc_ip {
  * freeaddrinfo frees, or DQC_EVALUE if the host is not numeric. */
 int dqc_ip_parse(const struct dqc_addr *addr, struct addrinfo **list);
 
-/* Finds the numeric addresses of a host name, in the resolver's order. Blocks.
- * Returns DQC_DONE with 1 <= *count <= max, or DQC_EOS with the reason in
- * words. If *reason is NULL, errno has it. */
-int dqc_ip_lookup(const char *host, struct dqc_ip *ips, size_t max,
-                  size_t *count, const char **reason);
+/* Converts a binary address to text. Returns DQC_DONE or DQC_EVALUE. */
+int dqc_ip_text(const struct sockaddr *sa, unsigned len, struct dqc_ip *ip);
 
 /* Gets the numeric address and the port of a socket's peer. Returns DQC_DONE,
  * DQC_EVALUE for a socket that is not TCP, or DQC_EOS. */

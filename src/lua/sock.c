@@ -9,7 +9,7 @@
 #include <time.h>
 
 #include "core/cause.h"
-#include "core/ip.h"
+#include "core/names.h"
 #include "core/sock.h"
 #include "core/status.h"
 #include "lua/bytes.h"
@@ -18,7 +18,6 @@
 
 static const char CLASS[] = "dqlite.core_socket";
 
-#define ADDRESSES_MAX 16 /* most addresses of one host name */
 #define WAIT_MAX 86400000.0 /* longest wait in ms: a day */
 
 static struct dqc_sock *check(lua_State *L)
@@ -120,6 +119,37 @@ static int sock_connected(lua_State *L)
 {
   int rc = dqc_sock_connected(check_open(L));
   return rc ? dql_push_error(L, rc) : push_bool(L, 1);
+}
+
+/* look_up(host) -> true: wait until it is readable, then call addresses() |
+ * nil, kind, reason. The socket cannot connect after that. */
+static int sock_look_up(lua_State *L)
+{
+  struct dqc_sock *sock = check(L);
+  const char *host = luaL_checkstring(L, 2);
+  dqc_sock_close(sock);
+  sock->fd = dqc_names_ask(host);
+  return sock->fd < 0 ? dql_push_error(L, DQC_EOS) : push_bool(L, 1);
+}
+
+static int push_names(lua_State *L, const struct dqc_names *names)
+{
+  lua_createtable(L, (int)names->count, 0);
+  for (size_t i = 0; i < names->count; i++) {
+    lua_pushstring(L, names->ips[i].text);
+    lua_rawseti(L, -2, (int)i + 1);
+  }
+  return 1;
+}
+
+/* addresses() -> list of numeric addresses | false: wait until it is readable |
+ * nil, kind, reason */
+static int sock_addresses(lua_State *L)
+{
+  struct dqc_names names;
+  int rc = dqc_names_read(check_open(L)->fd, &names);
+  if (rc == DQC_WANT_READ) return push_bool(L, 0);
+  return rc ? dql_push_failure(L, rc, names.reason) : push_names(L, &names);
 }
 
 /* Receives some bytes into the session. Returns DQC_DONE, DQC_WANT_READ or an
@@ -259,26 +289,12 @@ static int parse_address(lua_State *L)
   return 2;
 }
 
-/* lookup(host) -> list of numeric addresses | nil, reason. Blocks. */
-static int lookup(lua_State *L)
+/* recall(host) -> the last addresses that it had | nil */
+static int recall(lua_State *L)
 {
-  struct dqc_ip ips[ADDRESSES_MAX];
-  size_t count;
-  const char *reason;
-  const char *host = luaL_checkstring(L, 1);
-  if (dqc_ip_lookup(host, ips, ADDRESSES_MAX, &count, &reason)) {
-    struct dqc_cause room;
-    if (!reason) reason = dqc_cause_text(&room, errno);
-    lua_pushnil(L);
-    lua_pushstring(L, reason);
-    return 2;
-  }
-  lua_createtable(L, (int)count, 0);
-  for (size_t i = 0; i < count; i++) {
-    lua_pushstring(L, ips[i].text);
-    lua_rawseti(L, -2, (int)i + 1);
-  }
-  return 1;
+  struct dqc_names names;
+  if (dqc_names_recall(luaL_checkstring(L, 1), &names)) return 0;
+  return push_names(L, &names);
 }
 
 /* unused_port(ip, wanted?) -> port | nil, reason, is it taken? */
@@ -331,6 +347,8 @@ void dql_register_sock(lua_State *L)
   static const luaL_Reg methods[] = {{"connect", sock_connect},
                                      {"connected", sock_connected},
                                      {"block", sock_block},
+                                     {"look_up", sock_look_up},
+                                     {"addresses", sock_addresses},
                                      {"recv", sock_recv},
                                      {"recv_wait", sock_recv_wait},
                                      {"send", sock_send},
@@ -340,11 +358,14 @@ void dql_register_sock(lua_State *L)
                                      {"peer", sock_peer},
                                      {"close", sock_close},
                                      {NULL, NULL}};
-  static const luaL_Reg functions[] = {
-      {"socket", new_socket}, {"parse_address", parse_address},
-      {"lookup", lookup},     {"unused_port", unused_port},
-      {"now", now},           {"put_clock_on", put_clock_on},
-      {"sleep", sleep_for},   {NULL, NULL}};
+  static const luaL_Reg functions[] = {{"socket", new_socket},
+                                       {"parse_address", parse_address},
+                                       {"unused_port", unused_port},
+                                       {"recall", recall},
+                                       {"now", now},
+                                       {"put_clock_on", put_clock_on},
+                                       {"sleep", sleep_for},
+                                       {NULL, NULL}};
   dql_newclass(L, CLASS, metamethods, methods);
   lua_pop(L, 1);
   dql_setfuncs(L, functions);

@@ -31,9 +31,10 @@ local OPTIONAL = { "start", "background", "later_finalize" }
 -- @tparam table loop
 -- @tparam table scheduler of dqlite.loop.scheduler or dqlite.loop.foreign
 -- @tparam table Stream a class, see dqlite.loop.stream
--- @tparam[opt] function lookup of host names, see dqlite.loop.dial
+-- @tparam[opt] function lookup of host names, if the program has one, see dqlite.loop.dial
 return function(loop, scheduler, Stream, lookup)
   local connect_to = streams.connector(Stream, scheduler)
+  lookup = lookup or streams.resolver(Stream, scheduler)
   loop.now, loop.report = core.now, parking.report
   for _, name in ipairs(OPTIONAL) do
     local method = scheduler[name]

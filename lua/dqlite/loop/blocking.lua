@@ -233,13 +233,14 @@ local function wait_connected(sock, deadline)
   end
 end
 
-local function connected_in_turns(stream, deadline)
+-- Waits for the result of what the socket has begun.
+local function wait_known(stream, wanted, result, deadline)
   local waited, ready, why
   repeat
-    waited, ready, why = wait_in_turns(stream, "w", deadline)
+    waited, ready, why = wait_in_turns(stream, wanted, deadline)
     if not waited then return nil, ready, why end
   until ready
-  return stream.sock:connected()
+  return result(stream.sock)
 end
 
 -- Connects to a numeric address while other coroutines run.
@@ -248,7 +249,7 @@ local function connect_in_turns(address, deadline, hold)
   local stream = new_stream(sock)
   if hold then hold(stream) end
   local done, kind, reason = sock:connect(address)
-  if done == false then done, kind, reason = connected_in_turns(stream, deadline) end
+  if done == false then done, kind, reason = wait_known(stream, "w", sock.connected, deadline) end
   if done then done, kind, reason = sock:block() end
   if done then return stream end
   sock:close()
@@ -272,8 +273,15 @@ local function connect_to(address, deadline, hold)
   return new_stream(sock)
 end
 
---- Connects to an address. Each address of a host name is tried. Looking up the name has no
--- deadline, as getaddrinfo has none.
+local function look_up(host, deadline)
+  local sock = core.socket()
+  local ips, kind, reason = sock:look_up(host)
+  if ips then ips, kind, reason = wait_known(new_stream(sock), "r", sock.addresses, deadline) end
+  sock:close()
+  return ips, kind == "timeout" and kind or "connect", reason
+end
+
+--- Connects to an address. Each address of a host name is tried.
 -- @tparam string address as in dqlite.connect
 -- @tparam number deadline in terms of now()
 -- @tparam[opt] function hold called with the stream while it is connecting, so that it can be
@@ -281,7 +289,7 @@ end
 -- @return a stream, or nil with the kind of the error and its reason
 function blocking.connect(address, deadline, hold)
   turns.renew()
-  return dial(address, deadline, nil, connect_to, hold)
+  return dial(address, deadline, look_up, connect_to, hold)
 end
 
 return blocking

@@ -13,7 +13,6 @@ local core = require "dqlite.core"
 local coroutines = require "dqlite.util.coroutine"
 local cqueues = require "cqueues"
 local detect = require "dqlite.loop.detect"
-local names = require "dqlite.loop.cqueues_dns"
 local new_foreign = require "dqlite.loop.foreign"
 local parking = require "dqlite.loop.parking"
 local streams = require "dqlite.loop.stream"
@@ -268,15 +267,7 @@ end
 
 -- ---- the loop ----
 
-local function lookup(host, deadline)
-  return names.look_up(host, deadline, function(seconds, ...)
-    local home, is_own = enter()
-    if not home then return nil, "misuse", is_own end
-    return poll_in(home, is_own, seconds, ...)
-  end)
-end
-
-assemble(loop, scheduler, Stream, lookup)
+assemble(loop, scheduler, Stream)
 
 local connect = loop.connect
 

@@ -5,6 +5,8 @@ local core = require "dqlite.core"
 
 local table, ipairs = table, ipairs
 
+local SOON = 0.2 -- seconds for a name server, if the last addresses are known
+
 local direct -- the last address that needed no lookup
 
 local function is_number(host)
@@ -17,12 +19,6 @@ end
 
 -- Errors after which the other addresses are not tried: a foreign resume, an interrupt.
 local FINAL = { misuse = true, closed = true }
-
--- Looks up a host name with a call that blocks.
-local function look_up(host)
-  local ips, reason = core.lookup(host)
-  return ips, "connect", reason
-end
 
 -- Tries each address of a name, with an equal share of the remaining time.
 local function dial_any(ips, port, deadline, connect_to, hold)
@@ -38,11 +34,23 @@ local function dial_any(ips, port, deadline, connect_to, hold)
   return nil, kind, table.concat(reasons, "; ")
 end
 
+-- Finds the addresses of a name. If its name server fails or is slow, those that it had before have
+-- to do.
+local function find(host, deadline, lookup)
+  local now, before = core.now(), core.recall(host)
+  local patience = (deadline - now) / 2
+  if before and patience > SOON then patience = SOON end
+  local ips, kind, reason = lookup(host, now + patience)
+  if ips or FINAL[kind] then return ips, kind, reason end
+  reason = "its name was not found" .. (kind == "timeout" and " in time" or ": " .. reason)
+  return before or core.recall(host), kind, reason
+end
+
 --- Connects to an address. Each address of a host name is tried.
 -- @tparam string address as in dqlite.connect
 -- @tparam number deadline in terms of now()
--- @tparam function|nil lookup `(name, deadline)` -> list of numeric addresses, or
--- nil with the kind of the error and its reason. Default: a call that blocks
+-- @tparam function lookup `(name, deadline)` -> list of numeric addresses, or nil with the kind of
+-- the error and its reason
 -- @tparam function connect_to `(numeric address, deadline, hold)` -> stream, or nil
 -- with kind and reason
 -- @tparam function|nil hold of the loop's connect
@@ -55,7 +63,7 @@ return function(address, deadline, lookup, connect_to, hold)
     direct = address
     return connect_to(address, deadline, hold)
   end
-  local ips, problem, reason = (lookup or look_up)(host, deadline)
+  local ips, problem, reason = find(host, deadline, lookup)
   if not ips then return nil, problem, reason end
   if not ips[1] then return nil, "connect", "the name has no address" end
   return dial_any(ips, port, deadline, connect_to, hold)

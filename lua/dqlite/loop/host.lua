@@ -1,6 +1,5 @@
 --- The loop for programs that poll by themselves. The program watches the descriptors of this loop
 -- among its own, and calls `step` when one is ready or something is due. Only coroutines can wait.
--- Host names are looked up with a call that blocks (getaddrinfo).
 -- @module dqlite.loop.host
 
 local assemble = require "dqlite.loop.assemble"

@@ -18,7 +18,7 @@ local schedulers = require "dqlite.loop.scheduler"
 local streams = require "dqlite.loop.stream"
 local uv = require "luv"
 
-local math, ipairs = math, ipairs
+local math = math
 local call, protect = parking.call, parking.protect
 
 local luv = { name = "luv", is_running = detect.luv, stop = uv.stop }
@@ -186,30 +186,7 @@ end
 
 -- ---- the loop ----
 
-local function numbers(answers)
-  local ips = {}
-  for i, each in ipairs(answers) do ips[i] = each.addr end
-  return ips
-end
-
--- Looks up a host name in libuv's thread pool. After the deadline the answer is ignored.
-local function lookup(host, deadline)
-  local request, wrong
-  local wait = scheduler:new_wait(function() uv.cancel(request) end)
-  request, wrong = uv.getaddrinfo(host, nil, { socktype = "stream" },
-    protect(function(err, answers)
-      if not err then return scheduler:wake(wait, numbers(answers)) end
-      scheduler:wake(wait, nil, "connect", ("the name was not found (%s)"):format(err))
-    end))
-  if not request then return nil, "connect", wrong end
-  local ips, kind, reason = scheduler:park(wait, math.min(deadline, core.now() + DAY))
-  if ips then return ips end
-  if kind == "timeout" then reason = "its name was not found in time" end
-  uv.cancel(request)
-  return nil, kind, reason
-end
-
-assemble(luv, scheduler, Stream, lookup)
+assemble(luv, scheduler, Stream)
 
 --- Returns why the caller cannot wait here, or nil if it can.
 function luv.refusal()

@@ -196,20 +196,30 @@ function streams.class()
   return class
 end
 
--- Checks the socket before it waits. On the same machine the result is known at once; and if luv
--- waited for a refused connection, it would write a line to standard error.
-local function wait_connected(stream, deadline)
+-- Waits for the result of what the socket has begun. Checks it before the first wait: on the same
+-- machine the result is known at once; and if luv waited for a refused connection, it would write a
+-- line to standard error.
+local function wait_known(stream, events, result, deadline)
   local sock = stream.sock
   while true do
-    local _, known = sock:wait("w", 0)
-    if known then
-      local done, _, reason = sock:connected()
-      return done, "connect", reason
+    local readable, writable = sock:wait(events, 0)
+    if readable or writable then
+      local known, _, reason = result(sock)
+      return known, "connect", reason
     end
     if core.now() >= deadline then return nil, "timeout", "no answer in time" end
-    local woken, kind, reason = wait_for(stream, "w", deadline)
+    local woken, kind, reason = wait_for(stream, events, deadline)
     if not woken and kind ~= "timeout" then return nil, kind, reason end
   end
+end
+
+-- The same for a stream that is not known to others yet.
+local function wait_first(stream, events, result, deadline)
+  local wait, first = stream.wait, stream.scheduler:new_wait(function() stream:close() end)
+  stream.wait = first
+  local known, kind, reason = wait_known(stream, events, result, deadline)
+  stream.wait, wait.fd = wait, first.fd -- which `unwatch` needs, if nobody waits any more
+  return known, kind, reason
 end
 
 local function connect(class, scheduler, sock, address, deadline, hold)
@@ -219,14 +229,21 @@ local function connect(class, scheduler, sock, address, deadline, hold)
   if not stream then return nil, "connect", why end
   if not done then
     if hold then hold(stream) end
-    local wait, first = stream.wait, stream.scheduler:new_wait(function() stream:close() end)
-    stream.wait = first -- the stream is not known to others yet
-    done, kind, reason = wait_connected(stream, deadline)
-    stream.wait, wait.fd = wait, first.fd -- which `unwatch` needs, if nobody waits any more
+    done, kind, reason = wait_first(stream, "w", sock.connected, deadline)
   end
   if done then return stream end
   stream:close()
   return nil, kind, reason
+end
+
+local function look_up(class, scheduler, sock, host, deadline)
+  local begun, _, wrong = sock:look_up(host)
+  if not begun then return nil, "connect", wrong end
+  local stream, why = class:new(scheduler, sock)
+  if not stream then return nil, "connect", why end
+  local ips, kind, reason = wait_first(stream, "r", sock.addresses, deadline)
+  stream:close()
+  return ips, kind, reason
 end
 
 --- Makes the function that connects to numeric addresses, for dqlite.loop.dial.
@@ -239,6 +256,19 @@ function streams.connector(class, scheduler)
     local stream, kind, reason = connect(class, scheduler, sock, address, deadline, hold)
     if not stream then sock:close() end
     return stream, kind, reason
+  end
+end
+
+--- Makes the function that looks up host names, for dqlite.loop.dial.
+-- @tparam table class of the streams
+-- @tparam table scheduler of the loop
+-- @treturn function
+function streams.resolver(class, scheduler)
+  return function(host, deadline)
+    local sock = core.socket()
+    local ips, kind, reason = look_up(class, scheduler, sock, host, deadline)
+    sock:close()
+    return ips, kind, reason
   end
 end
 

@@ -81,7 +81,14 @@ return {
   calls.with("free", scenario("parse_address", nil, function()
     return core.parse_address "[::1]:9001"
   end, { "tcp", "::1", 9001 })),
-  scenario("lookup", nil, function() return core.lookup "127.0.0.1" end, { { "127.0.0.1" } }),
+  scenario("addresses", nil, function()
+    local sock = core.socket()
+    sock:look_up "127.0.0.1"
+    sock:wait("r", 60)
+    local ips = sock:addresses()
+    sock:wait("r", 60) -- the thread that has looked it up closes its end
+    return ips
+  end, { { "127.0.0.1" } }),
   scenario("a session's bytes", with_statement, function(session, statement)
     session:send("LEADER", {})
     session:learn(TEXT, sql.examine(TEXT))

@@ -1,0 +1,197 @@
+#define _GNU_SOURCE /* dladdr, RTLD_NODELETE */
+
+#include "core/names.h"
+
+#include <dlfcn.h>
+#include <errno.h>
+#include <netdb.h>
+#include <pthread.h>
+#include <signal.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "core/status.h"
+
+/* Flags that a system lacks are left out. */
+#ifndef SOCK_CLOEXEC
+#define SOCK_CLOEXEC 0
+#endif
+#ifndef MSG_NOSIGNAL
+#define MSG_NOSIGNAL 0
+#endif
+
+#define HOSTS 32 /* that are remembered */
+#define ASKERS 1000 /* that one answer is for */
+
+struct host {
+  char name[DQC_HOST_SIZE];
+  struct dqc_names last;
+  int n; /* how many wait for an answer */
+  int askers[ASKERS]; /* the thread's ends of their socket pairs */
+};
+
+static struct host hosts[HOSTS];
+static int next_place;
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+
+/* A forked process has no threads that could answer, and a lock that one of them
+ * may have held. */
+static void begin_anew(void)
+{
+  pthread_mutex_init(&lock, NULL);
+  for (int i = 0; i < HOSTS; i++) {
+    while (hosts[i].n > 0) close(hosts[i].askers[--hosts[i].n]);
+    hosts[i].name[0] = '\0';
+  }
+}
+
+/* The threads may outlive the Lua state that has loaded this library. */
+static void prepare(void)
+{
+  Dl_info info;
+  if (dladdr((void *)hosts, &info))
+    (void)dlopen(info.dli_fname, RTLD_LAZY | RTLD_NOLOAD | RTLD_NODELETE);
+  (void)pthread_atfork(NULL, NULL, begin_anew);
+}
+
+static void enter(void)
+{
+  static pthread_once_t once = PTHREAD_ONCE_INIT;
+  pthread_once(&once, prepare);
+  pthread_mutex_lock(&lock);
+}
+
+static void leave(void)
+{
+  pthread_mutex_unlock(&lock);
+}
+
+static struct host *find(const char *name)
+{
+  for (int i = 0; i < HOSTS; i++) {
+    if (strcmp(hosts[i].name, name) == 0) return &hosts[i];
+  }
+  return NULL;
+}
+
+/* Returns NULL if all places are in use. */
+static struct host *add(const char *name)
+{
+  for (int i = 0; i < HOSTS; i++) {
+    struct host *host = &hosts[next_place++ % HOSTS];
+    if (host->n > 0) continue;
+    memset(host, 0, sizeof *host);
+    strcpy(host->name, name);
+    return host;
+  }
+  return NULL;
+}
+
+/* ---- the thread ---- */
+
+static void look_up(const char *name, struct dqc_names *names)
+{
+  struct addrinfo hints, *list = NULL;
+  memset(&hints, 0, sizeof hints);
+  hints.ai_socktype = SOCK_STREAM;
+  int rc = getaddrinfo(name, NULL, &hints, &list);
+  for (struct addrinfo *a = list; a && names->count < DQC_NAMES_MOST;
+       a = a->ai_next) {
+    struct dqc_ip *ip = &names->ips[names->count];
+    names->count += !dqc_ip_text(a->ai_addr, a->ai_addrlen, ip);
+  }
+  if (list) freeaddrinfo(list);
+  snprintf(names->reason, sizeof names->reason, "%s",
+           rc ? gai_strerror(rc) : "the name has no address");
+}
+
+static void *answer(void *data)
+{
+  struct host *host = data;
+  struct dqc_names names = {0};
+  look_up(host->name, &names);
+  enter();
+  if (names.count > 0) host->last = names;
+  while (host->n > 0) {
+    int fd = host->askers[--host->n];
+    (void)send(fd, &names, sizeof names, MSG_NOSIGNAL);
+    close(fd);
+  }
+  leave();
+  return NULL;
+}
+
+/* Returns 0 or an errno. */
+static int start(struct host *host)
+{
+  pthread_t thread;
+  sigset_t all, before;
+  sigfillset(&all);
+  pthread_sigmask(SIG_SETMASK, &all, &before);
+  int error = pthread_create(&thread, NULL, answer, host);
+  pthread_sigmask(SIG_SETMASK, &before, NULL);
+  if (!error) pthread_detach(thread);
+  return error;
+}
+
+/* ---- for others ---- */
+
+/* Removes those that have given up. */
+static void forget_askers(struct host *host)
+{
+  char byte;
+  for (int i = host->n - 1; i >= 0; i--) {
+    int fd = host->askers[i];
+    if (recv(fd, &byte, 1, MSG_DONTWAIT) != 0 || host->n == 1) continue;
+    close(fd);
+    host->askers[i] = host->askers[--host->n];
+  }
+}
+
+/* Returns 0 or an errno. */
+static int join(const char *name, int fd)
+{
+  struct host *host = find(name);
+  if (!host) host = add(name);
+  if (host && host->n == ASKERS) forget_askers(host);
+  if (!host || host->n == ASKERS) return EAGAIN;
+  int error = host->n == 0 ? start(host) : 0;
+  if (!error) host->askers[host->n++] = fd;
+  return error;
+}
+
+int dqc_names_ask(const char *host)
+{
+  int ends[2], error = ENAMETOOLONG;
+  if (strlen(host) < DQC_HOST_SIZE) {
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends)) return -1;
+    enter();
+    error = join(host, ends[1]);
+    leave();
+    if (!error) return ends[0];
+    close(ends[0]);
+    close(ends[1]);
+  }
+  errno = error;
+  return -1;
+}
+
+int dqc_names_read(int fd, struct dqc_names *names)
+{
+  ssize_t n = recv(fd, names, sizeof *names, MSG_DONTWAIT);
+  if (n < 0 && (errno == EAGAIN || errno == EINTR)) return DQC_WANT_READ;
+  if (n != sizeof *names) strcpy(names->reason, "the resolver has failed");
+  return n == sizeof *names && names->count ? DQC_DONE : DQC_EOS;
+}
+
+int dqc_names_recall(const char *name, struct dqc_names *names)
+{
+  enter();
+  const struct host *host = find(name);
+  int is_known = host && host->last.count > 0;
+  if (is_known) *names = host->last;
+  leave();
+  return is_known ? DQC_DONE : DQC_EOS;
+}
