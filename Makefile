@@ -52,7 +52,7 @@ has_dqlite := $(and $(call finds,dqlite.h,$(DQLITE_CFLAGS)),$(call finds,uv.h))
 has_openssl := $(call finds,openssl/ssl.h,$(OPENSSL_CFLAGS))
 # The node refuses what the client refuses, and reads messages as it does.
 node_sources := src/node/*.c $(patsubst %,src/core/%.c,\
-  buf frame message refusal rows token value)
+  addr buf frame ip message names refusal rows token value)
 node_libs := -lsqlite3 -luv -ldl
 libraries := core $(if $(has_dqlite),node_core) $(if $(has_openssl),tls_core)
 
@@ -189,6 +189,7 @@ env:
 ## make test-live          run the specs with real nodes, or with DQLITE_SERVERS="address...";
 ##                         DQLITE_LOOP=luv selects a loop, EVERYWHERE=1 runs them on each loop
 ## make test-nginx         run the specs in the workers of nginx
+## make test-names         run the specs of machines with host names, in networks of their own
 ## make test-hostile       run the specs with a server that misbehaves; DQLITE_LOOP, EVERYWHERE=1
 ## make test-harmful       send what harms other servers to our nodes; LD_LIBRARY_PATH=/path/to/lib
 ##                         selects another libdqlite
@@ -204,7 +205,7 @@ env:
 ## make examples           run the examples and the code of the handbook, and check their output
 ## make lint               run luacheck, clang-format and clang's warnings, and check the spelling,
 ##                         the links of the documentation and the rockspecs
-suites_of := test test-all test-long test-unit test-live test-nginx test-hostile test-harmful test-luas \
+suites_of := test test-all test-long test-unit test-live test-nginx test-names test-hostile test-harmful test-luas \
   test-schedules chaos oom valgrind valgrind-binding c-hosts coverage check-cross examples lint
 .PHONY: $(suites_of) layers format
 $(suites_of):

@@ -100,6 +100,11 @@ nginx() {
   suite nginx "$(specs lua5.4 --run=nginx)"
 }
 
+names() {
+  suite 'host names' \
+    "$(in_tree lua5.4 "$support/with_network.sh lua5.4 $support/run_specs.lua --run=names")"
+}
+
 # Memory runs out at every request for more, or at every OOM_STRIDE-th.
 oom() { # LUA
   local options=detect_leaks=1:malloc_context_size=4:quarantine_size_mb=16
@@ -240,6 +245,7 @@ each() {
 # luv, so the ones without a server run in the first Lua only.
 most() {
   nginx
+  names
   on_loops live_if_usual
   unit "${luas%% *}"
   on_loops hostile
@@ -280,6 +286,7 @@ choose() {
       suite oom 'make oom'
       suite hostile 'make test-hostile EVERYWHERE=1'
       suite 'hostile, TLS' 'DQLITE_TLS=1 make test-hostile DQLITE_LOOP=blocking'
+      suite 'host names, TLS' 'make test-names EVERYWHERE=1'
       suite cross 'make check-cross'
       suite 'live, in great numbers' \
         'ROWS=1000000 QUERIES=200000 FAILOVERS=5 make test-live EVERYWHERE=1'
@@ -291,6 +298,7 @@ choose() {
       on_loops live
       ;;
     test-nginx) nginx ;;
+    test-names) names ;;
     test-harmful) harmful ;;
     test-hostile) on_loops hostile ;;
     test-luas)

@@ -62,28 +62,16 @@ local OPTIONS = {
 
 -- ---- what the child is started with ----
 
--- Returns an address as nodes write it. They have to reach each other there.
-local function resolve(text)
-  if type(text) ~= "string" then errors.misuse "members must be a list of addresses" end
-  local address, err = addresses.resolve(text, text)
-  if not address then return nil, err end
-  if address:sub(1, 1) ~= "@" then return address end
-  return nil, errors.new {
-    kind = "value",
-    message = "other machines cannot reach this address: `bind_address` is what to listen on",
-    address = address,
-  }
-end
-
 local function read_members(given, own)
   local members, seen = {}, {}
   for i, text in ipairs(given) do
-    local address, err = resolve(text)
+    if type(text) ~= "string" then errors.misuse "members must be a list of addresses" end
+    local address, err = addresses.of_member(text)
     if not address then return nil, err end
     if seen[address] then errors.misuse("members names " .. address .. " twice") end
     members[i], seen[address] = address, true
   end
-  if not seen[own] then errors.misuse("members does not name this machine, " .. own) end
+  if not seen[own] then members[#members + 1] = own end
   table.sort(members)
   return members
 end
@@ -276,12 +264,14 @@ App.__close = App.close
 --
 -- `members` is needed at the first start only, and has to be the same list on every machine. The
 -- first address of the sorted list begins the cluster once all others wait, and everybody else
--- joins. Left out at the first start, the machine begins a cluster of one, which others can
--- join later.
+-- joins, also machines that are not in the list. Left out at the first start, the machine begins a
+-- cluster of one, which others can join later.
 -- @tparam table opts
 -- @string opts.dir data of this machine; it is created if it is missing
--- @string opts.address of this machine, where the others reach it: a number and a fixed port
--- @string[opt] opts.bind_address what to listen on, if that differs
+-- @string opts.address of this machine, where the others reach it: a host name or a number, and a
+--   fixed port
+-- @string[opt] opts.bind_address what to listen on: a number and a port. Default: `address`, or all
+--   addresses if that is a name
 -- @tparam[opt] {string,...} opts.members addresses of all machines
 -- @int[opt=3] opts.voters how many members vote
 -- @int[opt=3] opts.standbys how many more have a copy of the data
@@ -298,21 +288,19 @@ App.__close = App.close
 function apps.new(opts)
   options.check(opts, OPTIONS)
   if not (opts.dir and opts.address) then errors.misuse "an app needs `dir` and `address`" end
-  local address, err = resolve(opts.address)
-  if address and opts.bind_address then
-    address, err = addresses.resolve(address, opts.bind_address)
-  end
-  if not address then return nil, err end
+  local address, bind = addresses.of_member(opts.address)
+  if address then address, bind = addresses.resolve(address, opts.bind_address) end
+  if not address then return nil, bind end
   if opts.tls then tls.load() end
   local settings = { voters = 3, standbys = 3 }
   for name, value in pairs(opts) do settings[name] = name ~= "on_event" and value or nil end
-  settings.address = address
+  settings.address, settings.bind_address = address, bind
   if opts.members then
-    settings.members, err = read_members(opts.members, address)
-    if not settings.members then return nil, err end
+    local members, wrong = read_members(opts.members, address)
+    if not members then return nil, wrong end
+    settings.members = members
   end
-  local child
-  child, err = start_child(settings)
+  local child, err = start_child(settings)
   if not child then return nil, err end
   return setmetatable({
     dir = opts.dir,

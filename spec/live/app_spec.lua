@@ -218,7 +218,6 @@ describe("an app", function()
       return tostring(ok and err or app)
     end
     for address, reason in pairs {
-      ["node1.example:9001"] = "looks up no names",
       ["127.0.0.1:0"] = "a fixed port",
       ["127.0.0.1"] = "the port is missing",
       ["0.0.0.0:9001"] = "`bind_address`",
@@ -228,8 +227,8 @@ describe("an app", function()
       assert.matches(reason, refusal(own, { own, address }))
     end
     assert.matches("a list of addresses", refusal(own, { own, 9002 }))
-    assert.matches("does not name this machine", refusal(own, { other }))
     assert.matches("twice", refusal(own, { own, other, other }))
+    assert.matches("twice", refusal(own, { own, "db-1.example:9001", "DB-1.Example.:9001" }))
   end)
 
   it("says when the program that runs the node does not work", function()

@@ -556,8 +556,8 @@ END
       ["luadqlite sql 'SELECT(1)'"] = "luadqlite: which database? Its name comes first",
       ["luadqlite status 'SELECT 1'"] = "luadqlite: which database? Its name comes first",
       ["luadqlite node --dir $HOME/x"] = "luadqlite: missing option '--address'\n",
-      ["luadqlite node --dir $HOME/x --address 127.0.0.1:1 --members 127.0.0.1:2"] =
-        "luadqlite: members does not name this machine, 127.0.0.1:1\n",
+      ["luadqlite node --dir $HOME/x --address db:1 --members 127.0.0.1:2,127.0.0.1:2"] =
+        "luadqlite: members names 127.0.0.1:2 twice\n",
     } do
       shows(command, message, "status 2\n")
     end

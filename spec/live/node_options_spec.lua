@@ -1,5 +1,6 @@
 -- Options, features and ids of the embedded node.
 
+local core = require "dqlite.core"
 local node = require "dqlite.node"
 local nodes = require "spec.support.nodes"
 local scratch = require "spec.support.scratch"
@@ -71,13 +72,26 @@ describe("dqlite.node", function()
     end)
 
     it("returns an error for addresses that libdqlite cannot listen on", function()
-      for _, address in ipairs { "", "127.0.0.1", "/run/node.sock", "localhost:9001",
-        "0.0.0.0:9001", "[::]:9001", "256.0.0.1:9001", "1.2.3:9001", "127.0.0.1:70000", "@",
+      for _, address in ipairs { "", "127.0.0.1", "/run/node.sock", "0.0.0.0:9001", "[::]:9001",
+        "256.0.0.1:9001", "1.2.3:9001", "127.0.0.1:70000", "@",
         "@" .. ("n"):rep(107), ("n"):rep(300) .. ":9001" } do
         local made, err = make { address = address }
         assert.is_nil(made)
         assert.equal("value", err.kind)
       end
+    end)
+
+    it("has one spelling for a host name, and listens on all addresses for it", function()
+      local port = assert(core.unused_port "127.0.0.1")
+      local made = make { address = ("DB-1.Example.:%d"):format(port) }
+      assert.equal(("db-1.example:%d"):format(port), made.address)
+      assert(made:start())
+      assert.matches("^%[::%]:" .. port, made.bind_address:gsub("^0%.0%.0%.0", "[::]"))
+      made:stop()
+      made = make { address = "localhost:0" }
+      assert(made:start())
+      assert.equal(made.bind_address, (made.address:gsub("^localhost", "127.0.0.1")))
+      made:stop()
     end)
 
     it("returns an error for a bind_address that is not available", function()

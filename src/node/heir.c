@@ -96,28 +96,6 @@ struct attempt {
 
 /* ---- has the leader gone? ---- */
 
-static int is_refused(const char *address)
-{
-  int fd, error = dqn_dial_plain(NULL, address, &fd);
-  if (!error) close(fd);
-  return error == ECONNREFUSED;
-}
-
-/* Has the process ended, or does it not lead any more? */
-static int has_ended(const struct attempt *attempt)
-{
-  struct dqn_view view;
-  int64_t end = dqn_now() + DOUBT;
-  do {
-    if (is_refused(attempt->address)) return 1;
-    if (dqn_ask(attempt->peers->dial, attempt->peers->data, attempt->address,
-                &view))
-      return view.leader != attempt->id;
-    poll(NULL, 0, 2);
-  } while (dqn_now() < end && !dqn_is_set(attempt->is_stopping));
-  return 0;
-}
-
 static size_t is_voter(const struct dqc_server *member)
 {
   return member->role == 0;
@@ -142,22 +120,46 @@ static int next_voter(const struct attempt *attempt,
 /* Do most of the voters miss the leader? Those that do name none. */
 static int is_missed(const struct attempt *attempt, const struct dqn_view *own)
 {
+  size_t voters = 2, missed_by = 1,
+         i = 0; /* the leader, and the node itself */
+  struct dqn_view view;
+  char address[256];
+  while (next_voter(attempt, own, &i, address)) {
+    voters++;
+    missed_by +=
+        dqn_ask(attempt->peers->dial, attempt->peers->data, address, &view) &&
+        view.leader == 0;
+  }
+  return missed_by > voters / 2;
+}
+
+/* Its connection has ended. A process that has ended, too, refuses others, and one
+ * that stops does not lead any more. With a container, its address has gone. */
+static int has_ended(const struct attempt *attempt, const struct dqn_view *own)
+{
   struct dqn_view view;
   int64_t end = dqn_now() + DOUBT;
-  char address[256];
   do {
-    size_t voters = 2, missed_by = 1,
-           i = 0; /* the leader, and the node itself */
-    while (next_voter(attempt, own, &i, address)) {
-      voters++;
-      missed_by += dqn_ask(attempt->peers->dial, attempt->peers->data, address,
-                           &view) &&
-                   view.leader == 0;
-    }
-    if (missed_by > voters / 2) return 1;
-    poll(NULL, 0, AGAIN / 2);
+    int fd, error = dqn_connect(attempt->address, REPLY, &fd);
+    if (!error) close(fd);
+    if (error == ECONNREFUSED || (error && is_missed(attempt, own))) return 1;
+    if (!error && dqn_ask(attempt->peers->dial, attempt->peers->data,
+                          attempt->address, &view))
+      return view.leader != attempt->id;
+    poll(NULL, 0, 2);
   } while (dqn_now() < end && !dqn_is_set(attempt->is_stopping));
   return 0;
+}
+
+/* Its machine has said nothing. */
+static int is_lost(const struct attempt *attempt, const struct dqn_view *own)
+{
+  int64_t end = dqn_now() + DOUBT;
+  while (!is_missed(attempt, own)) {
+    if (dqn_now() >= end || dqn_is_set(attempt->is_stopping)) return 0;
+    poll(NULL, 0, AGAIN / 2);
+  }
+  return 1;
 }
 
 /* ---- the election ---- */
@@ -201,8 +203,7 @@ static void succeed(uv_work_t *work)
   struct attempt *attempt = work->data;
   struct dqn_view own;
   if (!is_waiting(attempt, &own)) return;
-  if (attempt->is_silent ? !is_missed(attempt, &own) : !has_ended(attempt))
-    return;
+  if (!(attempt->is_silent ? is_lost : has_ended)(attempt, &own)) return;
   int64_t end = dqn_now() + LONGEST;
   int pause = SETTLE + rank_of(attempt, &own) * STEP;
   while (dqn_now() < end) {

@@ -48,6 +48,8 @@ static const char NODE_TYPE[] = "dqlite.node_core";
 /* An address inside the loaded libdqlite, to find its other functions. */
 #define LIBRARY ((const void *)dqlite_node_create)
 
+#define OWN_TIME 1000 /* ms to connect to the own machine */
+
 enum state { STOPPED, LOCKED, CREATED, BOUND, RUNNING };
 
 struct node {
@@ -235,11 +237,19 @@ static int set_dial(struct node *node, struct dqt_endpoint *endpoint,
                     const char *address)
 {
   struct dqn_peers *peers = &node->peers;
-  peers->own = dqlite_node_get_bind_address(node->node);
+  const char *bound = dqlite_node_get_bind_address(node->node);
+  /* A machine without IPv6 can listen on [::], but not connect to it. */
+  int fd, is_any = strncmp(bound, "[::]", 4) == 0;
+  if (is_any && dqn_connect(bound, OWN_TIME, &fd) == 0) {
+    close(fd);
+    is_any = 0;
+  }
+  snprintf(peers->own, sizeof peers->own, "%s%s", is_any ? "127.0.0.1" : "",
+           is_any ? bound + 4 : bound);
   node->limits.peers = peers;
   int is_guarded = !dqn_guard(LIBRARY, dqlite_version_number());
-  int error = endpoint ? dqn_relay_start(&node->door, endpoint, address,
-                                         peers->own, is_guarded)
+  int error = endpoint ? dqn_relay_start(&node->door, endpoint, address, bound,
+                                         is_guarded)
                        : 0;
   if (endpoint && !error)
     error = dqn_relay_start(&node->relay, endpoint, NULL, NULL, 0);

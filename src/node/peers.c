@@ -21,31 +21,16 @@
 
 /* ---- sockets ---- */
 
-static int reach(const struct sockaddr *address, socklen_t size, int *fd)
-{
-  struct timeval limit = {.tv_sec = PATIENCE};
-  *fd = socket(address->sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-  if (*fd < 0) return errno;
-  setsockopt(*fd, SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof limit);
-  if (connect(*fd, address, size) == 0) return 0;
-  int error = errno;
-  dqn_close(fd);
-  return error;
-}
-
 int dqn_dial_plain(void *data, const char *address, int *fd)
 {
   struct sockaddr_un name;
   (void)data;
-  if (*address == '@') {
-    socklen_t size = dqn_abstract_name(address, &name);
-    return reach((struct sockaddr *)&name, size, fd);
-  }
-  struct addrinfo *at = dqn_find_address(address, AI_NUMERICHOST);
-  if (!at) return EINVAL;
-  int error = reach(at->ai_addr, at->ai_addrlen, fd);
-  if (!error) dqn_tune(*fd);
-  freeaddrinfo(at);
+  if (*address != '@') return dqn_connect(address, PATIENCE * 1000, fd);
+  socklen_t size = dqn_abstract_name(address, &name);
+  *fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+  if (*fd >= 0 && connect(*fd, (struct sockaddr *)&name, size) == 0) return 0;
+  int error = errno;
+  dqn_close(fd);
   return error;
 }
 

@@ -15,7 +15,7 @@ typedef int dqn_dial(void *data, const char *address, int *fd);
 struct dqn_peers {
   uint64_t id; /* of the node */
   char address[256]; /* by which the others know it */
-  const char *own; /* where the node listens */
+  char own[256]; /* where this process reaches it */
   dqn_dial *dial; /* reaches other nodes */
   void *data; /* for dial */
 };
@@ -44,8 +44,8 @@ int dqn_introduce(int fd, uint64_t id, const char *address);
  * data are a struct dqn_peers. */
 dqn_dial dqn_peers_connect;
 
-/* A dial function for numeric addresses, and for the sockets "@name" of this
- * process. Waits for two seconds at most. Returns 0 or an errno. */
+/* A dial function for "host:port", and for the sockets "@name" of this process.
+ * Waits for two seconds at most. Returns 0 or an errno. */
 dqn_dial dqn_dial_plain;
 
 #pragma GCC visibility pop

@@ -215,7 +215,7 @@ static int serve(struct relay *relay, struct link *link)
 static void begin(struct relay *relay, struct link *link)
 {
   enter(&relay->handshakes, &link->ring);
-  dqn_tune(link->peer.fd);
+  if (link->is_client) dqn_tune(link->peer.fd);
   link->tls = link->endpoint->open(link->endpoint, link->peer.fd,
                                    link->is_client ? NULL : link->address);
   if (!link->tls || !serve(relay, link)) end_link(relay, link);
@@ -328,12 +328,11 @@ static void *run(void *data)
 int dqn_relay_dial(void *data, const char *address, int *fd)
 {
   struct relay *relay = data;
-  struct addrinfo *at = dqn_find_address(address, 0);
-  int ends[2], peer = dqn_connect(at);
+  int ends[2], peer;
   char byte;
-  if (at) freeaddrinfo(at);
-  if (peer < 0) return -1;
-  if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0) {
+  if (dqn_connect(address, HANDSHAKE_TIME, &peer)) return -1;
+  if (fcntl(peer, F_SETFL, O_NONBLOCK) ||
+      socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends)) {
     close(peer);
     return -1;
   }
@@ -357,7 +356,7 @@ static int add(const struct relay *relay, int fd, void *what)
 
 static int welcome_clients(struct relay *relay, const char *address)
 {
-  struct addrinfo *at = dqn_find_address(address, AI_NUMERICHOST);
+  struct addrinfo *at = dqn_find_address(address);
   if (!at) return EINVAL;
   int error = dqn_listen(at, &relay->listener);
   freeaddrinfo(at);

@@ -7,30 +7,40 @@
 #include <netdb.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <poll.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
+#include <sys/time.h>
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "core/addr.h"
+#include "core/names.h"
+#include "core/status.h"
 #include "node/core.h"
 
 #define RESERVED 32 /* descriptors */
 
-struct addrinfo *dqn_find_address(const char *text, int flags)
+/* A node that comes back with another address gets no message of raft as long as
+ * the others believe in its old connections. */
+#define NODE_PATIENCE 4000 /* ms */
+
+#define SOON 200 /* ms */
+
+static int parse(const char *text, struct dqc_addr *address)
 {
-  char host[256], port[6];
-  struct addrinfo *list = NULL, hints;
-  memset(&hints, 0, sizeof hints);
-  hints.ai_socktype = SOCK_STREAM;
-  hints.ai_flags = flags | AI_NUMERICSERV;
-  if ((sscanf(text, "[%255[^]]]:%5[0-9]", host, port) != 2 &&
-       sscanf(text, "%255[^:]:%5[0-9]", host, port) != 2) ||
-      getaddrinfo(host, port, &hints, &list) != 0)
-    return NULL;
-  return list;
+  struct dqc_bytes bytes = {(const uint8_t *)text, strlen(text)};
+  return !dqc_addr_parse(bytes, address) && address->kind == DQC_ADDR_TCP;
+}
+
+struct addrinfo *dqn_find_address(const char *text)
+{
+  struct addrinfo *at = NULL;
+  struct dqc_addr address;
+  return parse(text, &address) && !dqc_ip_parse(&address, &at) ? at : NULL;
 }
 
 static void set_option(int fd, int level, int option, int value)
@@ -64,19 +74,6 @@ void dqn_end_socket(int *fd)
   dqn_close(fd);
 }
 
-int dqn_connect(const struct addrinfo *at)
-{
-  for (; at; at = at->ai_next) {
-    int fd =
-        socket(at->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd < 0) return -1;
-    if (connect(fd, at->ai_addr, at->ai_addrlen) == 0 || errno == EINPROGRESS)
-      return fd;
-    close(fd);
-  }
-  return -1;
-}
-
 int dqn_reach(const struct sockaddr_un *name, socklen_t size, int *fd)
 {
   static const struct sockaddr any = {AF_UNIX, ""};
@@ -102,14 +99,73 @@ void dqn_set_patience(int fd, int time)
   set_option(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, time);
 }
 
-void dqn_tune(int fd)
+/* `idle` and `interval` are seconds before and between two questions whether the
+ * peer is there. */
+static void tune(int fd, int idle, int interval, int patience)
 {
   set_option(fd, IPPROTO_TCP, TCP_NODELAY, 1);
   set_option(fd, SOL_SOCKET, SO_KEEPALIVE, 1);
-  set_option(fd, IPPROTO_TCP, TCP_KEEPIDLE, 20);
-  set_option(fd, IPPROTO_TCP, TCP_KEEPINTVL, 5);
+  set_option(fd, IPPROTO_TCP, TCP_KEEPIDLE, idle);
+  set_option(fd, IPPROTO_TCP, TCP_KEEPINTVL, interval);
   set_option(fd, IPPROTO_TCP, TCP_KEEPCNT, 3);
-  dqn_set_patience(fd, DQN_PATIENCE);
+  dqn_set_patience(fd, patience);
+}
+
+void dqn_tune(int fd)
+{
+  tune(fd, 20, 5, DQN_PATIENCE);
+}
+
+/* Connects to a numeric host. */
+static int connect_to(const struct dqc_addr *address, int time, int *fd)
+{
+  struct timeval limit = {time / 1000, time % 1000 * 1000};
+  struct addrinfo *at;
+  if (dqc_ip_parse(address, &at)) return EINVAL;
+  *fd = socket(at->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+  setsockopt(*fd, SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof limit);
+  int error = connect(*fd, at->ai_addr, at->ai_addrlen) == 0 ? 0 : errno;
+  freeaddrinfo(at);
+  if (error)
+    dqn_close(fd);
+  else
+    tune(*fd, 1, 1, NODE_PATIENCE);
+  return error;
+}
+
+/* Returns 0 or an errno. If the last addresses are known, a slow name server is not
+ * waited for. */
+static int look_up(const char *host, int time, struct dqc_names *names)
+{
+  struct pollfd answer = {.fd = dqc_names_ask(host), .events = POLLIN};
+  int is_known = !dqc_names_recall(host, names);
+  int rc = DQC_EOS;
+  if (answer.fd >= 0) {
+    poll(&answer, 1, is_known && time > SOON ? SOON : time);
+    rc = dqc_names_read(answer.fd, names);
+    close(answer.fd);
+  }
+  return rc && dqc_names_recall(host, names) ? EHOSTUNREACH : 0;
+}
+
+int dqn_connect(const char *text, int time, int *fd)
+{
+  char host[DQC_HOST_SIZE];
+  struct dqc_names names;
+  struct dqc_addr address;
+  if (!parse(text, &address)) return EINVAL;
+  int error = connect_to(&address, time, fd);
+  if (error != EINVAL) return error;
+  snprintf(host, sizeof host, "%.*s", (int)address.host.len,
+           (const char *)address.host.ptr);
+  if ((error = look_up(host, time, &names))) return error;
+  for (size_t i = 0; i < names.count; i++) {
+    const char *ip = names.ips[i].text;
+    address.host = (struct dqc_bytes){(const uint8_t *)ip, strlen(ip)};
+    error = connect_to(&address, time / (int)names.count, fd);
+    if (!error) break;
+  }
+  return error;
 }
 
 int dqn_next_descriptor(int any)

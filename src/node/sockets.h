@@ -9,10 +9,9 @@ struct sockaddr_un;
 
 #pragma GCC visibility push(hidden)
 
-/* Finds the addresses for "127.0.0.1:9001" or "[::1]:9001", and with the flag 0
- * also for a name. Returns NULL if there is none. AI_NUMERICHOST looks up no
- * names. */
-struct addrinfo *dqn_find_address(const char *text, int flags);
+/* Converts a numeric address, "127.0.0.1:9001" or "[::1]:9001", for freeaddrinfo.
+ * Returns NULL if it is another one. */
+struct addrinfo *dqn_find_address(const char *text);
 
 /* Sets the name of an abstract socket, "@name", and returns its size. */
 socklen_t dqn_abstract_name(const char *text, struct sockaddr_un *name);
@@ -24,9 +23,9 @@ int dqn_listen(const struct addrinfo *at, int *fd);
  * of the socket. Then closes it. */
 void dqn_end_socket(int *fd);
 
-/* Begins to connect to the first of the addresses that can be tried. Returns a
- * descriptor, or -1. */
-int dqn_connect(const struct addrinfo *at);
+/* Connects to another node at "host:port". A host name is looked up anew each time.
+ * Both may take `time` ms. Returns 0 or an errno. */
+int dqn_connect(const char *address, int time, int *fd);
 
 /* Connects to an abstract socket from another one, whose name the system chooses.
  * Returns 0 or an errno: EAGAIN, if too many wait there already. */

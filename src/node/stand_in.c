@@ -250,7 +250,7 @@ static int core_stand_in(lua_State *L)
   struct dqt_endpoint *endpoint = dqn_opt_endpoint(L, 3);
   struct stand_in *stand_in = new_stand_in(L);
   set_answers(L, stand_in->answers);
-  struct addrinfo *at = dqn_find_address(address, AI_NUMERICHOST);
+  struct addrinfo *at = dqn_find_address(address);
   luaL_argcheck(L, at, 1, "a numeric address with a port expected");
   int error = endpoint ? listen_behind(stand_in, endpoint, address)
                        : dqn_listen(at, &stand_in->listener);

@@ -56,6 +56,10 @@ local function look(world, members)
     if address ~= world.address then
       local nodes, reason = world.ask(address)
       local is_member, obstacle = examine(nodes, reason, address, members)
+      if nodes and nodes[1] and nodes[1].id == world.id then
+        obstacle = ("is this machine, %s: all lists have to use one of the two"):format(
+          world.address)
+      end
       if is_member then return addresses_of(nodes) end
       if obstacle then obstacles[#obstacles + 1] = address .. " " .. obstacle end
       ids[#ids + 1] = nodes and nodes[1] and nodes[1].id

@@ -8,8 +8,10 @@
 -- node's own.
 -- @module dqlite.app.process
 
+local addresses = require "dqlite.util.address"
 local core = require "dqlite.core"
 local clusters = require "dqlite.cluster"
+local ip = require "dqlite.util.ip"
 local membership = require "dqlite.app.membership"
 local node = require "dqlite.node"
 local node_core = require "dqlite.node_core"
@@ -45,10 +47,16 @@ local function tell(state, text)
   io.stdout:flush()
 end
 
+-- This process reaches its own node also while nobody knows the machine's name yet.
+local function translate(address)
+  if address ~= config.address or ip.parse(address:match "^%[?(.-)%]?:%d+$") then return address end
+  return (config.bind_address:gsub("^%[::%]", "127.0.0.1"))
+end
+
 local function open(where, refresh)
   return assert(clusters.new(where,
     { loop = "blocking", timeout = PATIENCE, connect_timeout = ONE, refresh = refresh,
-      tls = config.tls }))
+      tls = config.tls, translate = translate }))
 end
 
 -- Another voter takes over the leadership, if this node has it.
@@ -85,9 +93,16 @@ local function path(name)
   return config.dir .. "/" .. name
 end
 
-local function find(nodes, wanted, field)
+local function find(nodes, wanted)
   for _, each in ipairs(nodes) do
-    if each[field or "id"] == wanted then return each end
+    if each.id == wanted then return each end
+  end
+end
+
+-- Finds the node with the address of this machine.
+local function find_here(nodes)
+  for _, each in ipairs(nodes) do
+    if addresses.same(each.address, config.address) then return each end
   end
 end
 
@@ -130,7 +145,7 @@ end
 -- Writes the file `member` anew, from what the cluster has said about this machine.
 local function restore_member()
   local known = stores.yaml(path "cluster.yaml"):get() or {}
-  local member, members = find(known, config.address, "address"), {}
+  local member, members = find_here(known), {}
   if not member or member.id == "0" then
     give_up("%s is damaged, and cluster.yaml beside it does not name the node", path "member")
   end
@@ -145,7 +160,7 @@ function world.load()
   if kind ~= "missing" then expect(text, reason) end
   if not (text or ""):find "^%d+ %S+\n" then text = restore_member() end
   local saved, address, rest = text:match "^(%d+) (%S+)\n(.*)$"
-  if address ~= config.address then
+  if not addresses.same(address, config.address) then
     give_up("%s belongs to the node at %s, which keeps its address. Another machine begins with an"
       .. " empty directory. If all have new addresses, see `luadqlite recover --help`", config.dir,
       address)
@@ -180,32 +195,42 @@ function world.ask(address)
   return nodes, err and err.message
 end
 
-local function connect_to_itself(here)
-  local nodes, reason = world.ask(here)
+local function connect_to_itself()
+  local nodes, reason = world.ask(config.address)
   return nodes, reason and "this machine cannot connect to itself: " .. reason
 end
 
 function world.wait_here(nodes)
-  local here = config.bind_address or config.address
-  stand_in = insist(node_core.stand_in, here, {
+  stand_in = insist(node_core.stand_in, config.bind_address, {
     [wire.messages.requests.CLUSTER.number] = wire.encode("SERVERS", { servers = nodes }),
     [wire.messages.requests.LEADER.number] = wire.encode("SERVER", { id = "0", address = "" }),
     default = wire.encode("FAILURE", { code = 1, message = "this node waits for the others" }),
   }, endpoint)
   -- a certificate that the others would refuse is best noticed on its own machine
-  if endpoint then insist(connect_to_itself, here) end
+  if endpoint then insist(connect_to_itself) end
 end
 
-function world.join(new, addresses)
-  local cluster = open(addresses)
+-- Is the leader an earlier machine with this address? Nobody can reach it there any more.
+local function leads_elsewhere(known)
+  for _, address in ipairs(known) do
+    local leader = open(address):node(address):leader()
+    if leader and addresses.same(leader.address, config.address) then return true end
+  end
+  return false
+end
+
+function world.join(new, known)
+  local cluster = open(known)
   local nodes, err = cluster:nodes()
+  if not nodes and leads_elsewhere(known) then
+    return nil, "another machine leads the cluster under this address: stop it"
+  end
   if not nodes then return nil, err end
-  for _, each in ipairs(nodes) do
-    if each.id == new then return true end
-    if each.address == config.address then
-      local removed, failed = cluster:remove(each.id)
-      if not removed then return nil, failed end
-    end
+  if find(nodes, new) then return true end
+  local earlier = find_here(nodes)
+  if earlier then
+    local removed, failed = cluster:remove(earlier.id)
+    if not removed then return nil, failed end
   end
   return cluster:add { id = new, address = config.address, role = "spare" }
 end
@@ -282,7 +307,7 @@ end
 local function is_divided(nodes)
   for _, address in ipairs(not nodes[2] and config.members or {}) do
     local others = world.ask(address) or {}
-    if others[1] and not find(others, config.address, "address") then
+    if others[1] and not find_here(others) then
       world.report(("%s belongs to another cluster: empty the directory there, or %s here"):format(
         address, config.dir))
       return true

@@ -28,7 +28,9 @@ local of_pool = require "dqlite.config.pool_options"
 local options = require "dqlite.config.options"
 local outcome = require "dqlite.leader.outcome"
 local pools = require "dqlite.pool"
+local probes = require "dqlite.leader.probe"
 local restore = require "dqlite.cluster.restore"
+local routes = require "dqlite.protocol.routes"
 local searches = require "dqlite.leader.search"
 local stores = require "dqlite.store"
 local tls = require "dqlite.config.tls"
@@ -42,6 +44,15 @@ local Cluster = {}
 Cluster.__name = "dqlite.cluster"
 
 local FRESH = 30 -- seconds after which the nodes are asked for again
+local PATIENCE = 0.5 -- seconds for a node that may know better
+
+-- Does a name lead to one of the nodes? It may lead to another machine tomorrow.
+local function has_name(nodes)
+  for _, each in ipairs(nodes) do
+    if each.address:find "^[^%[@/:]*%a" then return true end
+  end
+  return false
+end
 
 -- Makes a cluster. Returns nil and an error of kind "value" for a malformed address.
 local function new(where, settings, home)
@@ -63,6 +74,7 @@ local function new(where, settings, home)
     listed = listed, -- nodes from the user or the store
     members = nil, -- nodes from the cluster itself
     known = listed or {}, -- both, merged
+    is_named = has_name(listed or {}),
     learned = -math.huge, -- when the members were read
     unsaved = false, -- must the members be written to the store?
     refresh_error = nil, -- of the last write to the store
@@ -103,6 +115,7 @@ local function read_store(self, settings)
   local list, err = endpoints.read_store(self.store, self.loop, settings.connect_timeout)
   if not list then return err end
   self.listed, self.known = list, merge(list, self.members)
+  self.is_named = has_name(self.known)
 end
 
 --- Returns the known nodes.
@@ -120,12 +133,57 @@ function Cluster:known_nodes(settings)
   return nodes, leader, err
 end
 
---- Is it time to ask for the members again, for the failover watch and the store?
+--- Is a node to be asked for the members, too? So are those with names, since a name may lead to a
+-- node of another cluster. The failover watch and the store need them now and then.
 -- @treturn boolean
 -- @local
 function Cluster:wants_members()
+  if self.is_named then return true end
   if not self.watch and not self.settings.refresh then return false end
   return self.loop.now() - self.learned > FRESH
+end
+
+-- Are these the members of another cluster, as far as this one is known? Numeric addresses are not
+-- checked, as they lead to the same machine tomorrow.
+local function is_strange(self, members)
+  return self.is_named and self.members ~= nil and not lists.are_related(self.members, members)
+end
+
+-- Does another node still list the known members? Otherwise all of them were replaced.
+local function is_confirmed(self, name)
+  for _, each in ipairs(self.known) do
+    local address = each.address ~= name and routes.find(self.settings, each.address)
+    if address then
+      local probe = probes.new(self.settings, each.address, address, self.loop)
+      local answers = probe:ask(self.loop.now() + PATIENCE, true)
+      local members = answers and lists.is_cluster(probe.members) and probe.members
+      probe:close()
+      if members and not is_strange(self, members) then return true end
+    end
+  end
+  return false
+end
+
+--- Takes a connection to a node that leads. Closes it if the node belongs to another cluster.
+-- @tparam table channel
+-- @tparam[opt] table members that the node has listed
+-- @treturn table|nil the channel
+-- @treturn table|nil the members; or the error
+-- @local
+function Cluster:admit(channel, members)
+  if not members or not is_strange(self, members) then return channel, members end
+  if not is_confirmed(self, channel.name) then
+    self.members = nil
+    return channel, members
+  end
+  channel:close()
+  return nil, errors.new {
+    kind = "not_leader",
+    message = "this address leads to a node of another cluster now",
+    address = channel.address,
+    fatal = true,
+    retryable = true,
+  }
 end
 
 --- Remembers the members that a node has listed. The list is empty if the node has not joined a
@@ -133,10 +191,11 @@ end
 -- @tparam table members list of id, address, role
 -- @local
 function Cluster:learn(members)
-  if not lists.is_cluster(members) then return end
+  if not lists.is_cluster(members) or is_strange(self, members) then return end
   self.learned = self.loop.now()
   if lists.equal(self.members, members) then return end
   self.members, self.known = members, merge(self.listed, members)
+  self.is_named = has_name(self.known)
   self.unsaved = self.store and self.settings.refresh or false
 end
 
@@ -421,8 +480,7 @@ end
 -- `timeout`; if it does not, for example because it was started with another id, it is removed
 -- again.
 -- @function Cluster:add
--- @tparam table node id, address (where the other nodes reach it: libdqlite looks up no names),
--- role ("spare")
+-- @tparam table node id, address (where the other nodes reach it), role ("spare")
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error: "exists" if the node is a member already; `ambiguous` if the
 -- answer was lost

@@ -17,9 +17,9 @@ end
 -- Options of dqlite.app: what follows --, the name of the value, and what it means.
 local OPTIONS = {
   { "dir", "DIRECTORY", "The data of this machine. It is created if it is missing." },
-  { "address", "ADDRESS", "Where the others reach this machine: a number and a port." },
+  { "address", "ADDRESS", "Where the others reach this machine: a name or number, and a port." },
   { "members", "ADDRESSES", "All machines, with commas. Needed for the first start only." },
-  { "bind-address", "ADDRESS", "What to listen on, if that differs from --address." },
+  { "bind-address", "ADDRESS", "What to listen on (default: --address, or all if it is a name)." },
   { "voters", "N", "How many members vote (default: 3).", count },
   { "standbys", "N", "How many more have a copy of the data (default: 3).", count },
   { "failure-domain", "N", "Machines that fail together have the same number.", count },
@@ -38,9 +38,7 @@ Example, on the first of three machines. The others differ in --address:
    luadqlite node --dir /var/lib/dqlite --address 10.0.0.1:9001 \
       --members 10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001
 
-A new machine joins a cluster if --members names it and some that are members:
-   luadqlite node --dir /var/lib/dqlite --address 10.0.0.4:9001 \
-      --members 10.0.0.4:9001,10.0.0.1:9001
+A new machine joins their cluster with the same --members and its own --address.
 
 Without --members, the machine begins a cluster of its own, which others can join.]]
 

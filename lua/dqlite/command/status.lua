@@ -26,10 +26,18 @@ local function count(nodes, field)
   return total
 end
 
+-- Is the name of a node unknown on this machine? The others may reach it.
+local function is_nameless(node)
+  return node.error ~= nil and node.error.message:find("name was not found", 1, true) ~= nil
+end
+
+local LOOK_UP = "look at the name server of this machine, and at /etc/hosts"
+
 -- Returns how a cluster gets a majority again.
 local function find_voters(nodes)
   local silent = {}
   for _, node in ipairs(nodes) do
+    if is_nameless(node) then return LOOK_UP .. ": some names were not found" end
     if node.role == "voter" and not node.answers then silent[#silent + 1] = node.address end
   end
   if not silent[1] then return "the others have lost their data: see `luadqlite recover --help`" end
@@ -52,6 +60,8 @@ local function judge_answer(node, report)
     return ("it answers slowly, after %.1f seconds"):format(node.seconds), "look what keeps its"
       .. " machine or the network busy" .. (heir and (". `luadqlite transfer %s` makes another node"
       .. " the leader"):format(heir) or "")
+  elseif is_nameless(node) then
+    return "its name was not found", LOOK_UP
   elseif not node.answers and node.error and node.error.kind == "timeout" then
     return "it does not answer in time", "look whether its machine runs, is busy, or cannot be"
       .. " reached. If the process hangs, restart it"

@@ -86,7 +86,7 @@ end
 
 -- Sends a later request. If the node now leads, the next request opens a session.
 local function ask_again(self, search, deadline)
-  local wants_members = not self.told
+  local wants_members = not self.told or not search.opens and search.cluster:wants_members()
   self.probe = self.probe or probes.new(search.settings, self.name, self.address,
     search.loop)
   local probe = self.probe
@@ -100,7 +100,7 @@ local function ask_again(self, search, deadline)
   local is_self = err
   if is_self and not search.opens then
     self.probe = nil
-    return probe:take()
+    return search.cluster:admit(probe:take(), probe.members)
   end
   return nil, nil, is_self and self.name or leader
 end
@@ -121,7 +121,7 @@ function Node:ask(search, deadline)
   local opened, told, hint = handshake.session(channel, search.settings, deadline,
     search.cluster:wants_members(), self.patience)
   self.channel = nil
-  if opened then return channel, told end
+  if opened then return search.cluster:admit(channel, told) end
   return nil, told, told.kind == "no_leader" and "" or hint
 end
 

@@ -39,14 +39,17 @@ local function dial_session(cluster, name, address, settings, deadline)
     settings, deadline, cluster:wants_members())
   channel:leave()
   if not opened then return nil, told, leader end
-  if told then cluster:learn(told) end
-  return channel
+  local admitted, members = cluster:admit(channel, told)
+  if admitted and members then cluster:learn(members) end
+  return admitted, members
 end
 
-local function dial_asking(name, address, settings, loop, deadline)
+local function dial_asking(cluster, name, address, settings, deadline)
+  local loop = cluster.loop
   local probe = probes.new(settings, name, address, loop)
-  local leader, is_self = probe:ask(math.min(deadline, loop.now() + settings.connect_timeout))
-  if leader and is_self then return probe:take() end
+  local leader, is_self = probe:ask(math.min(deadline, loop.now() + settings.connect_timeout),
+    cluster:wants_members())
+  if leader and is_self then return cluster:admit(probe:take(), probe.members) end
   probe:close()
   if leader then
     return nil, errors.new { kind = "not_leader", message = "the node no longer leads" }
@@ -58,7 +61,7 @@ end
 local function dial(cluster, name, settings, opens, deadline)
   local address, err = routes.find(settings, name)
   if not address then return nil, err end
-  if not opens then return dial_asking(name, address, settings, cluster.loop, deadline) end
+  if not opens then return dial_asking(cluster, name, address, settings, deadline) end
   return dial_session(cluster, name, address, settings, deadline)
 end
 

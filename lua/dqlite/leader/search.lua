@@ -34,7 +34,7 @@ local PROBES = 10 -- most nodes that are asked at the same time
 
 --- Makes a search. It begins when the first caller joins it.
 -- @tparam table cluster with `known_nodes(settings)`, `wants_members()`, `learn(members)`,
--- `found(name)` and `forget(name)`
+-- `admit(channel, members)`, `found(name)` and `forget(name)`
 -- @tparam table loop
 -- @tparam table settings of the first caller, from dqlite.config.options
 -- @tparam boolean opens open the database?

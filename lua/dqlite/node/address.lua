@@ -26,14 +26,22 @@ local function is_ipv4(host)
   return true
 end
 
+-- Names are compared as texts, so they have one spelling.
+local function canonical(host)
+  if is_ipv4(host) or is_ipv6(host) then return host end
+  return (host:lower():gsub("(.)%.$", "%1"))
+end
+
 -- Joins a host and a port, with IPv6 in brackets. Without a port libdqlite would use 8080.
 local function join(host, port)
   if is_ipv6(host) then host = "[" .. host .. "]" end
   return string.format("%s:%d", host, port)
 end
 
--- Parses an address that clients can dial: TCP with a number or a name, or "@name". Returns the
--- kind ("tcp" or "abstract"), the host and the port.
+--- Parses an address that clients can dial: TCP with a number or a name, or "@name".
+-- @treturn string|nil the kind, "tcp" or "abstract"
+-- @treturn string the host
+-- @treturn number the port
 function address.parse(text)
   local kind, host, port = core.parse_address(text)
   if not kind then
@@ -42,50 +50,71 @@ function address.parse(text)
     return refused("libdqlite listens on TCP and on abstract sockets (@name) only", text)
   elseif kind == "tcp" and is_ipv6(host) and not library.features.ipv6 then
     return nil, library.unsupported "ipv6"
+  elseif kind == "tcp" and host:find "^[%d.]+$" and not is_ipv4(host) then
+    return refused("an IPv4 address has four numbers up to 255", text)
   end
-  return kind, host, port
+  return kind, kind == "tcp" and canonical(host) or host, port
 end
 
--- Parses an address that a node can listen on.
-local function parse_listen(text)
-  local kind, host, port = address.parse(text)
-  if kind == "tcp" and not is_ipv6(host) and not is_ipv4(host) then
-    return refused("libdqlite looks up no names: use a numeric address", text)
-  end
-  return kind, host, port
-end
-
-local function resolve_pair(text, bind)
+--- Returns an address at which other machines can reach a node, in its one spelling.
+function address.of_member(text)
+  local wrong = member.unreachable(text)
+  if wrong then return refused(wrong, text) end
   local kind, host, port = address.parse(text)
   if not kind then return nil, host end
+  if kind == "abstract" then
+    return refused("other machines cannot reach this address: `bind_address` is what to listen on",
+      text)
+  end
   if port == 0 then return refused("a fixed port is needed here, not 0", text) end
-  if kind == "tcp" then text = join(host, port) end
-  if bind == "@" then return text, bind end -- any name that is free
-  local bind_kind, bind_host, bind_port = parse_listen(bind)
-  if not bind_kind then return nil, bind_host end
-  if bind_port == 0 then return refused("bind_address needs a port", bind) end
-  if bind_kind == "tcp" then bind = join(bind_host, bind_port) end
-  return text, bind
+  return join(host, port)
 end
 
--- Returns the address to advertise and the one to bind, in libdqlite's form. Port 0 is replaced by
--- a port that is free now.
+-- Returns the host to listen on, for one that others dial. A name may lead to another address
+-- tomorrow, or on this machine to one of its own, such as 127.0.1.1 in Debian.
+local function host_to_bind(host)
+  if is_ipv4(host) or is_ipv6(host) then return host end
+  if host == "localhost" then return "127.0.0.1" end
+  -- does :: also accept IPv4 here?
+  local is_both = core.read_file("/proc/sys/net/ipv6/bindv6only", 8) == "0\n"
+  return is_both and library.features.ipv6 and core.unused_port "::" and "::" or "0.0.0.0"
+end
+
+local function resolve_bind(text)
+  if text == "@" then return text end -- any name that is free
+  local kind, host, port = address.parse(text)
+  if not kind then return nil, host end
+  if kind == "abstract" then return text end
+  if port == 0 then return refused("bind_address needs a port", text) end
+  if host_to_bind(host) ~= host then
+    return refused("bind_address is a numeric address, such as 0.0.0.0 for all", text)
+  end
+  return join(host, port)
+end
+
+--- Returns the address to advertise and the one to listen on, in libdqlite's form. Without `bind`,
+-- a node with a name listens on all addresses, and port 0 is replaced by a port that is free now.
 function address.resolve(text, bind)
   local wrong = member.unreachable(text)
   if wrong then return refused(wrong, text) end
-  if bind then return resolve_pair(text, bind) end
-  local kind, host, port = parse_listen(text)
+  local kind, host, port = address.parse(text)
   if not kind then return nil, host end
+  if bind then
+    if port == 0 then return refused("a fixed port is needed here, not 0", text) end
+    local bound, err = resolve_bind(bind)
+    if not bound then return nil, err end
+    return kind == "tcp" and join(host, port) or text, bound
+  end
   if kind == "abstract" then return text, text end
+  local own = host_to_bind(host)
   if port == 0 then
-    local free, message = core.unused_port(host)
+    local free, message = core.unused_port(own)
     if not free then
       return nil, errors.new { kind = "connect", message = message, address = text }
     end
     port = free
   end
-  local joined = join(host, port)
-  return joined, joined
+  return join(host, port), join(own, port)
 end
 
 return address

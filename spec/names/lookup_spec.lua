@@ -1,0 +1,59 @@
+-- What happens while no name server answers.
+local core = require "dqlite.core"
+local scratch = require "spec.support.scratch"
+local subprocess = require "spec.support.subprocess"
+local uv = require "luv"
+
+-- How a program waits on each loop, and does something else meanwhile.
+local LOOPS = {
+  blocking = "try()",
+  luv = "dqlite.spawn(beside) dqlite.run(try)",
+  cqueues = [[local controller = require "cqueues".new()
+    controller:wrap(beside)
+    controller:wrap(try)
+    assert(controller:loop())]],
+  host = [[local host = dqlite.host.new()
+    host:spawn(beside)
+    host:spawn(try)
+    while host:step(host:wait()) do end]],
+}
+
+local PROGRAM = [[
+local dqlite = require "dqlite"
+local turns = 0
+local function beside()
+  for _ = 1, 20 do
+    dqlite.sleep(0.01)
+    turns = turns + 1
+  end
+end
+local function try()
+  local conn, err = dqlite.connect("db.example:9001", { connect_timeout = 0.5 })
+  print(conn, err.kind, err.message, turns)
+end
+%s]]
+
+describe("a name that no server knows in time", function()
+  local silent
+
+  setup(function()
+    scratch.write("/etc/resolv.conf", "nameserver 10.9.0.1\n")
+    silent = uv.new_udp()
+    assert(silent:bind("10.9.0.1", 53))
+  end)
+  teardown(function()
+    silent:close()
+    uv.run "nowait"
+    scratch.write("/etc/resolv.conf", "")
+  end)
+
+  for loop, code in pairs(LOOPS) do
+    it("holds up no other coroutine, and no longer than the deadline: " .. loop, function()
+      local began = core.now()
+      local said = subprocess.run(PROGRAM:format(code))
+      assert.matches("^nil\ttimeout\t.*its name was not found in time.*\t"
+        .. (loop == "blocking" and 0 or 20), said)
+      assert.is_true(core.now() - began < 4) -- the resolver itself gives up after 10 s
+    end)
+  end
+end)
