@@ -27,8 +27,10 @@ return function(address, context)
   local node = context:cluster(address, math.min(context.args.timeout, PATIENCE)):node(address)
   local leader, err = node:leader()
   local answers = leader ~= nil or err.kind == "no_leader"
+    or err.message:find("certificate is not for", 1, true) ~= nil -- such as for localhost
   leader = leader and leader.address
-  local state = answers and describe(address, leader, node:nodes() or {}) or err.message
+  local is_known = leader or answers and err.kind == "no_leader"
+  local state = is_known and describe(address, leader, node:nodes() or {}) or err.message
   if context.json then
     context:print_json { address = address, answers = answers, leader = leader, state = state }
   else
