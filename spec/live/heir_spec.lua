@@ -24,6 +24,24 @@ describe("three nodes", function()
     pool:close()
   end)
 
+  -- That voter is the first to stand for election, and does not get the other one's vote.
+  it("have a new leader soon if the voter with the lowest id lags behind", function()
+    local three = cluster.start { nodes = 3, latency = false }
+    local leader, lagging = three:leader(), three:followers()[1]
+    local conn = leader:connect { database = "test" }
+    assert(conn:execute "CREATE TABLE t (a)")
+    lagging:freeze()
+    for _ = 1, 20 do assert(conn:execute "INSERT INTO t VALUES (randomblob(1000000))") end
+    conn:close()
+    leader:freeze()
+    lagging:thaw()
+    core.sleep(0.5) -- it stores what the kernel has kept for it
+    leader:kill()
+    local began = core.now()
+    three:wait_for_leader(leader)
+    assert.is_true(core.now() - began < 2)
+  end)
+
   it("keep a leader that is stopped for a while", function()
     local three = cluster.start { nodes = 3, latency = false }
     local leader = three:leader()

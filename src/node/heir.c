@@ -48,7 +48,10 @@ enum {
   INSTALL_SNAPSHOT = 5,
   TIMEOUT_NOW = 6
 };
-#define PRE_VOTE 2 /* a flag of REQUEST_VOTE */
+
+/* Flags of REQUEST_VOTE */
+#define URGED 1 /* the candidate has got TIMEOUT_NOW */
+#define PRE_VOTE 2
 
 #define ENTRY (2 * DQC_WORD) /* the size of its header: term, type, size */
 
@@ -74,10 +77,11 @@ struct dqn_heir {
   uv_timer_t timer; /* comes first */
   const struct dqn_sender *leader; /* NULL: its connection has ended */
   struct log log;
+  uint64_t term; /* of the node itself; attempts read it */
   int is_asked; /* the machine of the leader was sent something */
-  uint64_t
-      misses; /* the id of a leader that has not been heard since its connection
-                      ended, or its machine was silent; or 0 */
+  /* The id of a leader that has not been heard since its connection ended, or its
+   * machine was silent; or 0 */
+  uint64_t misses;
   struct attempt *attempt; /* the last one, while it goes on */
 };
 
@@ -120,8 +124,8 @@ static int next_voter(const struct attempt *attempt,
 /* Do most of the voters miss the leader? Those that do name none. */
 static int is_missed(const struct attempt *attempt, const struct dqn_view *own)
 {
-  size_t voters = 2, missed_by = 1,
-         i = 0; /* the leader, and the node itself */
+  size_t voters = 2; /* the leader, and the node itself */
+  size_t missed_by = 1, i = 0;
   struct dqn_view view;
   char address[256];
   while (next_voter(attempt, own, &i, address)) {
@@ -181,7 +185,8 @@ static void urge(const struct attempt *attempt)
   uint8_t message[5 * DQC_WORD] = {TIMEOUT_NOW};
   int fd;
   message[DQC_WORD] = 3 * DQC_WORD;
-  dqc_store64(message + 2 * DQC_WORD, attempt->log.term);
+  dqc_store64(message + 2 * DQC_WORD,
+              __atomic_load_n(&attempt->heir->term, __ATOMIC_RELAXED));
   dqc_store64(message + 3 * DQC_WORD, attempt->log.index);
   dqc_store64(message + 4 * DQC_WORD, attempt->log.last_term);
   if (dqn_dial_plain(NULL, attempt->peers->own, &fd)) return;
@@ -388,16 +393,35 @@ static void follow(const struct dqn_sender *leader)
   end_attempt(heir);
   if (heir->log.term == 0) begin(heir, leader, 0, greet);
   heir->log = leader->log;
+  __atomic_store_n(&heir->term, leader->log.term, __ATOMIC_RELAXED);
   heir->leader = leader;
   heir->misses = 0;
   heir->is_asked = 0;
   wait_for(heir, SILENCE);
 }
 
+/* A candidate that lacks entries gets no vote of this node, but raises its term. So
+ * the node's own turn, which follows, needs that term. The header has the term and
+ * the id of the candidate, the index and the term of its last entry, and flags. */
+static void take_candidate(const uint8_t *header)
+{
+  struct dqn_heir *heir = dqn_loop->heir;
+  uint64_t term = dqc_load64(header);
+  uint64_t index = dqc_load64(header + 2 * DQC_WORD);
+  uint64_t last_term = dqc_load64(header + 3 * DQC_WORD);
+  int lags = last_term == heir->log.last_term
+                 ? index < heir->log.index
+                 : last_term < heir->log.last_term;
+  if (lags && header[4 * DQC_WORD] == URGED && term > heir->term)
+    __atomic_store_n(&heir->term, term, __ATOMIC_RELAXED);
+}
+
 /* Returns the size of the payload that follows a header. */
 static uint64_t take_header(struct dqn_sender *sender, const uint8_t *header,
                             size_t size)
 {
+  if (sender->type == REQUEST_VOTE && size >= 5 * DQC_WORD)
+    take_candidate(header);
   if (sender->type == APPEND_ENTRIES && size >= 5 * DQC_WORD)
     return take_entries(sender, header, size);
   return sender->type == INSTALL_SNAPSHOT && size >= DQC_WORD
