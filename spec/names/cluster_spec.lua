@@ -170,6 +170,23 @@ for _, secured in ipairs { false, true } do
       assert.same(ids, voters(cluster))
     end)
 
+    -- Containers get the addresses that others had, and name servers keep old answers for a while.
+    it("reach one whose name has led to another member for a while", function()
+      local leader = index_of(cluster:leader())
+      local gone, other = leader % 3 + 1, (leader + 1) % 3 + 1
+      local names = machines:names()
+      names[NAMES[gone]] = machines[other]
+      machines:publish(names)
+      machines[gone]:kill()
+      dqlite.sleep(1.5) -- the leader connects anew at a heartbeat
+      machines:publish()
+      machines:start(gone)
+      eventually("it hears the leader", function()
+        return cluster:node(addresses[gone]):leader()
+      end, 10)
+      assert.equal(leader, index_of(cluster:leader()))
+    end)
+
     -- The first name begins a cluster if no other machine has data.
     it("leave their place to a new machine that gets their name", function()
       local leader = assert(cluster:leader())

@@ -80,7 +80,8 @@ static struct host *find(const char *name)
 static struct host *add(const char *name)
 {
   for (int i = 0; i < HOSTS; i++) {
-    struct host *host = &hosts[next_place++ % HOSTS];
+    struct host *host = &hosts[next_place];
+    next_place = (next_place + 1) % HOSTS;
     if (host->n > 0) continue;
     memset(host, 0, sizeof *host);
     strcpy(host->name, name);

@@ -15,6 +15,7 @@
 #include "node/limits.h"
 #include "node/links.h"
 #include "node/loop.h"
+#include "node/peers.h"
 #include "node/requests.h"
 #include "node/sockets.h"
 #include "node/streams.h"
@@ -141,6 +142,9 @@ static uv_buf_t correct(struct connection *connection, uv_buf_t answer)
   if (answer.base[4] == DQC_RESPONSE_SERVER &&
       dqn_misses(dqc_load64(answer.base + DQC_HEADER)))
     return name_nobody(answer);
+  if (answer.base[4] == DQC_RESPONSE_WELCOME && client->limits->peers &&
+      dqc_load64(connection->request.body.ptr) == DQN_WHO)
+    dqc_store64(answer.base + DQC_HEADER, dqn_who(client->limits->peers));
   if (answer.base[4] != DQC_RESPONSE_FAILURE) return answer;
   return client->refusal
              ? make_failure(connection, client->code, client->refusal)

@@ -36,6 +36,14 @@ int dqn_dial_plain(void *data, const char *address, int *fd)
 
 /* ---- questions ---- */
 
+/* Writes a request of one word. */
+static void put_question(uint8_t *request, uint8_t type, uint64_t word)
+{
+  dqc_store32(request, 1);
+  request[4] = type;
+  dqc_store64(request + DQC_HEADER, word);
+}
+
 /* Reads an answer into the body. Returns its size, or 0 after an error. */
 static size_t read_answer(int fd, uint8_t type, uint8_t *body)
 {
@@ -44,6 +52,14 @@ static size_t read_answer(int fd, uint8_t type, uint8_t *body)
   size_t size = dqc_load32(header) * DQC_WORD;
   if (header[4] != type || size > DQN_MAX_ANSWER) return 0;
   return recv(fd, body, size, MSG_WAITALL) == (ssize_t)size ? size : 0;
+}
+
+/* The same, for its first word. */
+static size_t read_word(int fd, uint8_t type, uint8_t *body, uint64_t *word)
+{
+  size_t size = read_answer(fd, type, body);
+  if (size > 0) *word = dqc_load64(body);
+  return size;
 }
 
 static int read_members(struct dqn_view *view, size_t size)
@@ -61,28 +77,20 @@ static int read_members(struct dqn_view *view, size_t size)
 int dqn_ask(dqn_dial *dial, void *data, const char *address,
             struct dqn_view *view)
 {
-  static const uint8_t questions[] = {
-      1,      0, 0, 0, 0,
-      0,      0, 0, /* the version of the protocol */
-      1,      0, 0, 0, DQC_REQUEST_LEADER,
-      0,      0, 0, /* one word */
-      0,      0, 0, 0, 0,
-      0,      0, 0, /* */
-      1,      0, 0, 0, DQC_REQUEST_CLUSTER,
-      0,      0, 0, /* */
-      FORMAT, 0, 0, 0, 0,
-      0,      0, 0};
+  uint8_t questions[7 * DQC_WORD] = {1}; /* the version of the protocol */
+  put_question(questions + DQC_WORD, DQC_REQUEST_CLIENT, DQN_WHO);
+  put_question(questions + 3 * DQC_WORD, DQC_REQUEST_LEADER, 0);
+  put_question(questions + 5 * DQC_WORD, DQC_REQUEST_CLUSTER, FORMAT);
   struct timeval limit = {.tv_sec = PATIENCE};
-  int fd, answers = 0;
+  int fd;
   if (dial(data, address, &fd) != 0) return 0;
   setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &limit, sizeof limit);
-  if (send(fd, questions, sizeof questions, MSG_NOSIGNAL) ==
+  int answers =
+      send(fd, questions, sizeof questions, MSG_NOSIGNAL) ==
           sizeof questions &&
-      read_answer(fd, DQC_RESPONSE_SERVER, view->body)) {
-    view->leader = dqc_load64(view->body);
-    answers =
-        read_members(view, read_answer(fd, DQC_RESPONSE_SERVERS, view->body));
-  }
+      read_word(fd, DQC_RESPONSE_WELCOME, view->body, &view->who) &&
+      read_word(fd, DQC_RESPONSE_SERVER, view->body, &view->leader) &&
+      read_members(view, read_answer(fd, DQC_RESPONSE_SERVERS, view->body));
   close(fd);
   return answers;
 }
@@ -101,7 +109,38 @@ int dqn_introduce(int fd, uint64_t id, const char *address)
   return send(fd, bytes, size, MSG_NOSIGNAL) == (ssize_t)size;
 }
 
-/* ---- the rule ---- */
+/* ---- the rules ---- */
+
+static struct dqc_bytes bytes_of(const char *text)
+{
+  return (struct dqc_bytes){(const uint8_t *)text, strlen(text)};
+}
+
+/* FNV-1a */
+static uint64_t hash(struct dqc_bytes address)
+{
+  uint64_t sum = UINT64_C(0xcbf29ce484222325);
+  for (size_t i = 0; i < address.len; i++)
+    sum = (sum ^ address.ptr[i]) * UINT64_C(0x100000001b3);
+  return sum;
+}
+
+uint64_t dqn_who(const struct dqn_peers *peers)
+{
+  return hash(bytes_of(peers->address));
+}
+
+/* Has the name of one member led to another one? libdqlite would keep that
+ * connection, and the right node would never hear of this one again. */
+static int is_mistaken(const char *address, const struct dqn_view *other,
+                       const struct dqn_view *own)
+{
+  if (other->who == hash(bytes_of(address))) return 0;
+  for (size_t i = 0; i < own->n; i++) {
+    if (other->who == hash(own->members[i].address)) return 1;
+  }
+  return 0;
+}
 
 /* The first node of each cluster has one of these ids: of dqlite.node, or of
  * go-dqlite and dqlite.app. */
@@ -120,9 +159,7 @@ static int is_same(const struct dqc_server *member, uint64_t id,
 static int is_self(const struct dqc_server *member,
                    const struct dqn_peers *peers)
 {
-  struct dqc_bytes own = {(const uint8_t *)peers->address,
-                          strlen(peers->address)};
-  return is_same(member, peers->id, own);
+  return is_same(member, peers->id, bytes_of(peers->address));
 }
 
 static int is_known(const struct dqc_server *member,
@@ -156,7 +193,7 @@ int dqn_peers_connect(void *data, const char *address, int *fd)
   struct dqn_view other, own;
   if (!dqn_ask(peers->dial, peers->data, address, &other) ||
       !dqn_ask(dqn_dial_plain, NULL, peers->own, &own) ||
-      !belongs(peers, &other, &own))
+      !belongs(peers, &other, &own) || is_mistaken(address, &other, &own))
     return 1;
   if (peers->dial(peers->data, address, fd)) return 1;
   dqn_note_link(*fd, address);

@@ -23,16 +23,22 @@ struct dqn_peers {
 #define DQN_MAX_MEMBERS 250
 #define DQN_MAX_ANSWER ((size_t)16384) /* bytes */
 
-/* What a node says of its cluster */
+/* A request CLIENT with this id asks a guarded node who it is. In place of the
+ * interval of heartbeats, it answers with the hash of its address. */
+#define DQN_WHO UINT64_C(0x3f756f79206f6877)
+uint64_t dqn_who(const struct dqn_peers *peers);
+
+/* What a node says of itself and its cluster */
 struct dqn_view {
+  uint64_t who; /* the answer to DQN_WHO */
   uint64_t leader; /* 0: it knows none */
   size_t n;
   struct dqc_server members[DQN_MAX_MEMBERS];
   uint8_t body[DQN_MAX_ANSWER]; /* has the addresses */
 };
 
-/* Asks a node for the leader and the members that it knows. Returns 0 if it does
- * not answer. */
+/* Asks a node who it is, and for the leader and the members that it knows. Returns 0
+ * if it does not answer. */
 int dqn_ask(dqn_dial *dial, void *data, const char *address,
             struct dqn_view *view);
 
