@@ -200,6 +200,7 @@ build = {
         "src/lua/insert.c",
         "src/lua/keys.c",
         "src/lua/list.c",
+        "src/lua/luv.c",
         "src/lua/meter.c",
         "src/lua/number.c",
         "src/lua/numbering.c",

@@ -31,12 +31,6 @@ specs() { # LUA ARGUMENTS
   in_tree "$1" "$1 $support/run_specs.lua $2"
 }
 
-# without_noise COMMAND: removes a line that luv prints for each of thousands of connections
-without_noise() {
-  local line='EBADF: bad file descriptor$'
-  echo "set -o pipefail; { $1; } 2>&1 | sed -u '/^$line/d; s/$line//'"
-}
-
 # A second Lua matters little to specs that wait for servers or clusters. On each loop, all specs
 # run in only one Lua (spec/support/selection.lua).
 is_usual() { # LUA LOOP
@@ -92,8 +86,7 @@ live_if_usual() { # LUA LOOP
 # Runs in the Lua that does not run the live specs on that loop.
 hostile() { # LUA LOOP
   if [ -z "$everywhere${DQLITE_LOOP:-}" ] && is_usual "$1" "$2"; then return; fi
-  suite "hostile, $1, $2" \
-    "export DQLITE_LOOP=$2; $(without_noise "$(specs "$1" --run=hostile)")"
+  suite "hostile, $1, $2" "export DQLITE_LOOP=$2; $(specs "$1" --run=hostile)"
 }
 
 nginx() {
@@ -152,9 +145,9 @@ chaos() { # LUA SECONDS
   mkdir -p "$build/chaos"
   for kind in nodes apps; do
     history=$build/chaos/$seed-$1-$kind.txt
-    suite "chaos of $kind, $1, $2 s" "$(without_noise "$(in_tree "$1" \
+    suite "chaos of $kind, $1, $2 s" "$(in_tree "$1" \
       "$1 spec/faults/chaos/run.lua $kind $2 $history $seed &&
-        $1 spec/faults/chaos/check.lua $history")")"
+        $1 spec/faults/chaos/check.lua $history")"
   done
 }
 

@@ -8,6 +8,7 @@ local scripted = require "spec.support.scripted"
 local simulated = require "spec.support.simulated"
 local state_of = require "dqlite.util.class".state_of
 local stderr = require "spec.support.stderr"
+local subprocess = require "spec.support.subprocess"
 local uv = require "luv"
 
 local ALL = "SELECT a FROM t"
@@ -277,6 +278,22 @@ describe("a reader of rows that pauses", function()
       conn:close()
       other:close()
     end)
+  end)
+end)
+
+describe("a connection that the server resets under luv", function()
+  it("fails, and prints nothing", function()
+    local printed = subprocess.run [[
+      local dqlite, source = require "dqlite", require "spec.support.simulated".server()
+      local server = require "spec.support.luv_server".start(source)
+      dqlite.run(function()
+        local conn = assert(dqlite.connect(server.address))
+        function source.answers.QUERY_SQL(_, peer) peer:reset() end
+        print(select(2, conn:fetchval "SELECT 1").kind)
+        conn:close()
+      end)
+      server:stop()]]
+    assert.equal("closed\n", printed)
   end)
 end)
 

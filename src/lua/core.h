@@ -11,6 +11,7 @@ void dql_register_entries(lua_State *L);
 void dql_register_file(lua_State *L);
 void dql_register_insert(lua_State *L);
 void dql_register_list(lua_State *L);
+void dql_register_luv(lua_State *L);
 void dql_register_poll(lua_State *L);
 void dql_register_scan(lua_State *L);
 void dql_register_wire(lua_State *L);

@@ -137,10 +137,13 @@ local function stop_watching(stream)
   stream.poll:stop()
 end
 
--- libuv reports any error of a socket as EBADF, and has then stopped the poll handle. The socket
--- itself tells the actual error.
-local function break_off(stream, err)
-  stream.problem, stream.watched = err, nil
+-- Does the handle have the layout that src/lua/luv.c knows?
+local silence = uv.version_string():find "^1%." and core.silence or function() end
+
+-- After any error of a socket, libuv has stopped the poll handle. The socket itself tells which
+-- error it was.
+local function break_off(stream)
+  stream.problem, stream.watched = "the connection is broken", nil
   scheduler:react(stream.wait)
 end
 
@@ -154,9 +157,9 @@ function Stream:new(_, sock)
   users = users + 1
   local stream = new_stream(self, scheduler, sock)
   stream.poll = poll
-  stream.on_event = function(err)
-    if err then
-      call(break_off, stream, err)
+  stream.on_event = function(err, events)
+    if err or events == "" then
+      call(break_off, stream)
     elseif not scheduler:react(stream.wait) then
       call(stop_watching, stream)
     end
@@ -171,6 +174,7 @@ function Stream:watch(events)
   if scheduler:is_inherited() then return nil, "misuse", scheduler:refusal() end -- start stops, too
   local started, reason = self.poll:start(events, self.on_event)
   if not started then return nil, "closed", reason end
+  silence(self.poll)
   self.watched = events
   return true
 end

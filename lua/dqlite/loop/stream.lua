@@ -197,8 +197,7 @@ function streams.class()
 end
 
 -- Waits for the result of what the socket has begun. Checks it before the first wait: on the same
--- machine the result is known at once; and if luv waited for a refused connection, it would write a
--- line to standard error.
+-- machine the result is known at once.
 local function wait_known(stream, events, result, deadline)
   local sock = stream.sock
   while true do
