@@ -104,6 +104,13 @@ local LOCATIONS = {
     local value = assert(conn:fetchval("SELECT name FROM point WHERE id = ?", ngx.var.arg_id))
     assert(conn:set_keepalive(10, 64))
     ngx.say(value)]] },
+  { name = "resty", what = "resty.dqlite: connect, query, set_keepalive", source = [[
+    local db = require "resty.dqlite":new()
+    db:set_timeout(1000)
+    assert(db:connect { cluster = { "NODE" }, database = "bench" })
+    local rows = assert(db:query("SELECT name FROM point WHERE id = ?", ngx.var.arg_id))
+    assert(db:set_keepalive(10000, 64))
+    ngx.say(rows[1].name)]] },
 }
 
 local FIND = [[env -u LUA_PATH luajit -e "os.exit(package.searchpath('%s', package.path) ~= nil)"]]

@@ -213,16 +213,16 @@ function Connection:release() end
 ---@return true done
 function Connection:close() end
 
----Under nginx: gives the socket back to nginx, for the next connection of this worker to the same
----node and database. The object cannot be used any more.
+---Under nginx: gives the connection back to the worker, for the next `connect` with the same nodes
+---and options. The object cannot be used any more.
 ---@async
----@param idle? number seconds after which the unused socket is closed; 0: never
----@param size? integer how many sockets are kept
+---@param idle? number seconds after which unused connections are closed; 0: never
+---@param size? integer how many unused connections are kept
 ---@return true? kept
 ---@return dqlite.Error err
 function Connection:set_keepalive(idle, size) end
 
----Under nginx: returns how often the socket was reused, 0 for a new one.
+---Under nginx: returns how often the connection was used before, 0 for a new one.
 ---@nodiscard
 ---@return integer? times
 ---@return dqlite.Error err

@@ -20,13 +20,12 @@
 ---@class dqlite.CustomLoop
 ---@field now fun(): number returns the seconds of a clock that never goes back
 ---@field sleep async fun(seconds: number): any, string?, string?
----@field connect async fun(address: string, deadline: number, hold?: fun(stream: dqlite.Stream), keeping?: table, tls?: table): dqlite.Stream?, string?, string?
+---@field connect async fun(address: string, deadline: number, hold?: fun(stream: dqlite.Stream), tls?: table): dqlite.Stream?, string?, string?
 ---@field refusal? fun(): string? returns why the caller cannot wait, or nil if it can
 ---@field start? fun(fn: async fun()) runs a function in a new coroutine
 ---@field cond? fun(on_close?: fun()): dqlite.Condition
 ---@field home? fun(): any returns the object that runs the calling coroutine, such as a controller
 ---@field is_over? fun(home: any): boolean has that object ended, so that its coroutines are never resumed?
----@field detach? fun(fn: async fun()) runs a function in a context of its own
 ---@field background? fun(fn: async fun()) runs background work, such as reading the rest of a result; the loop does not end before it
 ---@field later_finalize? fun(fn: async fun()) runs work that a finalizer cannot do itself
 ---@field speaks_tls? boolean can `connect` do TLS?

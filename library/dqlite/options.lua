@@ -113,7 +113,7 @@
 ---@field slow_query? number seconds from which on a call is reported as slow (1)
 ---@field shared_dict? string nginx: the name of a lua_shared_dict, in which workers share who leads
 ---@field pool? string nginx: connections are reused only by callers with the same name
----@field pool_size? integer nginx: how many connections to the same node and database a worker keeps
+---@field pool_size? integer nginx: how many unused connections a worker keeps
 ---@field backlog? integer nginx: how many calls wait when `pool_size` connections are in use; default: further connections are made
 ---@field tls? boolean|dqlite.TlsOptions for nodes that speak TLS
 

@@ -10,9 +10,9 @@
 ---@field create? boolean create a database that does not exist (true); otherwise one without tables is refused
 ---@field direct? boolean connect to exactly the given node
 ---@field compact_arrays? boolean return rows by position
----@field pool? string sockets are reused only with the same name
----@field pool_size? integer how many sockets to the same node and database a worker keeps
----@field backlog? integer how many calls wait when all of these are in use
+---@field pool? string connections are shared only with the same name
+---@field pool_size? integer how many unused connections a worker keeps (30)
+---@field backlog? integer a worker has no more than `pool_size` connections, and so many calls wait for one
 ---@field max_packet_size? integer largest frame in bytes
 ---@field shared_dict? string the name of a lua_shared_dict, in which workers share who leads
 ---@field array_mt? table metatable for lists of rows
@@ -40,13 +40,10 @@ local resty = {}
 ---@return resty.dqlite db
 function resty.new() end
 
----Connects to the leader, and reuses a socket that nginx has kept if there is one.
----@async
+---Selects the cluster and the database. Nothing is sent yet.
 ---@param opts resty.dqlite.ConnectOptions
 ---@return integer? ok 1
 ---@return string err
----@return integer errcode
----@return string name
 function resty:connect(opts) end
 
 ---Sets the time limit for connecting, for sending and for reading.
@@ -95,16 +92,15 @@ function resty:read_result() end
 ---@return string name such as "SQLITE_CONSTRAINT_UNIQUE"
 function resty:query(text, ...) end
 
----Gives the socket back to nginx, for the next connect to the same node and database. The object
----can connect again.
+---Ends the use of the object, which can connect again. An open transaction is rolled back.
 ---@async
----@param idle? number milliseconds after which the unused socket is closed; 0: never
----@param size? integer how many sockets are kept
+---@param idle? number milliseconds after which unused connections are closed; 0: never
+---@param size? integer how many unused connections are kept
 ---@return integer? ok 1
 ---@return string err
 function resty:set_keepalive(idle, size) end
 
----Returns how often the socket was reused; 0 for a new one.
+---Returns how many objects have used the worker's connections before; 0 while it has none.
 ---@nodiscard
 ---@return integer? times
 ---@return string err
@@ -113,11 +109,11 @@ function resty:get_reused_times() end
 ---Returns the version of the server's SQLite, such as "3.40.1".
 ---@async
 ---@nodiscard
----@return string? version nil without a connection
+---@return string? version
 ---@return string err
 function resty:server_ver() end
 
----Closes the connection.
+---Ends the use of the object, and closes its own connection if it has one.
 ---@return integer? ok 1
 ---@return string err
 function resty:close() end

@@ -236,8 +236,7 @@ end
 -- @tfield[opt] string shared_dict under nginx: the name of a lua_shared_dict, in which workers
 -- share who leads
 -- @tfield[opt] string pool under nginx: connections are reused only by callers with the same name
--- @tfield[opt] int pool_size under nginx: how many connections to the same node and database a
--- worker keeps
+-- @tfield[opt=30] int pool_size under nginx: how many unused connections a worker keeps
 -- @tfield[opt] int backlog under nginx: how many calls wait, for `timeout` at most, when
 -- `pool_size` connections are in use. Default: further connections are made
 

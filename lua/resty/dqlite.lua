@@ -8,8 +8,10 @@
 --    local rows, err, errcode, name = db:query("SELECT name FROM items WHERE id = ?", 7)
 --    db:set_keepalive(10000, 100)
 --
--- An object belongs to one request, since nginx lets no other request use its socket. The module
--- `dqlite` has more: transactions that roll back by themselves, pools and retries.
+-- An object belongs to one request. Its queries run on connections of the worker, which all
+-- requests share, and follow the leader. It has a connection of its own from BEGIN to COMMIT or
+-- ROLLBACK, and from a PRAGMA that sets something, or a temporary table, to `set_keepalive`. The
+-- module `dqlite` has more, such as transactions that roll back and run again by themselves.
 --
 -- `err` is a string of one line. `last_error` returns an error value, which tells what can be done
 -- about it.
@@ -21,9 +23,12 @@ local calls = require "dqlite.client.calls"
 local classes = require "dqlite.util.class"
 local dqlite = require "dqlite"
 local errors = require "dqlite.error"
+local keepalive = require "dqlite.pool.keepalive"
 local options = require "dqlite.config.options"
+local pool_calls = require "dqlite.pool.calls"
 local request = require "dqlite.client.request"
 local resty_options = require "resty.dqlite.options"
+local retry = require "dqlite.client.retry"
 local sql = require "dqlite.client.statement_info"
 
 local pcall, select, setmetatable, tostring, type = pcall, select, setmetatable, tostring, type
@@ -33,19 +38,19 @@ resty.__name = "resty.dqlite"
 
 local unpack = table.unpack or rawget(_G, "unpack")
 
--- The states of a connection, in the words of an error message.
+-- The states of an object, in the words of an error message.
 local NEW, CLOSED = "not initialized", "closed"
 local IDLE, SENT, READING = "nothing was sent", "a result is unread", "a result is being read"
 
 -- ---- failures ----
 
-local HERE = debug.getinfo(1, "S").short_src .. ":"
+local HERE = debug.getinfo(1, "S").short_src:gsub("%.lua$", "")
 
--- Removes the line number from a misuse error. It names a line of this file, as that of the caller
--- is not known.
+-- Removes the line number from a misuse error. It names a line of this module, as that of the
+-- caller is not known.
 local function without_line(text)
   if text:sub(1, #HERE) ~= HERE then return text end
-  return (text:sub(#HERE + 1):gsub("^%d+: ", ""))
+  return (text:sub(#HERE + 1):gsub("^[%w/.]*:%d+: ", ""))
 end
 
 -- Calls a function of the library. An error that it raises is returned.
@@ -59,15 +64,13 @@ end
 local function fail(self, err)
   local known = errors.is_error(err) and err or nil
   self.failure = known
-  if self.conn and known then request.note(self.conn, known) end
-  if self.conn and not self.conn:is_open() then self.state = CLOSED end
   if not known then return nil, err end
   return nil, tostring(err), known.code, known.name
 end
 
 -- ---- checks and settings ----
 
--- Is there no connection?
+-- Does it have to connect first?
 local function is_ended(self)
   return self.state == NEW or self.state == CLOSED
 end
@@ -83,11 +86,53 @@ local function is_milliseconds(value)
   return type(value) == "number" and value >= 0
 end
 
-local function forget(self)
+-- ---- the object's own connection ----
+
+local TRIES = 3 -- to run its first statement, if connections turn out to be lost
+
+local function limit(self, ms)
+  self.conn:set_limit(self.pool.loop.now() + ms / 1000)
+end
+
+local function take(self)
+  if self.conn then return true end
+  local conn, err = keepalive.take(self.pool, self.connect_ms / 1000)
+  self.conn, self.has_run = conn, { inserts = false, counts = false }
+  return conn, err
+end
+
+-- Gives the connection back unless it has something that others lack. If that is lost with the
+-- connection, the object is closed: later statements must not run outside of their transaction.
+local function give_if_done(self)
   local conn = self.conn
-  self.conn, self.sent = nil, nil
-  if not conn then return true end
-  return attempt(conn.close, conn)
+  local is_open = conn:is_open()
+  if self.is_bound and not is_open then self.state = CLOSED end
+  self.is_bound = is_open and (conn:in_transaction() or conn.core:is_altered())
+  if self.is_bound then return end
+  self.conn = nil
+  self.pool:give(conn)
+end
+
+-- Runs a statement on the connection, and takes one first if there is none.
+local function run_alone(self, name, ...)
+  local answer, err
+  for _ = 1, TRIES do
+    answer, err = take(self)
+    if not answer then break end
+    limit(self, self.read_ms)
+    answer, err = calls.perform(self.conn, name, ...)
+    if answer or self.is_bound or not self.conn or not retry.is_lost(err) then break end
+    give_if_done(self)
+  end
+  return answer, err
+end
+
+local function leave(self)
+  local pool, conn = self.pool, self.conn
+  self.pool, self.conn, self.is_bound, self.sent, self.state = nil, nil, false, nil, CLOSED
+  if conn then conn:close() end
+  if pool and pool.kept.is_private then pool:close(0) end
+  return true
 end
 
 -- ---- statements ----
@@ -109,11 +154,19 @@ local function name_of(self, info)
   return self.compact and "fetchall" or "fetch"
 end
 
+local function run(self, name, info, ...)
+  if self.conn or info.control or info.alters then return run_alone(self, name, info.text, ...) end
+  return pool_calls.within(self.pool, self.read_ms / 1000, name, info.text, ...)
+end
+
 -- Sends a statement and leaves the call open for `receive`. Returns false if another request has to
 -- go first.
 local function put(self, sent)
+  local ready, err = take(self)
+  if not ready then return nil, err end
   local conn, info = self.conn, sent.info
-  local ready, err = request.begin(conn, info.text, conn.channel.loop.now() + self.send_ms / 1000)
+  limit(self, self.send_ms)
+  ready, err = request.begin(conn, info.text)
   if not ready then return nil, err end
   local _, failed, is_ahead = request.put(conn, sent.name, info.text, unpack(sent, 1, sent.n))
   if is_ahead then
@@ -132,10 +185,9 @@ end
 -- Reads the answer to a statement. If it has not been sent yet, this sends it, too.
 local function receive(self, sent)
   local conn, text = self.conn, sent.info.text
-  if not self.is_put then
-    return calls.perform(conn, sent.name, text, unpack(sent, 1, sent.n))
-  end
-  conn.core:extend(conn.channel.loop.now() + self.read_ms / 1000)
+  if not self.is_put then return run(self, sent.name, sent.info, unpack(sent, 1, sent.n)) end
+  limit(self, self.read_ms)
+  conn.core:extend(conn.limit)
   return request.finish(conn,
     request.receive(conn, sent.name, text, unpack(sent, 1, sent.n)))
 end
@@ -144,6 +196,21 @@ end
 -- string, so the rest of the value would run as SQL. Other escapes would be stored as they are.
 local QUOTED_FOR_MYSQL = "the text has a backslash, which escapes nothing in SQLite:"
   .. " ngx.quote_sql_str is for MySQL. Pass the values as parameters"
+
+local OF_A_CONNECTION = "last_insert_rowid() and changes() would tell about another request here:"
+  .. " use insert_id and affected_rows of the result, or write in the same transaction first"
+
+-- Which earlier statement does one ask its connection about, by its info? "inserts" and "counts"
+-- are fields of the info on that one.
+local asks_about = setmetatable({}, {
+  __mode = "k",
+  __index = function(known, info)
+    local code = info.kind ~= "define" and info.text:gsub("'[^']*'", ""):lower() or ""
+    known[info] = code:find "%f[%w_]last_insert_rowid%s*%(" and "inserts"
+      or code:gsub("total_", ""):find "%f[%w_]changes%s*%(%s*%)" and "counts" or false
+    return known[info]
+  end,
+})
 
 local function examine(text)
   if type(text) ~= "string" then
@@ -160,6 +227,8 @@ local function check(self, text, ...)
   local info, bad = examine(text)
   if not info then return nil, bad end
   if info.problem then return nil, calls.refuse(info.problem, info.reason, info) end
+  local asked = asks_about[info]
+  if asked and not (self.is_bound and self.has_run[asked]) then return nil, OF_A_CONNECTION end
   if is_estimate(info, n, (...)) then return info, 0 end
   if n > 1 and type((...)) == "table" then
     return nil, "parameters are given one by one, or as one table"
@@ -170,8 +239,14 @@ local function check(self, text, ...)
 end
 
 -- Ends a call that has read an answer, and returns that in the form of lua-resty-mysql.
-local function finish(self, name, answer, err)
+local function finish(self, name, info, answer, err)
   if self.state == READING then self.state = IDLE end
+  if self.conn then
+    local has_run = self.has_run
+    has_run.inserts = has_run.inserts or answer and info.inserts
+    has_run.counts = has_run.counts or answer and info.counts
+    give_if_done(self)
+  end
   if answer == nil then return fail(self, err) end
   self.failure = nil
   if name ~= "execute" then return answer end
@@ -184,7 +259,10 @@ end
 -- @treturn table
 function resty.new()
   return setmetatable({
-    conn = nil, -- the connection of `dqlite`
+    pool = nil, -- of the worker (dqlite.pool.keepalive), once it is connected
+    conn = nil, -- a connection of its own
+    has_run = nil, -- `inserts`, `counts`: has a statement on it had an id, and a number of rows?
+    is_bound = false, -- has that a transaction or a setting, which later statements need?
     state = NEW,
     sent = nil, -- the statement whose answer is to be read
     is_put = false, -- false: `read_result` has yet to send it
@@ -196,31 +274,27 @@ function resty.new()
   }, resty)
 end
 
---- Connects to the leader, and reuses a socket that nginx has kept if there is one.
+--- Selects the cluster and the database. Nothing is sent yet: if no node can be reached, that is
+-- the error of a query.
 -- @tparam table opts `host` and `port`, or `path` of a unix socket: any node, which is asked who
 -- leads. Or `cluster`: a list of addresses ("10.0.0.1:9001"), some of which may be down, a store,
 -- or a dqlite.cluster. `database` ("default"). `create`: false to refuse a database without tables.
 -- `direct`: connect to exactly the given node.
--- `compact_arrays`: return rows by position. `pool_size`: how many sockets to the same node and
--- database a worker keeps. `backlog`: how many calls wait when all of these are in use. `pool`:
--- sockets are reused only with the same name. `max_packet_size`: largest frame in bytes.
+-- `compact_arrays`: return rows by position. `pool_size`: how many unused connections a worker
+-- keeps (30). `backlog`: it has no more than that in all, and so many calls wait for one. `pool`:
+-- connections are shared only with the same name. `max_packet_size`: largest frame in bytes.
 -- `shared_dict`, `array_mt`: as for dqlite.connect. `ssl`: use TLS, and verify the server's
 -- certificate unless `ssl_verify` is false. `ssl_server_name`: the name that the certificate must
 -- have. `user`, `password` and `charset` are ignored, as dqlite has no users
 -- @treturn number|nil 1
 -- @treturn string|nil the error
--- @treturn number|nil its code, if the server has sent one
 function resty:connect(opts)
-  forget(self)
+  attempt(leave, self)
   self.state = NEW
-  local where, given = resty_options.read(opts, self.connect_ms / 1000)
-  if not where then return fail(self, given) end
-  local conn, err = attempt(dqlite.connect, where, given)
-  if not conn then return fail(self, err) end
-  conn = classes.state_of(conn)
-  conn:set_timeout(self.read_ms / 1000)
+  local pool, err = attempt(resty_options.pool, opts, self.connect_ms / 1000)
+  if not pool then return fail(self, err) end
   self.compact = opts.compact_arrays or false
-  self.conn, self.state, self.failure = conn, IDLE, nil
+  self.pool, self.state, self.failure = pool, IDLE, nil
   return 1
 end
 
@@ -236,7 +310,8 @@ end
 -- including the search for the leader and all of an answer.
 -- @tparam number connect milliseconds; 0: the default
 -- @tparam number send_ms likewise
--- @tparam number read likewise, counted from the call of `read_result` or `query`
+-- @tparam number read likewise, counted from the call of `read_result` or `query`. If a query
+-- needs a new connection, that is part of it
 -- @treturn nil
 -- @treturn string|nil the error
 function resty:set_timeouts(connect, send_ms, read)
@@ -247,7 +322,6 @@ function resty:set_timeouts(connect, send_ms, read)
   self.connect_ms = connect > 0 and connect or default
   self.send_ms = send_ms > 0 and send_ms or default
   self.read_ms = read > 0 and read or default
-  if self.conn then self.conn:set_timeout(self.read_ms / 1000) end
 end
 
 --- Sets whether rows are returned by position. Only rows by name contain the names of the columns.
@@ -272,7 +346,7 @@ function resty:send_query(text, ...)
   local sent = { name = name_of(self, info), info = info, n = n, ... }
   local is_put, err = false, nil
   if info.plain then is_put, err = attempt(put, self, sent) end
-  if err then return fail(self, err) end
+  if err then return finish(self, sent.name, info, nil, err) end
   self.sent, self.is_put, self.state, self.failure = sent, is_put, SENT, nil
   return #text
 end
@@ -280,7 +354,7 @@ end
 --- Reads the answer to the statement that `send_query` has sent.
 -- @treturn table|nil the rows, by column name or by position; NULL is ngx.null. For statements
 -- without rows: `affected_rows` and `insert_id`, which are 0 if they have no meaning
--- @treturn string|nil the error. A timeout and some other errors close the connection
+-- @treturn string|nil the error. In a transaction, a timeout and some other errors close the object
 -- @treturn number|nil its code, an extended code of SQLite such as 2067
 -- @treturn string|nil its name, such as "SQLITE_CONSTRAINT_UNIQUE"
 function resty:read_result()
@@ -290,7 +364,7 @@ function resty:read_result()
   end
   local sent = self.sent
   self.sent, self.state = nil, READING
-  return finish(self, sent.name, attempt(receive, self, sent))
+  return finish(self, sent.name, sent.info, attempt(receive, self, sent))
 end
 
 --- Runs a statement.
@@ -302,58 +376,66 @@ function resty:query(text, ...)
   if not info then return fail(self, n) end
   local name = name_of(self, info)
   self.state = READING
-  if n == 0 then return finish(self, name, attempt(calls.perform, self.conn, name, info.text)) end
-  return finish(self, name, attempt(calls.perform, self.conn, name, info.text, ...))
+  if n == 0 then return finish(self, name, info, attempt(run, self, name, info)) end
+  return finish(self, name, info, attempt(run, self, name, info, ...))
 end
 
---- Gives the socket back to nginx, for the next connect to the same node and database. The object
--- is then closed, and can connect again. If a transaction is open, the socket is closed instead.
--- @tparam[opt] number idle milliseconds after which the unused socket is closed; 0: never
--- @tparam[opt] number size how many sockets are kept; only the first call for a pool sets this
+-- Gives the object's own connection back, if it has one.
+local function keep(self, idle, size)
+  keepalive.set(self.pool, idle, size)
+  local conn, kept, err = self.conn, true, nil
+  self.conn = nil
+  if conn then kept, err = keepalive.give(self.pool, conn) else keepalive.count_use(self.pool) end
+  leave(self)
+  return kept, err
+end
+
+--- Ends the use of the object, which can connect again. An open transaction is rolled back, which
+-- is an error.
+-- @tparam[opt=60000] number idle milliseconds after which unused connections are closed; 0: never
+-- @tparam[opt=30] number size how many unused connections are kept, unless `pool_size` says so
 -- @treturn number|nil 1
--- @treturn string|nil the error: "closed" if the connection has ended
+-- @treturn string|nil the error: "closed" if a transaction was lost with its connection
 function resty:set_keepalive(idle, size)
   local wrong = refusal(self, "keep the connection")
   if wrong then return fail(self, wrong) end
   if idle ~= nil and not is_milliseconds(idle) then
     return fail(self, "set_keepalive takes milliseconds")
   end
-  local conn = self.conn
-  if not conn:is_open() then return fail(self, CLOSED) end
-  local kept, err = attempt(conn.set_keepalive, conn, idle and idle / 1000, size)
+  local kept, err = attempt(keep, self, idle and idle / 1000, size)
   if not kept then return fail(self, err) end
-  self.conn, self.state, self.failure = nil, CLOSED, nil
+  self.failure = nil
   return 1
 end
 
---- Returns how often the socket was reused; 0 for a new one.
+--- Returns how many objects have used the worker's connections before, without changing a setting;
+-- 0 while it has none. No PRAGMA is ever passed on to another object.
 -- @treturn number|nil
 -- @treturn string|nil the error
 function resty:get_reused_times()
   if is_ended(self) then return fail(self, self.state) end
-  local times, err = attempt(self.conn.get_reused_times, self.conn)
-  if not times then return fail(self, err) end
-  return times
+  return self.pool.slots.size > 0 and self.pool.kept.times or 0
 end
 
 --- Returns the version of the server's SQLite, since dqlite does not report its own.
--- @treturn string|nil "3.40.1"; nil without a connection
+-- @treturn string|nil "3.40.1"
 -- @treturn string|nil the error
 function resty:server_ver()
   local wrong = refusal(self, "ask for the version")
   if wrong then return fail(self, wrong) end
-  local version, err = attempt(self.conn.fetchval, self.conn, "SELECT sqlite_version()")
-  if not version then return fail(self, err) end
-  return version
+  self.state = READING
+  local info = sql.examine "SELECT sqlite_version()"
+  return finish(self, "fetchval", info, attempt(run, self, "fetchval", info))
 end
 
---- Closes the connection. The server rolls back an open transaction.
+--- Ends the use of the object, and closes its own connection if it has one. The server rolls back
+-- an open transaction.
 -- @treturn number|nil 1
 -- @treturn string|nil the error
 function resty:close()
-  if not self.conn then return fail(self, self.state) end
-  local closed, err = forget(self)
-  self.state, self.failure = CLOSED, nil
+  if not self.pool then return fail(self, self.state) end
+  local closed, err = attempt(leave, self)
+  self.failure = nil
   if not closed then return fail(self, err) end
   return 1
 end

@@ -30,8 +30,6 @@ static void test_none(void)
   CHECK_EQ(dialog_answer(&dialog, "rows_small_last"), DQC_WANT_READ);
   CHECK_EQ(dialog_nudge(&dialog, 1), 0); /* all was answered */
   dialog_check(&dialog, 0, 0, 1);
-  CHECK_EQ(dialog_settle(&dialog), DQC_DONE);
-  CHECK_EQ(dialog_nudge(&dialog, 1), 0); /* nobody awaits what is owed */
   dqc_session_fail(&dialog.session, DQC_ECLOSED, "closed");
   CHECK_EQ(dialog_nudge(&dialog, 1), 0);
   dialog_end(&dialog);
@@ -46,7 +44,7 @@ static void test_dead(void)
   CHECK_EQ(dialog_nudge(&dialog, 5), 5);
   dqc_session_fail(&dialog.session, DQC_ETIMEOUT, "too late");
   CHECK_EQ(dialog_nudge(&dialog, 1), 0);
-  CHECK_EQ(dialog_settle(&dialog), DQC_ETIMEOUT);
+  CHECK_EQ(dialog_ask(&dialog, "LEADER"), DQC_ETIMEOUT);
   CHECK_EQ(dqc_session_pending(&dialog.session).len, 0);
   dialog_end(&dialog);
 }
@@ -64,25 +62,6 @@ static void test_not_written(void)
   dialog_check(&dialog, 2, 1, 0);
   dialog_check_written(&dialog, DIALOG_NAMES("LEADER", "INTERRUPT"));
   dialog_end(&dialog);
-}
-
-/* On a connection that is not resumed, the version word is written as
- * always. */
-static void test_greeting(void)
-{
-  struct dialog dialog;
-  dialog_begin(&dialog, &vectors);
-  CHECK_EQ(dialog_settle(&dialog), DQC_DONE);
-  CHECK_EQ(dialog_ask(&dialog, "LEADER"), DQC_DONE);
-  dialog_check_written(&dialog, DIALOG_NAMES("LEADER"));
-  dialog_end(&dialog);
-  struct dqc_session session;
-  struct dqc_message leader = make_request("LEADER");
-  talk_init(&session);
-  CHECK_EQ(dqc_session_settle(&session), DQC_DONE);
-  CHECK_EQ(dqc_session_send(&session, &leader), DQC_DONE);
-  CHECK_EQ(dqc_session_pending(&session).len, 8 + DIALOG_LEADER);
-  dqc_session_free(&session);
 }
 
 /* ---- completing the nudged bytes ---- */
@@ -114,26 +93,6 @@ static void check_send(size_t nudges, const char *owed)
   dialog_end(&dialog);
 }
 
-static void check_settle(size_t nudges, const char *owed)
-{
-  struct dialog dialog;
-  dialog_begin(&dialog, &vectors);
-  dialog_result(&dialog, nudges);
-  CHECK_EQ(dialog_settle(&dialog), DQC_DONE);
-  CHECK_EQ(dialog_settle(&dialog), DQC_DONE);
-  dialog_check_leaders(&dialog, nudges, NULL);
-  dialog_check(&dialog, 0, 0, dialog_leaders_of(nudges));
-  answer_owed(&dialog, owed);
-  dialog_check(&dialog, 0, 0, 0);
-  CHECK_EQ(dialog_ask(&dialog, "INTERRUPT"), DQC_DONE);
-  dialog_check_leaders(&dialog, nudges, "INTERRUPT");
-  CHECK_EQ(dialog_answer(&dialog, "empty_interrupt"), DQC_WANT_READ);
-  dialog_check_log(&dialog,
-                   DIALOG_NAMES("rows_small_part", "rows_small_middle",
-                                "rows_small_last", "empty_interrupt"));
-  dialog_end(&dialog);
-}
-
 /* An incomplete request has no answer yet, so any reply is unexpected. */
 static void check_nothing(size_t nudges)
 {
@@ -158,8 +117,6 @@ static void test_positions(void)
   for (size_t nudges = 0; nudges <= 2 * DIALOG_LEADER + 1; nudges++) {
     check_send(nudges, "server");
     check_send(nudges, "failure_not_leader");
-    check_settle(nudges, "server");
-    check_settle(nudges, "failure_not_leader");
     check_nothing(nudges);
   }
 }
@@ -233,8 +190,6 @@ static void test_reply_stays(void)
   CHECK(memcmp(rows.ptr, v->bytes + v->len - rows.len - 8, rows.len) == 0);
   CHECK_EQ(dqc_session_owed(&dialog.session), dialog_leaders_of(1000));
   dialog_end(&dialog);
-  CHECK_EQ(dqc_session_settle(&dialog.session), DQC_DONE);
-  CHECK_EQ(dqc_session_pending(&dialog.session).len, 0);
 }
 
 int main(void)
@@ -243,7 +198,6 @@ int main(void)
   test_none();
   test_dead();
   test_not_written();
-  test_greeting();
   test_positions();
   test_pipeline();
   test_awaits();

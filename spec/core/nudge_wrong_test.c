@@ -18,8 +18,7 @@ static void test_wrong_reply(void)
   struct dialog dialog;
   for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
     dialog_begin(&dialog, &vectors);
-    dialog_result(&dialog, 3);
-    CHECK_EQ(dialog_settle(&dialog), DQC_DONE);
+    dialog_result(&dialog, DIALOG_LEADER);
     CHECK_EQ(dialog_answer(&dialog, wrong[i]), DQC_EPROTO);
     CHECK_TEXT(dialog.session.reason,
                "the server sent a reply that does not match the request");
@@ -46,7 +45,7 @@ static void test_unreadable(void)
 
 /* After only a part of a LEADER was sent, unexpected bytes would be taken
  * for the answer to it. */
-static void check_unasked(size_t nudges, int settles)
+static void check_unasked(size_t nudges)
 {
   struct dialog dialog;
   int part = nudges < DIALOG_LEADER;
@@ -54,7 +53,7 @@ static void check_unasked(size_t nudges, int settles)
   dialog_result(&dialog, nudges);
   size_t written = dialog.written.len;
   CHECK_EQ(dqc_session_feed(&dialog.session, bytes_of("x")), DQC_DONE);
-  int rc = settles ? dialog_settle(&dialog) : dialog_ask(&dialog, "LEADER");
+  int rc = dialog_ask(&dialog, "LEADER");
   CHECK_EQ(rc, part ? DQC_EPROTO : DQC_DONE);
   if (part) CHECK_EQ(dialog.written.len, written);
   dialog_end(&dialog);
@@ -87,7 +86,7 @@ static void keep_first(int *first, int rc)
 
 /* Sends two bytes of a LEADER, then the rest. What failed must succeed the
  * second time. */
-static int nudge_or_again(struct dialog *dialog, int settles)
+static int nudge_or_again(struct dialog *dialog)
 {
   int first = DQC_DONE;
   size_t owed = dqc_session_owed(&dialog->session);
@@ -100,7 +99,7 @@ static int nudge_or_again(struct dialog *dialog, int settles)
   CHECK_EQ(dqc_session_owed(&dialog->session), owed + 1);
   for (int i = 0, rc = DQC_ENOMEM; i < 2 && rc == DQC_ENOMEM; i++) {
     size_t written = dialog->written.len;
-    rc = settles ? dialog_settle(dialog) : dialog_ask(dialog, "INTERRUPT");
+    rc = dialog_ask(dialog, "INTERRUPT");
     if (rc) CHECK_EQ(dialog->written.len, written);
     keep_first(&first, rc);
   }
@@ -118,8 +117,8 @@ static int use_nudges(struct dqc_alloc alloc)
   keep_first(&first, dialog_ask(&dialog, "QUERY_SQL"));
   if (first) CHECK_EQ(dialog_ask(&dialog, "QUERY_SQL"), DQC_DONE);
   for (int i = 0; i < 40; i++) {
-    keep_first(&first, nudge_or_again(&dialog, i % 2));
-    requests += i % 2 ? 1 : 2;
+    keep_first(&first, nudge_or_again(&dialog));
+    requests += 2;
   }
   CHECK_EQ(dialog.written.len, DIALOG_QUERY + (requests - 1) * DIALOG_LEADER);
   dialog_check(&dialog, requests - 40, 1, 40);
@@ -148,22 +147,6 @@ static void end_failing(struct dialog *dialog, struct failing *failing,
   dqc_buf_init(&dialog->session.out, usual);
 }
 
-static void test_not_settled(void)
-{
-  struct failing failing;
-  struct dialog dialog;
-  dialog_begin(&dialog, &vectors);
-  dialog_result(&dialog, 9);
-  struct dqc_alloc usual = begin_failing(&dialog, &failing, 1);
-  CHECK_EQ(dialog_settle(&dialog), DQC_ENOMEM);
-  CHECK_EQ(dialog.session.status, 0);
-  dialog_check(&dialog, 0, 0, 1);
-  CHECK_EQ(dialog_settle(&dialog), DQC_DONE);
-  dialog_check_leaders(&dialog, 9, NULL);
-  end_failing(&dialog, &failing, usual);
-  dialog_end(&dialog);
-}
-
 /* There is room for the rest of the LEADER, but not for the request after
  * it: neither may be added. */
 static void test_half_sent(void)
@@ -181,8 +164,8 @@ static void test_half_sent(void)
   CHECK_EQ(dqc_session_send(&dialog.session, &large), DQC_ENOMEM);
   CHECK_EQ(dqc_session_pending(&dialog.session).len, 0);
   dialog_check(&dialog, 0, 0, 1);
-  CHECK_EQ(dialog_settle(&dialog), DQC_DONE);
-  dialog_check_leaders(&dialog, 9, NULL);
+  CHECK_EQ(dialog_ask(&dialog, "LEADER"), DQC_DONE);
+  dialog_check_leaders(&dialog, 9, "LEADER");
   end_failing(&dialog, &failing, usual);
   dialog_end(&dialog);
 }
@@ -193,12 +176,10 @@ int main(void)
   test_wrong_reply();
   test_unreadable();
   for (size_t nudges = 1; nudges <= 2 * DIALOG_LEADER; nudges++) {
-    check_unasked(nudges, 0);
-    check_unasked(nudges, 1);
+    check_unasked(nudges);
   }
   test_refused();
   failing_run("nudges", 3, use_nudges);
-  test_not_settled();
   test_half_sent();
   vectors_free(&vectors);
   return check_done();

@@ -195,8 +195,6 @@ static void write_nudges(const struct vectors *vectors)
   struct dqc_bytes bytes = bytes_from(stream.s, stream.len);
   write_session_seed("nudges_part", requests, 3, bytes);
   write_session_seed("nudges_request", requests, 4, bytes);
-  requests[3] = 240;
-  write_session_seed("nudges_settled", requests, 4, bytes);
   text_free(&stream);
 }
 

@@ -18,11 +18,9 @@
 
 #define REQUESTS_MAX 15
 #define CUTS_MAX 31
-/* Numbers that are not requests: they nudge 1 to 16 bytes, or complete the
- * nudged request. */
+/* Numbers that are not requests: they nudge 1 to 16 bytes. */
 #define NUDGE_FIRST 224
-#define SETTLE_FIRST 240
-#define SETTLE_LAST 247
+#define NUDGE_LAST 239
 
 #define MEMORY_MORE ((size_t)1024 * 1024)
 
@@ -165,22 +163,10 @@ static void nudge(struct run *run, size_t n)
   check_awaits(session, 1);
 }
 
-static void settle(struct run *run)
-{
-  struct dqc_session *session = &run->session;
-  size_t outstanding = dqc_session_outstanding(session);
-  size_t owed = dqc_session_owed(session);
-  HOLDS(dqc_session_settle(session) == session->status);
-  HOLDS(dqc_session_outstanding(session) == outstanding);
-  HOLDS(dqc_session_owed(session) == owed);
-}
-
 static void act(struct run *run, uint8_t number)
 {
-  if (number >= NUDGE_FIRST && number < SETTLE_FIRST) {
+  if (number >= NUDGE_FIRST && number <= NUDGE_LAST) {
     nudge(run, (size_t)number - NUDGE_FIRST + 1);
-  } else if (number >= SETTLE_FIRST && number <= SETTLE_LAST) {
-    settle(run);
   } else {
     send_request(&run->session, number);
     let_leave(run, number);
@@ -334,7 +320,6 @@ static void check_dead(struct dqc_session *session)
   HOLDS(reason != NULL && status < 0);
   HOLDS(dqc_session_send(session, &leader) == status);
   HOLDS(dqc_session_feed(session, bytes_of("x")) == status);
-  HOLDS(dqc_session_settle(session) == status);
   HOLDS(dqc_session_nudge(session).len == 0);
   HOLDS(dqc_session_next(session, &reply) == status);
   dqc_session_fail(session, DQC_ECLOSED, "later");

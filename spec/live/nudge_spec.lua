@@ -92,17 +92,6 @@ function Talk:numbers(n)
   return self:check_numbers(n)
 end
 
--- Leaves the connection as a pool of connections needs it.
-function Talk:settle()
-  if self.session:settle() > 0 then write(self, self.session:take()) end
-  while self.session:owed() > 0 do
-    assert.is_nil(self.session:next())
-    if self.session:owed() > 0 then read(self) end
-  end
-  assert.equal(0, self.session:outstanding())
-  assert.equal(0, self.session:pending())
-end
-
 -- ---- the specs ----
 
 describe("an acknowledging byte", function()
@@ -152,7 +141,6 @@ describe("an acknowledging byte", function()
       for n = 100, 500, 100 do talk:check_numbers(n) end
     end
     assert.is_true(talk.nudged > 0)
-    talk:settle()
     assert.equal(1, talk:numbers(1))
   end)
 
@@ -168,17 +156,6 @@ describe("an acknowledging byte", function()
     talk:run "COMMIT"
     assert.is_true(talk.nudged > 0)
     assert.equal(10, other:fetchval "SELECT count(*) FROM t")
-  end)
-
-  it("is completed so that another session can continue", function()
-    for _ = 1, 20 do
-      talk:numbers(150)
-      talk:settle()
-      talk.session = core.session(2 ^ 20)
-      talk.session:resume(true)
-    end
-    assert.is_true(talk.nudged > 0)
-    assert.equal(1, talk:numbers(1))
   end)
 
   it("is not for guarded nodes, which do not wait", function()

@@ -38,7 +38,7 @@ describe("a request whose connection has failed in both directions", function()
         end
       end)
     end)
-    small.cluster:hint(dead) -- as a follower does that does not know of its death yet
+    small.cluster:found(dead) -- as if its death were not known yet
     local seconds, value, failed = elapsed(function() return small:fetchval "SELECT 7" end)
     return rows, err, seconds, value, failed]]
 

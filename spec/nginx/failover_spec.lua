@@ -143,7 +143,7 @@ describe("a leader that goes", function()
       leader.proxy:black_hole()
       local _, err = worker "return kept.cluster:connect { timeout = 0.2 }"
       leader.proxy:pass()
-      assert.equal("timeout", err.kind)
+      assert.equal("no_leader", err.kind)
       assert.matches(leader.address, err.text, 1, true)
       three:settle()
     end)

@@ -1,5 +1,5 @@
--- Connections that nginx keeps from one request to the next, counted by a proxy in front of a real
--- node.
+-- Connections that a worker keeps from one request to the next, counted by a proxy in front of a
+-- real node.
 local cluster = require "spec.support.cluster"
 local eventually = require "spec.support.eventually"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
@@ -14,7 +14,7 @@ local LEAVE = [[
   if ngx.var.arg_how == "fails" then error "as asked" end
   if ngx.var.arg_how == "exits" then ngx.exit(204) end]]
 
-describe("a connection that nginx keeps", function()
+describe("a connection that a worker keeps", function()
   local server, front, conn, inside
   local databases = 0
 
@@ -29,6 +29,7 @@ describe("a connection that nginx keeps", function()
     for _, pid in ipairs(server:workers()) do -- a worker's pool starts with its second request
       local way = server:connection(pid)
       for _ = 1, 2 do nginx_cluster.inside(server, way) "assert(pool:ping())" end
+      nginx_cluster.inside(server, way) "pool.own.min_size = 0" -- it makes none that are counted
       way:close()
     end
   end)
@@ -152,26 +153,30 @@ describe("a connection that nginx keeps", function()
       return kept, err, raised, times, count]]):format(body))
   end
 
-  local REFUSED = {
-    { "a transaction", "assert(conn:begin()) assert(conn:execute 'INSERT INTO t VALUES (1)')",
-      "a transaction is open" },
-    { "a BEGIN as text", "assert(conn:execute 'BEGIN')", "a transaction is open" },
-    { "rows", "for _ in conn:rows [=[WITH RECURSIVE c(x) AS (VALUES(1) UNION ALL SELECT x + 1"
-      .. " FROM c WHERE x < 9000) SELECT x, hex(zeroblob(50)) FROM c]=] do break end",
-      "a result was not read to its end" },
-    { "a prepared statement", "local s = assert(conn:prepare 'SELECT 1') s:fetchval()",
-      "a prepared statement is open" },
-    { "a setting", "assert(conn:execute 'PRAGMA foreign_keys = 0')",
-      "a PRAGMA or a temporary table has changed it" },
-  }
-  for _, each in ipairs(REFUSED) do
-    it("is closed instead with " .. each[1] .. " left on it", function()
-      local kept, err, raised, times, count = given(each[2])
+  for what, body in pairs {
+    ["a transaction"] = "assert(conn:begin()) assert(conn:execute 'INSERT INTO t VALUES (1)')",
+    ["a BEGIN as text"] = "assert(conn:script 'BEGIN; INSERT INTO t VALUES (1)')",
+  } do
+    it("is rolled back with an error if " .. what .. " is left on it", function()
+      local kept, err, raised, _, count = given(body)
       assert.is_nil(kept)
       assert.equal("closed", err.kind)
-      assert.matches(each[3], err.message, 1, true)
+      assert.matches("a transaction is open", err.message, 1, true)
       assert.matches("^inside:%d+: ", raised)
-      assert.same({ 0, 0 }, { times, count })
+      assert.equal(0, count)
+    end)
+  end
+
+  for what, each in pairs {
+    rows = { 1, "for _ in conn:rows [=[WITH RECURSIVE c(x) AS (VALUES(1) UNION ALL SELECT x + 1"
+      .. " FROM c WHERE x < 9000) SELECT x, hex(zeroblob(50)) FROM c]=] do break end" },
+    ["a prepared statement"] = { 1, "local s = assert(conn:prepare 'SELECT 1') s:fetchval()" },
+    ["a setting"] = { 0, "assert(conn:execute 'PRAGMA foreign_keys = 0')" },
+  } do
+    it("is cleaned or closed with " .. what .. " left on it", function()
+      local kept, _, raised, times, count = given(each[2])
+      assert.same({ true, each[1], 0 }, { kept, times, count })
+      assert.matches("^inside:%d+: ", raised)
     end)
   end
 
@@ -218,15 +223,101 @@ describe("a connection that nginx keeps", function()
       return state, times, value, is_open]] })
   end)
 
-  it("is closed at once if its statements cannot be closed", function()
-    local err, is_open = inside [[
-      own.max_result_bytes = 40
+  it("has the options of its latest user", function()
+    assert.same({ "none", 1, "nil" }, { inside [[
+      own.null, own.timeout = "none", 3
       local conn = assert(connect())
-      assert(conn:prepare "SELECT 1"):close()
-      local _, err = conn:set_keepalive()
-      return err, require "dqlite.util.class".state_of(conn).channel:is_open()]]
-    assert.equal("policy", err.kind)
-    assert.is_false(is_open)
+      local first = conn:fetchone "SELECT NULL AS a".a
+      assert(conn:set_keepalive())
+      own.null, own.timeout = nil, 4
+      conn = assert(connect())
+      return first, conn:get_reused_times(), tostring(conn:fetchone "SELECT NULL AS a".a)]] })
+  end)
+
+  it("goes only to callers with the same functions", function()
+    local TIMES = [[
+      kept.translate = kept.translate or function() end
+      own.translate = %s
+      local conn = assert(connect())
+      local times = conn:get_reused_times()
+      assert(conn:set_keepalive())
+      return times]]
+    inside(TIMES:format "kept.translate")
+    local times = inside(TIMES:format "kept.translate")
+    assert.equal(times + 1, inside(TIMES:format "kept.translate"))
+    assert.equal(0, inside(TIMES:format "function() end"))
+  end)
+
+  for what, code in pairs {
+    ["a function"] = "own.translate = function() end assert(assert(connect()):set_keepalive())",
+    ["a cluster"] = [[local cluster = assert(dqlite.cluster(where))
+      for _ = 1, 2 do assert(assert(cluster:connect()):set_keepalive()) end]],
+    ["a store"] = [[assert(db:connect { cluster = dqlite.store.memory(where) })
+      assert(db:query "SELECT 1" and db:close())]],
+    ["a metatable"] = [[assert(db:connect { cluster = where, array_mt = {} })
+      assert(db:query "SELECT 1" and db:set_keepalive())]],
+  } do
+    it(("is not kept for %s that each request makes anew"):format(what), function()
+      for _ = 1, 10 do inside("local db = require 'resty.dqlite':new() " .. code) end
+      eventually("they are closed", function() return front:open_count() == 0 end, 3)
+    end)
+  end
+
+  it("is one of as many as are needed, of which only some are kept", function()
+    inside [[
+      local conns = {}
+      for i = 1, 40 do conns[i] = assert(connect()) end
+      for i = 1, 40 do assert(conns[i]:set_keepalive(10, 3)) end]]
+    eventually("three are left", function() return front:open_count() == 3 end, 3)
+  end)
+
+  it("is closed soon after a request that has left it open", function()
+    local most = 0
+    for _ = 1, 200 do
+      inside "assert(assert(connect()):ping()) ngx.sleep(0.001)"
+      most = math.max(most, front:open_count())
+    end
+    assert.is_true(most < 30, most)
+    inside "kept.conn = assert(connect()) kept.raw = assert(dqlite.session.connect(where[1]))"
+    eventually("all are closed", function() return front:open_count() == 0 end, 3)
+    assert.equal("closed", inside "return select(2, kept.conn:fetchval 'SELECT 1')".kind)
+  end)
+
+  it("reads no more rows than the program takes", function()
+    local grown, rows = inside [[
+      local conn, rows, grown = assert(connect()), 0, nil
+      collectgarbage()
+      local before = collectgarbage "count"
+      for _ in conn:rows [=[WITH RECURSIVE c(x) AS (VALUES(1) UNION ALL SELECT x + 1 FROM c
+        WHERE x < 10000) SELECT hex(zeroblob(1000)) FROM c]=] do
+        rows = rows + 1
+        if rows == 1 then
+          ngx.sleep(0.5)
+          collectgarbage()
+          grown = collectgarbage "count" - before
+        end
+      end
+      conn:close()
+      return grown, rows]]
+    assert.equal(10000, rows)
+    assert.is_true(grown < 1024, grown)
+  end)
+
+  it("is not one that the program dials itself, which belongs to the request", function()
+    assert.equal(7, inside [[
+      function own.dial(address)
+        local sock, stream = ngx.socket.tcp(), {}
+        assert(sock:connect(address:match "^(.*):(%d+)$"))
+        function stream.recv(_, session) session:feed(assert(sock:receiveany(4096))) return true end
+        function stream.send(_, session) return assert(sock:send(session:take())) and true end
+        function stream.alive() return true end
+        function stream.close() sock:close() end
+        return stream
+      end
+      local conn = assert(connect())
+      local value = conn:fetchval "SELECT 7"
+      conn:close()
+      return value]])
   end)
 
   it("is not kept after a timeout, or when the node is gone", function()
@@ -274,45 +365,6 @@ describe("a connection that nginx keeps", function()
     local answer, err, released, value = pending.results()
     assert.same({ "closed", true, 7 }, { err, released, value })
     assert.is_nil(answer)
-  end)
-
-  it("cannot be used in another request, which gets an error", function()
-    inside [[
-      kept.conn = assert(connect())
-      assert(kept.conn:ping())]]
-    local call, after = inside [[
-      return raises(function() kept.conn:fetchval "SELECT 1" end), pool:fetchval "SELECT 7"]]
-    assert.matches("^inside:1: .*belongs to another request", call)
-    assert.equal(7, after)
-    inside [[
-      kept.conn = assert(connect())
-      assert(kept.conn:ping())]]
-    -- nginx may use the same memory for both requests. Then the connection just looks closed.
-    local ok, answer, err, value = inside [[
-      local ok, answer, err = pcall(kept.conn.set_keepalive, kept.conn)
-      return ok, tostring(answer), err and err.kind, pool:fetchval "SELECT 7"]]
-    if ok then
-      assert.same({ "nil", "closed" }, { answer, err })
-    else
-      assert.matches("belongs to another request", answer)
-    end
-    assert.equal(7, value)
-  end)
-
-  it("cannot be used in a timer either", function()
-    local ok, text, after = inside [[
-      local conn, result = assert(connect()), nil
-      assert(conn:ping())
-      assert(ngx.timer.at(0, function()
-        result = { pcall(conn.fetchval, conn, "SELECT 1") }
-      end))
-      while not result do ngx.sleep(0.001) end
-      local _, err = conn:fetchval "SELECT 1"
-      conn:close()
-      return result[1], tostring(result[2]), err and err.kind]]
-    assert.is_false(ok)
-    assert.matches("belongs to another request", text)
-    assert.equal("closed", after)
   end)
 
   it("refuses invalid options", function()
@@ -405,6 +457,7 @@ describe("a connection that nginx keeps", function()
       db:set_timeout(700)
       local ok, err = db:connect { cluster = cluster, database = own.database, pool = "few",
         pool_size = 1, backlog = 5 }
+      ok = ok and db:query "PRAGMA cache_size = 100"
       return ok and db, ok or db:last_error() ]], "set_keepalive" },
   } do
     local take, give = way[1], way[2]
@@ -427,7 +480,7 @@ describe("a connection that nginx keeps", function()
       assert.equal("pool", failed.kind, failed.text)
       assert.is_true(failed.retryable)
       assert.is_true(seconds >= 0.69 and seconds < 2, seconds)
-      assert.equal(whose == "of a pool" and "pool_wait" or "", events)
+      assert.equal("pool_wait", events)
       assert.equal(1, rows)
     end)
   end

@@ -27,6 +27,17 @@ describe("a pool under load", function()
             { mode = "deferred" })
           if value ~= 7 then ngx.log(ngx.ERR, tostring(err)) ngx.exit(500) end
           ngx.print "right"]],
+        ["= /resty"] = [[
+          local db = require "resty.dqlite":new()
+          assert(db:connect { cluster = require "spec_where" })
+          local is_own = math.random(4) == 1
+          if is_own then assert(db:query "BEGIN DEFERRED") end
+          assert(assert(db:query("SELECT a FROM t WHERE a = ?", 7))[1].a == 7)
+          if is_own then assert(db:query "COMMIT") end
+          assert(db:set_keepalive(0))
+          local conn = assert(require "dqlite".connect(require "spec_where"))
+          assert(conn:fetchval "SELECT 7" == 7 and conn:set_keepalive(0, 64))
+          ngx.print "right"]],
       },
       lua = { spec_pool = "return require 'dqlite'.create_pool(require 'spec_where')" },
     })
@@ -59,7 +70,7 @@ describe("a pool under load", function()
   end
 
   it("needs no more memory after many requests than after some", function()
-    for _, path in ipairs { "/read", "/mixed" } do
+    for _, path in ipairs { "/read", "/mixed", "/resty" } do
       load_for(path, 1)()
       local before, count = memory(), 0
       while count < REQUESTS / 2 do
@@ -75,9 +86,12 @@ describe("a pool under load", function()
   it("gives each request its answer during reloads, and old workers end", function()
     -- nginx may close an idle connection just when its client sends the next request
     local finish = load_for("/read", 4, "-H 'Connection: close'")
+    local finish_resty = load_for("/resty", 4, "-H 'Connection: close'")
     for _ = 1, 3 do server:reload() end
-    local count, is_right, text = finish()
-    assert.is_true(is_right and count > 0, text)
+    for _, each in ipairs { finish, finish_resty } do
+      local count, is_right, text = each()
+      assert.is_true(is_right and count > 0, text)
+    end
     eventually("old workers have ended", function() return #server:processes() == 1 end)
   end)
 

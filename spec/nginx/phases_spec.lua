@@ -8,8 +8,20 @@ local tls = require "spec.support.tls"
 -- printed, the outcome is read afterwards.
 local function try(phase, call)
   return ([[%s_by_lua_block { require "spec_try"("%s", function(dqlite, pool) return %s end) }]])
-    :format(phase, phase, call or "pool:fetchval 'SELECT 1 + 1'")
+    :format(phase, phase, call or "require 'spec_all'(dqlite, pool)")
 end
+
+-- Asks in each way. Returns 2 if all of them work.
+local ALL = [[
+  return function(dqlite, pool)
+    local value, where = pool:fetchval "SELECT 1 + 1", require "spec_where"
+    local conn, db = assert(dqlite.connect(where)), require "resty.dqlite":new()
+    assert(conn:ping() and conn:set_keepalive())
+    assert(db:connect { cluster = where })
+    for _, text in ipairs { "SELECT 1", "BEGIN", "COMMIT" } do assert(db:query(text)) end
+    assert(db:set_keepalive())
+    return value
+  end]]
 
 local TRY = [[
   local dqlite = require "dqlite"
@@ -91,7 +103,7 @@ local HTTP = ([[
       return value
     end)
     ngx.timer.at(0, function()
-      require "spec_try"("timer", function(_, pool) return pool:fetchval "SELECT 2" end)
+      require "spec_try"("timer", require "spec_all")
     end)
   }
   exit_worker_by_lua_block {
@@ -130,6 +142,7 @@ describe("a call", function()
     server = nginx_cluster.start_inside(one, {
       server = LOCATIONS .. to_tls, http = HTTP .. tls_server(made.dir),
       lua = {
+        spec_all = ALL,
         spec_try = TRY,
         spec_pool = "return assert(require 'dqlite'.create_pool(require 'spec_where'))",
       },

@@ -123,6 +123,7 @@ describe("a pool in a worker of nginx", function()
     start()
     inside [[
       local worker = require "dqlite.loop.nginx_worker"
+      assert(pool:ping()) -- finalizers are needed while there are connections
       for _ = 1, 10 do
         for _ = 1, 100 do worker.start(function() end) end
         ngx.sleep(0.05)

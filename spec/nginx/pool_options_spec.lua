@@ -1,4 +1,4 @@
--- The options of dqlite.connect for connections that nginx keeps: `pool`, `pool_size`, `backlog`.
+-- The options of dqlite.connect for what a worker keeps: `pool`, `pool_size`, `backlog`.
 
 local cluster = require "spec.support.cluster"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
@@ -51,6 +51,7 @@ describe("under nginx", function()
           ngx.say(select(2, pcall(require "dqlite".create_pool, "a:1", { pool_size = 1 })))]],
       },
     }))
+    assert(server:get "/kept") -- the connections of a worker's first request end with it
   end)
   teardown(nginx_cluster.stop_all)
 

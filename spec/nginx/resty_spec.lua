@@ -220,10 +220,11 @@ describe("resty.dqlite, on one node,", function()
       assert.truthy(got[2]:find("Pass the values as parameters", 1, true))
     end)
 
-    it("may come from connect", function()
+    it("may come from connect, or from the first query", function()
       local got = run [[
         db = resty:new()
-        local none, err = db:connect { host = "127.0.0.1", port = 1 }
+        assert(db:connect { host = "127.0.0.1", port = 1 })
+        local none, err = db:query "SELECT 1"
         local kind = db:last_error().kind
         local function refused(opts) return select(2, db:connect(opts)) end
         return none, err, kind, refused(), refused { host = "127.0.0.1" },
@@ -281,17 +282,71 @@ describe("resty.dqlite, on one node,", function()
         return answer, other]])
     end)
 
-    it("in another request than the one that has connected are refused", function()
+  end)
+
+  describe("a connection of its own", function()
+    local function in_use(code)
+      return run(([[
+        db = support.open { pool = "own" }
+        local seen = {}
+        for _, text in ipairs { %s } do
+          assert(db:query(text))
+          seen[#seen + 1] = db.pool:stats().in_use
+        end
+        local pool = db.pool
+        assert(db:set_keepalive())
+        return table.concat(seen, " "), pool:stats().in_use]]):format(code))
+    end
+
+    it("is taken from BEGIN to the end of the transaction", function()
+      assert.same({ "0 1 1 0 1 1 0 0", "0" }, in_use [["DELETE FROM left WHERE 0", "BEGIN",
+        "SELECT 1", "COMMIT", "SAVEPOINT a", "ROLLBACK TO a", "ROLLBACK", "PRAGMA table_info(t)"]])
+    end)
+
+    it("is taken from a setting or a temporary table on, which nobody else gets", function()
+      assert.same({ "1 1 1", "0" }, in_use [["PRAGMA cache_size = 77", "BEGIN", "COMMIT"]])
+      assert.same({ "1 1", "0" }, in_use [["CREATE TEMP TABLE mine (a)", "SELECT a FROM mine"]])
+      assert.same({ '[{"cache_size":-2000}]', "nil" }, run [[
+        db = support.open { pool = "own" }
+        return db:query "PRAGMA cache_size", (db:query "SELECT a FROM mine")]])
+    end)
+
+    it("is needed for functions that tell about earlier statements", function()
       local got = run [[
-        require "spec_shared".db = support.open()
-        return "kept"]]
-      assert.same({ "kept" }, got)
-      got = run [[
-        local shared = require "spec_shared".db
-        local rows, err = shared:query "SELECT 1"
-        return rows, err, select(2, shared:set_keepalive())]]
-      assert.truthy(got[2]:find "^closed: " or got[2]:find("another request", 1, true))
-      assert.same({ "nil", "closed" }, { got[1], got[3] })
+        db = support.open()
+        local _, id = db:query "SELECT LAST_INSERT_ROWID()"
+        local _, changes = db:query "SELECT changes ( )"
+        assert(db:query "SELECT 'save_changes() and last_insert_rowid()'")
+        assert(db:query "BEGIN")
+        assert(not db:query "SELECT last_insert_rowid()") -- it is still that of another user
+        local put = assert(db:query "INSERT INTO t (name) VALUES ('c')")
+        local same = db:query "SELECT last_insert_rowid() AS id"[1].id == put.insert_id
+        assert(db:query "ROLLBACK")
+        return id, changes, same]]
+      assert.matches("use insert_id and affected_rows", got[1])
+      assert.same({ got[1], "true" }, { got[2], got[3] })
+    end)
+
+    it("closes the object if it is lost: nothing runs outside of its transaction", function()
+      assert.same({ "nil", "closed", "closed", "0" }, run [[
+        db = support.open()
+        assert(db:query "BEGIN")
+        db.conn.channel:fail("closed", "as the spec wants")
+        local lost = db:query "INSERT INTO left VALUES ('lost')"
+        local _, again = db:query "INSERT INTO left VALUES ('lost')"
+        local rows = support.open():query "SELECT 1 FROM left WHERE n = 'lost'"
+        return lost, again, select(2, db:set_keepalive()), #rows]])
+    end)
+
+    it("is not waited for, however many objects have one", function()
+      assert.same({ "50", "1" }, run [[
+        for _ = 1, 50 do
+          db = support.open { pool = "many", pool_size = 2 }
+          assert(db:query "PRAGMA cache_size = 77")
+          require "spec_shared"[db] = true
+        end
+        local rows = support.open { pool = "many", pool_size = 2 }:query "SELECT 1"
+        return db.pool:stats().in_use, #rows]])
     end)
   end)
 
@@ -356,6 +411,7 @@ describe("resty.dqlite, on one node,", function()
     it("leaves an object that can connect again", function()
       assert.same({ "1", '[{"n":2}]' }, run [[
         db = support.open { pool = "again" }
+        assert(db:query "SELECT 1")
         assert(db:set_keepalive(0))
         assert(db:connect(support.at { pool = "again" }))
         return db:get_reused_times(), (db:query "SELECT 2 AS n")]])
@@ -372,11 +428,12 @@ describe("resty.dqlite, on one node,", function()
     it("closes the socket after so many milliseconds", function()
       assert.same({ "1", "0" }, run [[
         db = support.open { pool = "brief" }
+        assert(db:query "SELECT 1")
         assert(db:set_keepalive(60000))
         db = support.open { pool = "brief" }
         local kept = db:get_reused_times()
         assert(db:set_keepalive(20))
-        ngx.sleep(0.2)
+        ngx.sleep(0.6)
         db = support.open { pool = "brief" }
         return kept, db:get_reused_times()]])
     end)
@@ -399,7 +456,9 @@ describe("resty.dqlite, on one node,", function()
     it("limits the number of connections with pool_size and backlog", function()
       local got = run [[
         db = support.open { pool_size = 1, backlog = 0 }
-        local other, err = resty:new():connect(support.at { pool_size = 1, backlog = 0 })
+        assert(db:query "BEGIN")
+        local other, err = support.open { pool_size = 1, backlog = 0 }:query "SELECT 1"
+        assert(db:query "COMMIT")
         return other, err, db:set_keepalive()]]
       assert.truthy(got[2]:find "^pool: ")
       assert.same({ "nil", "1" }, { got[1], got[3] })
@@ -435,7 +494,7 @@ describe("resty.dqlite, on one node,", function()
       members:wait_for_leader()
     end)
 
-    it("the read timeout ends a query, and the connection is closed", function()
+    it("the read timeout ends a query", function()
       local got = run [[
         local now = require "dqlite.core".now
         db = support.open { pool = "hangs" }
@@ -444,13 +503,12 @@ describe("resty.dqlite, on one node,", function()
         local res, err, errcode = db:query "INSERT INTO left VALUES (2)"
         local took, known = now() - began, db:last_error()
         return res, err, errcode, took, known.kind, known.ambiguous, known.retryable,
-          (db:get_reused_times()), select(2, db:set_keepalive()), db:close()]]
+          db:close()]]
       assert.truthy(got[2]:find "^timeout: ")
       local took = tonumber(got[4])
       assert.is_true(took >= 0.3 and took < 1.5, got[4])
       got[2], got[4] = "text", "took"
-      assert.same({ "nil", "text", "nil", "took", "timeout", "true", "false", "nil", "closed",
-        "1" }, got)
+      assert.same({ "nil", "text", "nil", "took", "timeout", "true", "false", "1" }, got)
     end)
 
     it("the timeout set by set_timeout ends connecting", function()
@@ -459,9 +517,10 @@ describe("resty.dqlite, on one node,", function()
         db = resty:new()
         db:set_timeout(250)
         local began = now()
-        local ok, err = db:connect(support.at { pool = "never used before" })
+        assert(db:connect(support.at { pool = "never used before" }))
+        local ok, err = db:query "SELECT 1"
         return ok, err, now() - began, db:last_error().retryable]]
-      assert.truthy(got[2]:find "^timeout: ")
+      assert.truthy(got[2]:find("no answer", 1, true), got[2])
       local took = tonumber(got[3])
       assert.is_true(took >= 0.25 and took < 1.5, got[3])
       assert.same({ "nil", "true" }, { got[1], got[4] })
@@ -486,14 +545,15 @@ describe("resty.dqlite, on a cluster,", function()
   end)
   teardown(nginx_cluster.stop_all)
 
-  it("finds the leader from each node, and keeps the leader's socket", function()
+  it("finds the leader from each node", function()
     for i = 1, 3 do
-      assert.same({ members:leader().address, tostring(i - 1) }, run(([[
+      assert.same({ members:leader().address }, run(([[
         db = resty:new()
         assert(db:connect(support.at({}, %d)))
-        local address, times = db.conn.address, db:get_reused_times()
-        assert(db:set_keepalive(10000))
-        return address, times]]):format(i)))
+        assert(db:query "BEGIN")
+        local address = db.conn.address
+        db:close()
+        return address]]):format(i)))
     end
   end)
 
@@ -505,28 +565,20 @@ describe("resty.dqlite, on a cluster,", function()
       local host, port = ("%s"):match "^(.*):(%%d+)$"
       local res, err, errcode = db:connect { host = host, port = tonumber(port), direct = true }
       if res then res, err, errcode = db:query "SELECT 1" end
-      return res, err, errcode, db:last_error().kind, select(2, db:set_keepalive())]])
+      return res, err, errcode, db:last_error().kind]])
       :format(follower))
     assert.same({ "nil", "not_leader" }, { got[1], got[4] })
-    assert.is_true(got[5] == "closed" or got[5] == "not initialized")
     assert.truthy(got[3]:find "^%d+$")
   end)
 
-  it("continues with the remaining nodes of a list", function()
-    local code = [[
+  it("follows the leader, also between two queries", function()
+    run [[
       db = resty:new()
-      db:set_timeout(10000)
-      local ok, err = db:connect { cluster = support.where }
-      if not ok then return err end
-      assert(db:query "CREATE TABLE IF NOT EXISTS t (n)")
-      local address = db.conn.address
-      db:set_keepalive()
-      return address]]
-    local before = members:leader()
-    assert.same({ before.address }, run(code))
-    before:kill()
-    local after = run(code)[1]
-    assert.not_equal(before.address, after)
-    assert.equal(members:wait_for_leader(before).address, after)
+      assert(db:connect { cluster = support.where })
+      assert(db:query "CREATE TABLE t (n)")
+      require "spec_shared".db = db]]
+    members:leader():kill()
+    assert.same({ "1" }, run [[
+      return assert(require "spec_shared".db:query "INSERT INTO t VALUES (1)").affected_rows]])
   end)
 end)

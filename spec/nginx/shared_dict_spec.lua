@@ -8,6 +8,9 @@ describe("the workers' shared knowledge of the leader", function()
 
   setup(function()
     three = cluster.start { cuttable = true }
+    local first = three:leader() -- a search would begin there anyway
+    assert(require "dqlite".cluster(three:addresses()):transfer(three.nodes[3].id))
+    three:wait_for_leader(first)
     server = nginx_cluster.start_inside(three, {
       http = "lua_shared_dict leaders 1m;",
       lua = { spec_shared = [[

@@ -86,24 +86,18 @@ local function given()
     scratch.read(made:path "client"), scratch.read(made:key_path "client"))
 end
 
-local function location_with(protocol)
-  return ("location = /%s { lua_ssl_protocols %s; content_by_lua_block { %s } }"):format(
-    protocol, protocol, RUN)
-end
-
-local function start_nginx()
+local function start_nginx(more)
   return nginx.start {
     workers = 1,
-    http = ("lua_ssl_trusted_certificate %s; init_by_lua_block { require 'spec_start' }"):format(
-      made:path "ca"),
+    http = ("lua_ssl_trusted_certificate %s; init_by_lua_block { require 'spec_start' } %s")
+      :format(made:path "ca", more or ""),
     locations = { ["= /run"] = RUN },
-    server = location_with "TLSv1.2" .. location_with "TLSv1.3",
     lua = { spec_given = given(), spec_helpers = HELPERS, spec_start = AT_START },
   }
 end
 
-local function run(source, path)
-  local answer = assert(server:post(path or "/run", source))
+local function run(source, other)
+  local answer = assert((other or server):post("/run", source))
   assert.equal(200, answer.status)
   return answer.body
 end
@@ -177,10 +171,9 @@ describe("TLS under nginx", function()
         local opts = { host = host, port = tonumber(port), ssl = true, direct = true }
         for key, value in pairs(more) do opts[key] = value end
         local db = require "resty.dqlite":new()
-        local ok, err = db:connect(opts)
-        if not ok then return nil, err end
-        local rows = assert(db:query "SELECT 42 AS answer")
-        return rows[1].answer
+        assert(db:connect(opts))
+        local rows, err = db:query "SELECT 42 AS answer"
+        return rows and rows[1].answer, err
       end
       local verified = ask("good", { ssl_server_name = "node.test" })
       local refused, err = ask("strange", { ssl_server_name = "node.test" })
@@ -272,10 +265,14 @@ describe("TLS under nginx", function()
 
   it("uses the versions that nginx's directive allows", function()
     local modern = "return h.ask(h.proxies.modern, { server_name = 'node.test' })"
-    assert.matches("^connect: the TLS handshake failed.*lua_ssl_protocols", run(modern, "/TLSv1.2"))
-    assert.equal("42", run(modern, "/TLSv1.3"))
+    local old = start_nginx "lua_ssl_protocols TLSv1.2;"
+    local new = start_nginx "lua_ssl_protocols TLSv1.3;"
+    assert.matches("^connect: the TLS handshake failed.*lua_ssl_protocols", run(modern, old))
+    assert.equal("42", run(modern, new))
     local demanding = "return h.ask(h.proxies.demanding, { server_name = 'node.test' })"
-    assert.matches("^closed: .*client certificate", run(demanding, "/TLSv1.3"))
+    assert.matches("^closed: .*client certificate", run(demanding, new))
+    old:stop()
+    new:stop()
   end)
 
   it("fails soon with a server that does not use TLS", function()
@@ -314,11 +311,11 @@ describe("TLS under nginx", function()
     end
 
     -- Runs in a separate nginx, whose connections end with it.
-    local function run_alone(source, path)
+    local function run_alone(source, directive)
       settle()
       local before, ours = proxies:ended "good", server
-      server = start_nginx()
-      local ok, answer = pcall(run, source, path)
+      server = start_nginx(directive)
+      local ok, answer = pcall(run, source)
       server:stop()
       server = ours
       assert(ok, answer)
@@ -346,7 +343,7 @@ describe("TLS under nginx", function()
         })))
         local sum = 0
         for i = 1, 5 do sum = sum + assert(pool:fetchval("SELECT ?", i)) end
-        return sum]]):format(members:leader().address), "/TLSv1.3")
+        return sum]]):format(members:leader().address), "lua_ssl_protocols TLSv1.3;")
       assert.same({ "15", 1 }, { answer, connections })
     end)
 

@@ -5,9 +5,9 @@
 -- A world has `conn` or `pool`, and optionally `before`, which is called just before the call. A
 -- way has `name`, `call`, `form`, `place` and `run(world, sql, value)`, which returns the results
 -- of the call, or nil and the error.
-local classes = require "dqlite.util.class"
 local dqlite = require "dqlite"
 local resty = require "resty.dqlite"
+local resty_options = require "resty.dqlite.options"
 
 local ways = {}
 
@@ -81,14 +81,14 @@ local function executemany(target, ...)
   return target:executemany(sql, { value }, opts)
 end
 
--- Runs the query of the OpenResty facade on this connection.
+-- Runs the query of the OpenResty facade on this pool.
 local function query_of_resty(target, sql, value)
-  local db, connect = resty:new(), dqlite.connect
-  dqlite.connect = function() return target end
-  local ok, wrong = db:connect { host = "127.0.0.1", port = 9001 }
-  dqlite.connect = connect
+  local db, find = resty:new(), resty_options.pool
+  resty_options.pool = function() return target end
+  local ok, wrong = db:connect {}
+  resty_options.pool = find
   assert(ok, wrong)
-  db:set_timeout(classes.state_of(target).settings.timeout * 1000)
+  db:set_timeout(target.settings.timeout * 1000)
   local answer, err = db:query(sql, value)
   if answer then return answer end
   return nil, db:last_error() or err
@@ -97,7 +97,7 @@ end
 -- `of_rows`: converts rows into the result; without it, the call runs only statements without
 -- rows. `counts`: it also runs those; `of_counts` converts their counts. `alone`: only for a
 -- connection. `undoes`: it has its own transaction. `no_wait`: it does not wait for a lock.
--- `keeps`: it keeps all rows in memory, which is limited.
+-- `pooled`: only for a pool. `keeps`: it keeps all rows in memory, which is limited.
 local CALLS = {
   { name = "execute", run = method "execute", counts = true, of_rows = function() return {} end },
   { name = "fetch", run = method "fetch", keeps = true, of_rows = by_name },
@@ -111,7 +111,7 @@ local CALLS = {
   { name = "pipeline", run = pipeline, counts = true, of_rows = by_name, no_wait = true,
     unprepared = true, keeps = true },
   { name = "resty.dqlite's query", run = query_of_resty, counts = true, of_rows = by_name,
-    keeps = true, alone = true, unprepared = true, no_options = true,
+    keeps = true, pooled = true, no_options = true,
     of_counts = function(counts)
       return { affected_rows = counts.rows_affected, insert_id = counts.last_insert_id or 0 }
     end },
@@ -264,6 +264,7 @@ end
 local function exists(call, form, place)
   if place.plain and form ~= FORMS[1] then return false end
   if place.own and (call.alone or form.alone) then return false end
+  if call.pooled and not place.own then return false end
   return not (form.prepares and call.unprepared or form.has_options and call.no_options)
 end
 

@@ -121,8 +121,7 @@ describe("the setting that keeps changed pages in memory", function()
     end
     assert.is_true(tells(session, "DELETE FROM t"))
     assert.is_false(tells(session, "DELETE FROM t"))
-    session:resume(true)
-    assert.is_true(tells(session, "CREATE INDEX i ON t (a)"))
+    assert.is_true(tells(bare.open(), "CREATE INDEX i ON t (a)"))
   end)
 
   it("is sent again if the write was too large", function()

@@ -6,7 +6,6 @@ local wire = require "dqlite.wire"
 
 local SERVER = scripted.frame("SERVER", { id = "1", address = "127.0.0.1:9001" })
 local FAILURE = scripted.failure(1, "no")
-local VERSION = "\1" .. ("\0"):rep(7)
 
 local function part(value)
   return scripted.rows { columns = { "a" }, { value }, more = true }
@@ -19,7 +18,6 @@ end
 -- Returns a session that has requested rows, and the bytes that it has sent.
 local function asking()
   local session = core.session(2 ^ 20)
-  session:resume(true)
   assert(session:send("QUERY_SQL", { sql = "SELECT a" }))
   return session, { session:take() }
 end
@@ -35,7 +33,7 @@ end
 -- Returns the names of the requests, which must be complete.
 local function requests(written)
   local decoder, names = wire.decoder "request", {}
-  decoder:feed(VERSION .. table.concat(written))
+  decoder:feed(table.concat(written))
   for request in function() return decoder:next() end do names[#names + 1] = request.name end
   table.remove(names, 1)
   assert.equal(0, #table.concat(written) % 8)
@@ -50,7 +48,6 @@ describe("a session", function()
   it("returns no byte if no answer is expected or something is pending", function()
     local session = core.session(2 ^ 20)
     assert.is_nil(session:nudge())
-    assert.equal(0, session:settle())
     session:send("LEADER", {})
     assert.is_nil(session:nudge())
     assert.equal(24, #session:take())
@@ -58,17 +55,7 @@ describe("a session", function()
     assert.equal("\0", session:nudge())
     session:close()
     assert.is_nil(session:nudge())
-    assert.equal("closed", select(2, session:settle()))
     assert.equal(0, session:owed())
-  end)
-
-  it("writes no version on a connection that was greeted before", function()
-    for _, greeted in ipairs { true, false } do
-      local session = core.session(1024)
-      session:resume(greeted)
-      session:send("LEADER", {})
-      assert.equal(greeted and 16 or 24, #session:take())
-    end
   end)
 
   for nudges = 0, 33 do
@@ -93,23 +80,6 @@ describe("a session", function()
       assert.equal("SERVER", session:next())
       assert.same({ 0, false, 0 }, state(session))
     end)
-
-    it(("completes %d bytes without another request"):format(nudges), function()
-      local session, written = asking()
-      nudge(session, written, nudges)
-      session:feed(rest(1))
-      assert.equal("ROWS", session:next())
-      local left = -nudges % 16
-      assert.equal(left, session:settle())
-      assert.equal(left, session:pending())
-      written[#written + 1] = session:take()
-      assert.equal(1 + math.ceil(nudges / 16), #requests(written))
-      while session:owed() > 0 do
-        session:feed(SERVER)
-        assert.is_nil(session:next())
-      end
-      assert.same({ 0, false, 0 }, state(session))
-    end)
   end
 
   it("hides no other reply in place of the nudged one", function()
@@ -120,7 +90,6 @@ describe("a session", function()
     session:feed(rest(2))
     assert.same({ nil, "protocol", "the server sent a reply that does not match the request" },
       { session:next() })
-    assert.equal("protocol", select(2, session:settle()))
   end)
 
   -- A finalizer may run while the byte is turned into a string.
@@ -137,10 +106,11 @@ describe("a session", function()
     collectgarbage()
     session:feed(rest(1))
     assert.equal("ROWS", session:next())
-    session:settle()
+    session:send("INTERRUPT", { db = 0 })
     written[#written + 1] = session:take()
     local names = requests(written)
     assert.equal("QUERY_SQL", table.remove(names, 1))
+    assert.equal("INTERRUPT", table.remove(names))
     assert.equal(session:owed(), #names)
     for _, name in ipairs(names) do assert.equal("LEADER", name) end
   end)

@@ -1,5 +1,6 @@
 -- resty.dqlite without nginx: when send_query sends a statement, and its outcome.
 -- spec/nginx/resty_spec.lua has the other tests.
+local clusters = require "dqlite.cluster"
 local dqlite = require "dqlite"
 local resty = require "resty.dqlite"
 local scripted = require "spec.support.scripted"
@@ -15,14 +16,15 @@ local INSERT = "INSERT INTO t VALUES (1)"
 -- simulated one.
 local function open(answers)
   local server = answers and scripted.server(answers) or simulated.server()
-  local connect, db = dqlite.connect, resty:new()
-  dqlite.connect = function(where, opts)
-    opts.loop, opts.statement_cache = server.loop, 0 -- as for sockets that nginx keeps
-    return connect(where, opts)
+  local find, db = clusters.resty_pool, resty:new()
+  clusters.resty_pool = function(where, opts)
+    opts.loop, opts.statement_cache = server.loop, 0
+    return find(where, opts)
   end
   local ok, err = db:connect { host = "127.0.0.1", port = 9001, compact_arrays = true }
-  dqlite.connect = connect
+  clusters.resty_pool = find
   assert(ok, err)
+  assert(db.pool:acquire()):set_keepalive() -- the requests that open it are not counted
   return db, server
 end
 
@@ -58,7 +60,7 @@ describe("a statement that send_query sends", function()
     assert(db:send_query "SELECT * FROM t")
     assert.equal("EXEC_SQL QUERY_SQL QUERY_SQL EXEC_SQL", names_of(server, before))
     assert.same({ { 1 } }, db:read_result())
-    assert.equal(0, db.conn.core:outstanding())
+    assert.equal(1, db.pool:stats().idle)
     assert.same({ { 1 } }, db:query "SELECT n FROM t")
   end)
 
@@ -140,7 +142,8 @@ describe("a statement that send_query sends", function()
     local db, server = open { EXEC_SQL = DONE }
     server.refuse_send = "closed"
     assert_failed(db, "closed", false, true, db:send_query(INSERT))
-    assert.same({ nil, "closed" }, { db:send_query(INSERT) })
+    server.refuse_send = nil
+    assert.same(WRITTEN, db:query(INSERT))
   end)
 
   it("is not sent if it is forbidden", function()

@@ -3,7 +3,6 @@
 
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
-local reuse = require "dqlite.protocol.nginx_reuse"
 local tls = require "dqlite.config.tls"
 
 local CERT = "-----BEGIN CERTIFICATE-----\nMII=\n-----END CERTIFICATE-----\n"
@@ -159,26 +158,5 @@ describe("with the option tls, a connection requires", function()
       security = towards({ verify = false }, address)
       assert.same({ false }, { security.verify, security.server_name })
     end
-  end)
-
-  it("the same as all others that may share its socket", function()
-    local seen = {}
-    local function pool(given, database)
-      local channel = { address = "db.test:1" }
-      channel.tls = given and towards(given, channel.address)
-      local name = reuse.of(channel, { database = database or "default" }).pool
-      assert.is_nil(seen[name])
-      seen[name] = true
-      return name
-    end
-    pool(false)
-    local plain = pool({ verify = true })
-    pool({ verify = false })
-    pool({ verify = true, server_name = "other.test" })
-    pool({ verify = true, certificates = "one" })
-    pool({ verify = true, certificates = "two" })
-    pool({ verify = true }, "other")
-    seen = {}
-    assert.equal(plain, pool({ verify = true, server_name = "db.test" }))
   end)
 end)

@@ -49,13 +49,6 @@ void dqc_session_free(struct dqc_session *session)
   session->nudged = 0;
 }
 
-void dqc_session_resume(struct dqc_session *session, int greeted)
-{
-  dqc_buf_consume(&session->in, dqc_buf_len(&session->in));
-  session->current = 0;
-  session->greeted = (uint8_t)greeted;
-}
-
 void dqc_session_use_layer(struct dqc_session *session,
                            struct dqc_layer *layer)
 {
@@ -271,18 +264,6 @@ void dqc_session_nudged(struct dqc_session *session)
   }
   session->nudged = (session->nudged + 1) % sizeof LEADER;
   session->encoded++;
-}
-
-int dqc_session_settle(struct dqc_session *session)
-{
-  size_t before = dqc_buf_len(&session->out);
-  if (session->status) return session->status;
-  if (!session->nudged) return DQC_DONE;
-  int rc = put_rest(session);
-  if (rc) return rc;
-  session->nudged = 0;
-  session->encoded += dqc_buf_len(&session->out) - before;
-  return DQC_DONE;
 }
 
 /* ---- input ---- */

@@ -94,11 +94,6 @@ void dqc_session_init(struct dqc_session *session, struct dqc_alloc alloc,
                       size_t max_message);
 void dqc_session_free(struct dqc_session *session);
 
-/* Continues on another connection. `greeted`: an earlier session has already
- * sent the protocol version there, so this one does not. No request may be
- * outstanding. */
-void dqc_session_resume(struct dqc_session *session, int greeted);
-
 /* From now on, all bytes go through a layer, which no other session uses. */
 void dqc_session_use_layer(struct dqc_session *session,
                            struct dqc_layer *layer);
@@ -149,13 +144,9 @@ int dqc_session_is_guarded(const struct dqc_session *session);
 struct dqc_bytes dqc_session_nudge(struct dqc_session *session);
 void dqc_session_nudged(struct dqc_session *session);
 
-/* The bytes of dqc_session_nudge are the beginning of a LEADER request. The
- * next request completes it; this function completes it without one. After
- * DQC_ENOMEM the session is unchanged. */
-int dqc_session_settle(struct dqc_session *session);
-
-/* Number of replies to these LEADER requests that are still to be dropped. If
- * there are none, another session can take over the connection. */
+/* The bytes of dqc_session_nudge are the beginning of a LEADER request, which the
+ * next request completes. Returns the number of replies to these that are still to
+ * be dropped. */
 size_t dqc_session_owed(const struct dqc_session *session);
 
 /* Provides memory to read into. dqc_session_received then tells how many bytes

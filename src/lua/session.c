@@ -141,17 +141,6 @@ static int session_nudge(lua_State *L)
   return 1;
 }
 
-/* settle() -> number of pending bytes, now that the request begun by nudge is
- * complete | nil, kind, reason */
-static int session_settle(lua_State *L)
-{
-  struct dql_session *s = check_idle(L, 1);
-  int rc = dqc_session_settle(&s->core);
-  if (s->core.status) return dql_push_ended(L, s);
-  if (rc) return luaL_error(L, "not enough memory");
-  return push_size(L, dqc_session_unsent(&s->core));
-}
-
 static int session_feed(lua_State *L)
 {
   struct dqc_session *core = dql_check_session(L, 1);
@@ -245,7 +234,6 @@ void dql_register_session(lua_State *L)
   static const luaL_Reg methods[] = {{"pending", session_pending},
                                      {"take", session_take},
                                      {"nudge", session_nudge},
-                                     {"settle", session_settle},
                                      {"feed", session_feed},
                                      {"next", session_next},
                                      {"secure", session_secure},

@@ -56,26 +56,6 @@ static int session_count(lua_State *L)
   return 0;
 }
 
-/* resume(greeted): goes on for another user, with another connection. `greeted`
- * is true if that has carried a session before: then its last insert id is not
- * known */
-static int session_resume(lua_State *L)
-{
-  struct dql_session *s = dql_idle_session(L);
-  struct dql_call *c = &s->call;
-  int greeted = lua_toboolean(L, 2);
-  s->has_reply = 0;
-  dqc_session_resume(&s->core, greeted);
-  c->id_is_sure = (uint8_t)!greeted;
-  c->last_id = 0;
-  c->has_room = c->keeps_pages = 0;
-  c->schema = 1;
-  c->server = DQL_SERVER_UNKNOWN;
-  c->scope = DQL_SCOPE_NONE;
-  c->reads_only = 0;
-  return 0;
-}
-
 /* ---- a call ---- */
 
 void dql_enter(struct dql_session *s, lua_Number now)
@@ -424,7 +404,6 @@ static int session_abandon(lua_State *L)
 const luaL_Reg dql_state_methods[] = {{"attach", session_attach},
                                       {"ask", session_ask},
                                       {"count", session_count},
-                                      {"resume", session_resume},
                                       {"enter", session_enter},
                                       {"leave", session_leave},
                                       {"is_busy", session_is_busy},

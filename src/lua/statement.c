@@ -227,18 +227,6 @@ static int session_prepares(lua_State *L)
   return 1;
 }
 
-/* forget() -> are there ids to finalize? Gives up all texts that were prepared
- * automatically */
-static int session_forget(lua_State *L)
-{
-  struct dql_session *s = dql_idle_session(L);
-  lua_settop(L, 1);
-  dql_getuservalue(L, 1);
-  while (s->call.known[1] > 0) leave_out_oldest(L, s, 2, 1);
-  lua_pushboolean(L, dqc_buf_len(&s->call.doomed) != 0);
-  return 1;
-}
-
 /* ---- statements that the user has prepared ---- */
 
 /* own(info) -> a statement that is not prepared yet, for the call `prepare` */
@@ -286,11 +274,13 @@ static int session_gives_id(lua_State *L)
   return 0;
 }
 
-const luaL_Reg dql_statement_methods[] = {
-    {"learn", session_learn},       {"remember", session_remember},
-    {"prepares", session_prepares}, {"forget", session_forget},
-    {"own", session_own},           {"disown", session_disown},
-    {"gives_id", session_gives_id}, {NULL, NULL}};
+const luaL_Reg dql_statement_methods[] = {{"learn", session_learn},
+                                          {"remember", session_remember},
+                                          {"prepares", session_prepares},
+                                          {"own", session_own},
+                                          {"disown", session_disown},
+                                          {"gives_id", session_gives_id},
+                                          {NULL, NULL}};
 
 void dql_register_statement(lua_State *L)
 {

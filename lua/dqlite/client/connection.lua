@@ -17,10 +17,8 @@ local executemany = require "dqlite.client.executemany"
 local failures = require "dqlite.client.failure"
 local lock = require "dqlite.client.lock"
 local loops = require "dqlite.loop"
-local options = require "dqlite.config.options"
 local pipeline = require "dqlite.client.pipeline"
 local request = require "dqlite.client.request"
-local reuse = require "dqlite.protocol.nginx_reuse"
 local rows = require "dqlite.client.rows"
 local script = require "dqlite.client.script"
 local server_features = require "dqlite.client.server_features"
@@ -41,9 +39,7 @@ local connection = { class = Connection }
 
 local states, state_of = classes.states, classes.state_of
 
--- Default of the option `statement_cache`. It is 0 on a socket that nginx keeps, where nothing may
--- be left prepared.
-local STATEMENT_CACHE = 64
+local STATEMENT_CACHE = 64 -- default of the option `statement_cache`
 
 -- The session of objects that were given back. It leaves each call to Lua, which raises the reason.
 local retired = core.session(8)
@@ -88,11 +84,11 @@ end
 function connection.new(channel, settings, observer)
   local session = channel.core
   channel.observer = observer or false
-  session:remember(settings.statement_cache or channel.keeping and 0 or STATEMENT_CACHE)
+  session:remember(settings.statement_cache or STATEMENT_CACHE)
   session:configure(settings)
   if observer and observer.meter then session:count(observer.meter.calls) end
   if observer and observer.hook then session:ask() end
-  return new(channel, settings, observer, channel.keeping and reuse.features(channel) or {})
+  return new(channel, settings, observer, {})
 end
 
 --- Ends the use of an object: later calls on it raise an error.
@@ -334,13 +330,13 @@ function State:configure(settings)
   self.configured = settings
 end
 
---- Sets the time limit for each call, in place of the option `timeout`.
--- @tparam number seconds
+--- Replaces the settings, for another user of the connection.
+-- @tparam table settings
 -- @local
-function State:set_timeout(seconds)
-  if seconds == self.settings.timeout then return end
-  self.settings = options.call({ timeout = seconds }, self.settings)
-  self:configure(self.settings)
+function State:use_settings(settings)
+  if settings == self.settings then return end
+  self.settings = settings
+  self:configure(settings)
 end
 
 --- Sets how many savepoints of dqlite.client.savepoint are open.
@@ -381,7 +377,7 @@ end
 function Connection:release()
   local conn = state_of(self)
   local lease, level = conn.lease, conn.level
-  if not lease then
+  if not lease or lease.pool.kept then
     errors.misuse("release: the connection does not belong to a pool, use close")
   end
   if level and level.scoped and level.owner == loops.running() and conn.channel:is_open() then
@@ -403,33 +399,39 @@ function Connection:close()
   return true
 end
 
---- Under nginx: gives the socket back to nginx, for the next connection of this worker to the same
--- node and database. The object cannot be used any more. The connection is closed instead, with an
--- error, if a transaction, a prepared statement or an unread result is left on it.
--- @tparam[opt] number idle seconds after which the unused socket is closed; 0: never. Default:
--- lua_socket_keepalive_timeout of nginx.conf
--- @tparam[opt] number size how many sockets are kept; only the first call for a node and database
--- sets it. Default: lua_socket_pool_size
+-- Returns the lease of a connection that a worker of nginx can keep. Raises for any other.
+local function kept_lease(conn)
+  local lease = conn.lease
+  if not lease then
+    errors.misuse("set_keepalive works only under nginx: use a pool, or close the connection")
+  elseif not lease.pool.kept then
+    errors.misuse("the connection belongs to a pool: use release")
+  end
+  request.check_usable(conn)
+  return lease
+end
+
+--- Under nginx: gives the connection back to the worker, for the next `connect` with the same nodes
+-- and options. The object cannot be used any more. Its statements are closed. An open transaction
+-- is rolled back, which is an error.
+-- @tparam[opt=60] number idle seconds after which unused connections are closed; 0: never
+-- @tparam[opt=30] number size how many unused connections are kept, unless the option `pool_size`
+-- says so
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error
 function Connection:set_keepalive(idle, size)
   local conn = state_of(self)
-  reuse.check(conn, idle, size)
-  request.check_usable(conn)
-  local kept, err = reuse.give(conn, idle, size)
-  connection.retire(conn)
-  return kept, err
+  return kept_lease(conn).pool:keep(conn, idle, size)
 end
 
---- Under nginx: returns how often the socket was reused, 0 for a new one.
+--- Under nginx: returns how often the connection was used before, 0 for a new one.
 -- @treturn number|nil
 -- @treturn dqlite.error|nil the error of a connection that has ended
 function Connection:get_reused_times()
   local conn = state_of(self)
-  reuse.check(conn)
-  request.check_usable(conn)
+  local lease = kept_lease(conn)
   if not conn.channel:is_open() then return nil, conn.channel:ended() end
-  return conn.channel.stream:times_reused()
+  return lease.slot.uses - 1
 end
 
 -- ---- for programs with a poll loop of their own ----

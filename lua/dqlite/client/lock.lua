@@ -16,10 +16,9 @@ local BUSY_SNAPSHOT = 517 -- the transaction must begin anew
 local LAST_TRY = 0.25 -- seconds, at most half of the timeout
 
 local function last_try(conn)
-  local settings = conn.configured
   local begun, deadline = conn.core:times()
-  local reserve = math.min(LAST_TRY, settings.timeout / 2)
-  return math.min(begun + settings.busy_timeout, deadline - reserve)
+  local reserve = math.min(LAST_TRY, (deadline - begun) / 2)
+  return math.min(begun + conn.configured.busy_timeout, deadline - reserve)
 end
 
 local in_transaction = setmetatable({}, { __mode = "k" }) -- connections with a level, as keys
@@ -40,7 +39,8 @@ end
 -- @tparam table conn
 -- @treturn boolean
 function lock.waits_for_itself(conn)
-  if not conn.lease or conn.configured.busy_timeout == 0 then return false end
+  local lease = conn.lease
+  if not lease or lease.pool.kept or conn.configured.busy_timeout == 0 then return false end
   local me = loops.running()
   for other in pairs(in_transaction) do
     local level = other.level

@@ -20,6 +20,7 @@ local failovers = require "dqlite.leader.failover"
 local fork = require "dqlite.util.fork"
 local handshake = require "dqlite.protocol.handshake"
 local health = require "dqlite.cluster.health"
+local keepalive = require "dqlite.pool.keepalive"
 local lists = require "dqlite.util.node_list"
 local loops = require "dqlite.loop"
 local member = require "dqlite.util.address"
@@ -43,6 +44,8 @@ local clusters = {}
 local Cluster = {}
 Cluster.__name = "dqlite.cluster"
 
+local in_nginx = loops.is_nginx()
+
 local FRESH = 30 -- seconds after which the nodes are asked for again
 local PATIENCE = 0.5 -- seconds for a node that may know better
 
@@ -64,6 +67,7 @@ local function new(where, settings, home)
     process = fork.current(), -- the only one that may use it
     store = store, -- nil if addresses were given
     lone = type(where) == "string" and where, -- the address, if only one was given
+    is_direct = false, -- does it stand for that node alone, in a pool of dqlite.pool.keepalive?
     home = home, -- loop of the callers that share it (dqlite.leader.endpoints); nil: any
     loop = nil, -- set at the first use
     watch = nil, -- likewise, of dqlite.leader.failover, if the loop runs coroutines
@@ -90,9 +94,7 @@ end
 -- @treturn dqlite.error|nil an error of kind "value" for a malformed address
 -- @local
 function clusters.new(where, opts)
-  local settings = options.cluster(opts)
-  -- a pool under nginx has a loop of its own
-  return new(where, settings, loops.is_nginx(settings.loop) and loops.select "nginx" or nil)
+  return new(where, options.cluster(opts))
 end
 
 -- ---- the nodes and the leader ----
@@ -126,7 +128,7 @@ end
 -- @local
 function Cluster:known_nodes(settings)
   local err = self.store and read_store(self, settings)
-  local nodes, leader = self.known, self.leader_name
+  local nodes, leader = self.known, self.leaders and self.leaders:current() or self.leader_name
   if leader and not (nodes[1] and nodes[1].address == leader) then
     nodes = merge({ { address = leader } }, nodes)
   end
@@ -225,22 +227,6 @@ function Cluster:forget(name, surely)
   for pool in pairs(self.pools) do eviction.leader_lost(pool, name, surely) end
 end
 
---- Returns the node to dial before a search is made.
--- @treturn string|nil a name
--- @local
-function Cluster:presumed_leader()
-  local shared = self.leaders and self.leaders:current()
-  if shared then self.leader_name = shared end
-  return self.leader_name or self.lone or nil
-end
-
---- Remembers the leader that another node has named: it is asked first.
--- @tparam string name
--- @local
-function Cluster:hint(name)
-  if member.address(name) then self.leader_name = name end
-end
-
 --- Called after a membership change: the leader and the members are asked for again.
 -- @local
 function Cluster:changed()
@@ -248,16 +234,17 @@ function Cluster:changed()
 end
 
 --- Returns the search that is under way, or a new one. On a loop without coroutines each caller has
--- its own, as callers cannot wait for each other.
+-- its own, as callers cannot wait for each other. So has one with whose request it would end.
 -- @tparam table settings of the caller
 -- @tparam boolean opens as for dqlite.leader.search
 -- @treturn table
 -- @local
 function Cluster:current_search(settings, opens)
-  local search = self.search
+  local search, loop = self.search, self.loop
+  if loop.is_passing and loop.is_passing() then return searches.new(self, loop, settings, opens) end
   if search and not search.over then search:end_if_lost() end
-  if not search or search.over or not self.loop.start then
-    self.search = searches.new(self, self.loop, settings, opens)
+  if not search or search.over or not loop.start then
+    self.search = searches.new(self, loop, settings, opens)
   end
   return self.search
 end
@@ -300,7 +287,7 @@ function Cluster:bind(settings, loop)
   local is_nginx = not self.loop and loops.is_nginx(settings.loop)
   if is_nginx then self.process = fork.current() end -- it may be older than the workers
   self:check_open()
-  if settings.direct then
+  if settings.direct and not self.is_direct then
     errors.misuse("the option 'direct' is for one node: dqlite.connect(address, { direct = true })")
   end
   loop = loop or loops.select(settings.loop)
@@ -347,6 +334,48 @@ local function connect(self, settings)
   return connection.new(channel, settings, observer).public
 end
 
+local function check_direct(address)
+  if type(address) ~= "string" then
+    errors.misuse("the option 'direct' needs the address of one node")
+  end
+end
+
+-- Does the connection belong to a worker of nginx? What the program dials itself does not.
+local function is_kept(settings)
+  return not settings.dial and loops.select(settings.loop).outlive
+end
+
+local function cluster_of(where, settings)
+  if getmetatable(where) == Cluster.__name then return where end
+  if not settings.direct then return endpoints.cluster(where, settings, new) end
+  check_direct(where)
+  local cluster, wrong = new(where, settings)
+  if cluster then cluster.is_direct = true end
+  return cluster, wrong
+end
+
+local function new_kept(where, settings, key, has_objects)
+  local cluster, wrong = cluster_of(where, settings)
+  if not cluster then return nil, wrong end
+  return keepalive.add(pools.new(cluster, settings, keepalive.settings(settings)), key, has_objects)
+end
+
+-- Returns the pool of the worker from which a caller under nginx takes its connections.
+local function kept_pool(where, settings, opts, is_shared)
+  local pool, key, has_objects = keepalive.find(where, settings, opts, is_shared)
+  if pool then return pool end
+  return new_kept(where, settings, key, has_objects)
+end
+
+local function connect_kept(where, settings, opts)
+  local pool, err = kept_pool(where, settings, opts, false)
+  if not pool then return nil, err end
+  local conn, failed = keepalive.take(pool, settings.timeout)
+  if not conn then return nil, failed end
+  conn:use_settings(settings)
+  return conn.public
+end
+
 --- Connects to the leader.
 -- @tparam[opt] dqlite.ConnectOptions opts override those of the cluster
 -- @treturn dqlite.connection|nil
@@ -355,6 +384,7 @@ end
 function Cluster:connect(opts)
   local settings = opts and options.over(opts, self.settings) or self.settings
   self:bind(settings)
+  if in_nginx and is_kept(settings) then return connect_kept(self, settings, opts) end
   return connect(self, settings)
 end
 
@@ -385,9 +415,7 @@ end
 -- ---- dqlite.connect ----
 
 local function connect_direct(address, settings)
-  if type(address) ~= "string" then
-    errors.misuse("the option 'direct' needs the address of one node")
-  end
+  check_direct(address)
   local wrong = member.refusal(address)
   if wrong then return nil, wrong end
   local channel, err = handshake.direct(address, settings)
@@ -400,11 +428,21 @@ end
 function clusters.connect(where, opts)
   if getmetatable(where) == Cluster.__name then return where:connect(opts) end
   local settings = options.cluster(opts)
+  if in_nginx and is_kept(settings) then return connect_kept(where, settings, opts) end
   if settings.direct then return connect_direct(where, settings) end
   local cluster, loop = endpoints.cluster(where, settings, new)
   if not cluster then return nil, loop end
   use_loop(cluster, settings, loop)
   return connect(cluster, settings)
+end
+
+--- Returns the pool of the worker for resty.dqlite. Outside of workers, it is a new one.
+-- @local
+function clusters.resty_pool(where, opts)
+  local is_cluster = getmetatable(where) == Cluster.__name
+  local settings = is_cluster and options.over(opts, where.settings) or options.cluster(opts)
+  if is_kept(settings) then return kept_pool(where, settings, opts, true) end
+  return new_kept(where, settings)
 end
 
 --- Makes a pool (see dqlite.create_pool).

@@ -1,7 +1,5 @@
 --- Connects to the leader of a cluster. All callers that look for the leader at the same time share
--- one search. Under nginx a socket belongs to the request that opened it: there the search only
--- finds out who leads, and each caller connects by itself. A leader that is already known is
--- dialled at once.
+-- one search.
 -- @module dqlite.leader.connector
 
 local channels = require "dqlite.protocol.channel"
@@ -10,8 +8,8 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local handshake = require "dqlite.protocol.handshake"
 local loops = require "dqlite.loop"
+local outcome = require "dqlite.leader.outcome"
 local probes = require "dqlite.leader.probe"
-local reuse = require "dqlite.protocol.nginx_reuse"
 local routes = require "dqlite.protocol.routes"
 
 local math = math
@@ -20,25 +18,14 @@ local connector = {}
 
 local PAUSE = 0.02 -- seconds until the next search, if the leader could not be reached
 
-local FINAL = { sql = true, value = true, policy = true, protocol = true, pool = true }
-
--- Under nginx the watch is attached before connecting: if the leader hangs, nothing else would
--- notice that another node has taken over.
-local function new_channel(cluster, name, address, settings, deadline)
-  local channel, err = channels.reusable(cluster.loop, address, settings, name, deadline)
-  if not channel or not cluster.loop.detach then return channel, err end
-  channel:attend(cluster.watch, settings)
-  channel:enter()
-  return channel
-end
+local FINAL = { sql = true, value = true, policy = true, protocol = true }
 
 local function dial_session(cluster, name, address, settings, deadline)
-  local channel, err = new_channel(cluster, name, address, settings, deadline)
+  local channel, err = channels.new(cluster.loop, address, settings, name)
   if not channel then return nil, err end
-  local opened, told, leader = cleanup.on_close(channel.close, handshake.session, channel,
+  local opened, told = cleanup.on_close(channel.close, handshake.session, channel,
     settings, deadline, cluster:wants_members())
-  channel:leave()
-  if not opened then return nil, told, leader end
+  if not opened then return nil, told end
   local admitted, members = cluster:admit(channel, told)
   if admitted and members then cluster:learn(members) end
   return admitted, members
@@ -75,25 +62,8 @@ local function again(cluster, leader, deadline)
   return true
 end
 
--- Connects to the leader that the cluster remembers, if any. If that node names another leader, the
--- cluster records it. Returns nothing if a search has to follow.
-local function dial_presumed(cluster, settings, opens, deadline)
-  local name = cluster:presumed_leader()
-  if not name then return nil end
-  local channel, err, leader = dial(cluster, name, settings, opens, deadline)
-  if channel then
-    -- a socket that nginx has kept does not prove that the node still leads
-    if not opens or not reuse.is_open(channel) then cluster:found(name) end
-    return channel
-  end
-  if FINAL[err.kind] then return nil, err end
-  cluster:forget(name, leader ~= nil)
-  if leader then cluster:hint(leader) end
-  return nil, cluster.loop.now() + PAUSE >= deadline and err or nil -- no time for a search
-end
-
 local function search(cluster, settings, opens, deadline)
-  local searched = opens and not cluster.loop.detach -- may the search open it?
+  local searched = opens and outcome.can_hand_over(cluster.loop, settings) -- does it open it?
   while true do
     local channel, leader, err =
       cluster:current_search(settings, searched):join(deadline, settings, searched)
@@ -114,13 +84,8 @@ end
 function connector.channel(cluster, settings, opens, deadline)
   local refused = opens and core.database_refusal(settings.database)
   if refused then return nil, errors.new { kind = "value", message = refused } end
-  local channel, err
-  if cluster.loop.detach then -- a search cannot hand over its connection there
-    channel, err = dial_presumed(cluster, settings, opens, deadline)
-  end
-  if not (channel or err) then
-    channel, err = search(cluster, settings, opens, deadline)
-  end
+  if settings.direct then return handshake.direct(cluster.lone, settings, deadline) end
+  local channel, err = search(cluster, settings, opens, deadline)
   if not channel then return nil, err end
   channel:attend(cluster.watch, settings)
   if cluster.unsaved then cluster:save() end

@@ -87,7 +87,7 @@ local shared = setmetatable({}, { __mode = "k" }) -- loop -> key -> cluster
 -- A shared cluster lives as long as something uses it. Under nginx, where its users end with each
 -- request, it is kept for good.
 local function share(loop)
-  shared[loop] = setmetatable({}, { __mode = not loop.detach and "v" or nil })
+  shared[loop] = setmetatable({}, { __mode = not loop.outlive and "v" or nil })
   return shared[loop]
 end
 

@@ -15,7 +15,6 @@ local handshake = require "dqlite.protocol.handshake"
 local loops = require "dqlite.loop"
 local probes = require "dqlite.leader.probe"
 local requests = require "dqlite.protocol.requests"
-local reuse = require "dqlite.protocol.nginx_reuse"
 local routes = require "dqlite.protocol.routes"
 
 local error, ipairs, pairs, setmetatable = error, ipairs, pairs, setmetatable
@@ -184,12 +183,9 @@ local function begin(self)
     count = 0,
   }
   self.round = round
-  local function mind_all()
-    for _, name in ipairs(self.cluster:names()) do
-      if not round.over then mind(self, round, name) end
-    end
+  for _, name in ipairs(self.cluster:names()) do
+    if not round.over then mind(self, round, name) end
   end
-  if self.loop.detach then self.loop.detach(mind_all) else mind_all() end
 end
 
 -- ---- for channels ----
@@ -213,8 +209,6 @@ end
 -- @tparam table channel
 -- @tparam table err
 function Watch:lost(channel, err)
-  if err.kind == "pool" then return end -- no connection was attempted
-  if channel.keeping and err.kind == "not_leader" then reuse.distrust(channel.keeping) end
   self.cluster:forget(channel.name, err.kind == "not_leader")
 end
 

@@ -13,12 +13,22 @@ local SILENT = 0.25 -- seconds without an answer after which a node counts as si
 
 local SHARED = { "database", "create", "max_message_size", "redirect", "translate", "dial" }
 
+--- Can a search hand its connection to a caller? Under nginx it runs in a timer, and a socket that
+-- the program's function `dial` makes there is of no use to a request.
+-- @tparam table loop
+-- @tparam table settings
+-- @treturn boolean
+function outcome.can_hand_over(loop, settings)
+  return not (settings.dial and loop.outlive)
+end
+
 --- Can this waiter use the session that the search opens?
 -- @tparam table search
 -- @tparam table waiter
 -- @treturn boolean
 function outcome.suits(search, waiter)
   if search.opens ~= waiter.opens then return false end
+  if not outcome.can_hand_over(search.loop, search.settings) then return false end
   if search.settings == waiter.settings then return true end
   for _, name in ipairs(SHARED) do
     if search.settings[name] ~= waiter.settings[name] then return false end

@@ -87,15 +87,14 @@ local function fail(self, err)
   finish(self)
 end
 
--- Gives the session to one waiter with matching settings. The others connect to the leader, as do
--- all under nginx, where no other request could use it.
+-- Gives the session to one waiter with matching settings. The others connect to the leader.
 local function succeed(self, node, channel, members)
   self.cluster:found(node.name)
   if members then self.cluster:learn(members) end
   local user
   for _, waiter in ipairs(self.waiters) do
     waiter.leader = node.name
-    if not user and not self.loop.detach and outcome.suits(self, waiter) then user = waiter end
+    if not user and outcome.suits(self, waiter) then user = waiter end
   end
   if user then user.channel = channel else channel:close() end
   finish(self)

@@ -20,7 +20,7 @@ local in_nginx = phases.current() ~= nil
 -- A sandbox may take away Lua's globals before the first call, and modules need them when they
 -- load. So the loops whose libraries are loaded already are loaded now.
 require "dqlite.loop.blocking"
-if in_nginx then require "dqlite.loop.nginx".lasting = require "dqlite.loop.nginx_worker" end
+local nginx_loop = in_nginx and require "dqlite.loop.nginx_worker"
 if loaded.luv and coroutines.yields_in_pcall then require "dqlite.loop.luv" end
 if loaded.cqueues and coroutines.yields_in_pcall then require "dqlite.loop.cqueues" end
 
@@ -103,7 +103,7 @@ end
 
 local function load_nginx()
   if not in_nginx then errors.misuse(phases.refusal()) end
-  return require "dqlite.loop.nginx"
+  return nginx_loop
 end
 
 --- Returns the loop that the option names, or the one that fits the place of the call.

@@ -1,6 +1,5 @@
---- The loop of nginx. It uses cosockets, which belong to the request that connects them and can go
--- back to nginx for the next request. All waits are ngx_lua's own: no C function of this library
--- yields, and nothing blocks the worker.
+--- How to wait and to connect in nginx. All waits are ngx_lua's own: no C function of this library
+-- yields, and nothing blocks the worker. dqlite.loop.nginx_worker makes the loop of this.
 --
 -- A context is a request or a timer. Only the context that has opened a socket can use it.
 -- @module dqlite.loop.nginx
@@ -14,14 +13,9 @@ local secure = require "dqlite.loop.tls"
 local semaphore = require "ngx.semaphore"
 
 local math, ngx, setmetatable = math, ngx, setmetatable
-local spawn = ngx.thread.spawn
 local now = core.now
 
-local nginx = {
-  name = "nginx",
-  speaks_tls = true,
-  lasting = nil, -- the loop for what outlives a request (dqlite.loop.nginx_worker)
-}
+local nginx = { name = "nginx", speaks_tls = true }
 
 local DAY = 86400
 
@@ -42,31 +36,7 @@ function nginx.sleep(seconds)
   ngx.sleep(math.max(seconds, 0.001))
 end
 
--- ---- beside the caller ----
-
---- Runs a function in a light thread. It begins at once, and the request does not end before it.
-nginx.start = spawn
-
---- The same for background work. Where there are no light threads, the function is called directly
--- and fails at its first wait.
-function nginx.background(fn)
-  if phases.refusal() then return fn() end
-  spawn(fn)
-end
-
---- Seconds without an answer after which the rest of an abandoned result is given up, as reading it
--- keeps a request from ending.
-nginx.SILENCE = 1
-
---- Runs a function in a new context, without waiting for it. If nginx has no timer left, it runs in
--- the context of the caller.
-function nginx.detach(fn)
-  local begun = ngx.timer.at(0, fn)
-  if not begun then spawn(fn) end
-end
-
---- Runs a function that several requests wait for. It goes on when the caller's request ends.
-nginx.outlive = nginx.detach
+-- ---- conditions ----
 
 local Cond = {}
 Cond.__index = Cond
@@ -103,14 +73,11 @@ end
 
 -- ---- connect ----
 
-local FULL = "too many waiting connect operations" -- in the words of ngx_lua
-
 local function connect_error(err, host)
   if err == "timeout" then return nil, "timeout", "no answer in time" end
-  if err == FULL then return nil, "pool", "all connections are in use" end
   if err:find("no resolver", 1, true) then
     return nil, "connect", ("nginx looks up names with the directive `resolver`, and there is none:"
-      .. " set one, or give the address of %s as a number"):format(host)
+      .. " set one in the block `http`, or give the address of %s as a number"):format(host)
   end
   return nil, "connect", err
 end
@@ -122,66 +89,30 @@ local function parse(address)
   return nil, nil, "nginx cannot connect to an abstract socket: use a path or a port"
 end
 
-local last = {} -- the address that was dialled last, as nginx wants it
-
-local function target(address)
-  if address == last.address then return last.host, last.port end
-  local host, port, wrong = parse(address)
-  if host then last.address, last.host, last.port = address, host, port end
-  return host, port, wrong
-end
-
--- The pool for callers that ask for none. No socket is ever given back to it, so all are new.
+-- No socket is ever given back to this pool, so all are new. The default one may have those of
+-- other code.
 local UNKEPT = { pool = "dqlite" }
 
-local function dial_to(sock, host, port, keeping, deadline)
+local function dial(sock, host, port, deadline)
   local ms = math.max(1, cosocket.milliseconds(deadline - now()))
   sock:settimeouts(ms, ms, ms)
-  if port then return sock:connect(host, port, keeping) end
-  return sock:connect(host, keeping)
+  if port then return sock:connect(host, port, UNKEPT) end
+  return sock:connect(host, UNKEPT)
 end
 
-local PROMPT = 0.05 -- seconds within which a running node accepts a connection
-
-local function is_there(host, port)
-  local sock = ngx.socket.tcp()
-  local connected = dial_to(sock, host, port, UNKEPT, now() + PROMPT)
-  if connected then sock:close() end
-  return connected
-end
-
--- If all connections are in use, nginx lets `backlog` calls wait, and in the end reports "timeout",
--- as for a node that does not answer. So this checks the node, and waits on while it accepts
--- connections.
-local function dial_in_turn(sock, host, port, keeping, deadline)
-  local patience = deadline - now()
-  while true do
-    local connected, err = dial_to(sock, host, port, keeping, deadline)
-    if err ~= "timeout" or not is_there(host, port) then return connected, err end
-    if now() >= keeping.deadline then return nil, FULL end
-    deadline = math.min(keeping.deadline, now() + patience)
-  end
-end
-
---- Connects to an address. Host names are looked up by nginx's `resolver`.
+--- Makes a connection of the current context. Host names are looked up by nginx's `resolver`.
 -- @tparam string address as in dqlite.connect
 -- @tparam number deadline in terms of now()
--- @tparam[opt] function hold not used: a cosocket that connects cannot be closed
--- @tparam[opt] table keeping `pool`, `pool_size` and `backlog` of a cosocket's connect, and the
--- `deadline` until which the call waits for a free connection; default: makes a new connection
 -- @tparam[opt] table|boolean tls TLS settings (dqlite.config.tls), or false
 -- @return a stream, or nil with the kind of the error and its reason
-function nginx.connect(address, deadline, hold, keeping, tls) -- luacheck: ignore hold
-  local host, port, wrong = target(address)
+function nginx.connect(address, deadline, tls)
+  local host, port, wrong = parse(address)
   if not host then return nil, "unsupported", wrong end
   local sock = ngx.socket.tcp()
-  local waits = keeping and (keeping.backlog or 0) > 0
-  local connected, err =
-    (waits and dial_in_turn or dial_to)(sock, host, port, keeping or UNKEPT, deadline)
+  local connected, err = dial(sock, host, port, deadline)
   if not connected then return connect_error(err, host) end
   local doubt
-  -- a socket that nginx has kept has done the handshake before
-  if tls and sock:getreusedtimes() == 0 then
+  if tls then
     local shaken, kind, reason = handshake.run(sock, tls, deadline)
     if not shaken then
       sock:close()
@@ -189,7 +120,7 @@ function nginx.connect(address, deadline, hold, keeping, tls) -- luacheck: ignor
     end
     doubt = secure.doubt(tls)
   end
-  return cosocket.stream(sock, keeping ~= nil, doubt)
+  return cosocket.stream(sock, doubt)
 end
 
 return nginx

@@ -28,6 +28,9 @@ local milliseconds = cosocket.milliseconds
 
 local Stream = {
   is_passing = true, -- it ends with its request
+  -- Seconds without an answer after which the rest of an abandoned result is given up, as reading
+  -- it keeps the request from ending.
+  SILENCE = 1,
 }
 Stream.__index = Stream
 
@@ -48,14 +51,11 @@ local PAGE = 4096
 
 --- Makes a stream from a connected cosocket.
 -- @param sock
--- @tparam boolean is_kept may it be given back to nginx?
 -- @tparam[opt] string doubt added to the error if the peer closes without having sent a byte
-function cosocket.stream(sock, is_kept, doubt)
+function cosocket.stream(sock, doubt)
   return setmetatable({
     sock = sock,
     request = get_request(), -- the context that it belongs to
-    is_kept = is_kept,
-    reused = sock:getreusedtimes(),
     doubt = doubt or false, -- false once a byte has arrived
     fresh = true, -- nothing was received since the last send
     is_full = false, -- the last read filled nginx's buffer
@@ -365,47 +365,12 @@ function Stream:interrupt(reason)
 end
 
 --- Closes the stream. If a coroutine of another context is waiting, that one closes the socket.
--- @treturn boolean does nginx count the socket as in use until its request ends? It does if both
--- reading and writing have failed, because closing the socket then does nothing (ngx_lua 0.10.23)
 function Stream:close()
   self.closing = self.closing or "the connection was closed meanwhile"
   self:interrupt(self.closing)
   end_work(self.reader)
   end_work(self.sender)
-  local is_ours, closed = pcall(self.sock.close, self.sock)
-  return is_ours and not closed
-end
-
---- Returns how often the socket was reused: 0 for a new connection, on which no session is open.
--- @treturn number
-function Stream:times_reused()
-  return self.reused
-end
-
-local function keep(self, idle, size)
-  if not self.is_kept then return nil, "it belongs to no pool of nginx" end
-  if self.reader or is_sending(self) then return nil, "a light thread waits for it" end
-  -- "closed" can also mean that the server has closed it meanwhile
-  local is_ours, kept, err =
-    pcall(self.sock.setkeepalive, self.sock, idle and milliseconds(idle), size)
-  if not is_ours then return nil, FOREIGN, true end
-  if not kept then return nil, err end
-  return true
-end
-
---- Gives the socket to nginx, for the next connect with the same pool. No request may be
--- outstanding.
--- @tparam[opt] number idle seconds after which the unused socket is closed; 0: never. Default: the
--- setting in nginx.conf
--- @tparam[opt] number size how many sockets are kept, with the same default
--- @treturn true|nil
--- @treturn string|nil why it was not kept; it is then closed
--- @treturn boolean|nil is this a mistake of the program?
-function Stream:keep(idle, size)
-  local kept, err, is_misuse = keep(self, idle, size)
-  if not kept then self:close() end
-  self.closing = "it was given back to nginx"
-  return kept, err, is_misuse
+  pcall(self.sock.close, self.sock)
 end
 
 return cosocket

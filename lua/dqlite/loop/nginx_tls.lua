@@ -82,8 +82,8 @@ local UNTRUSTED = {
 }
 
 local DISTRUST = "the server's certificate is not trusted (%s): nginx' directive"
-  .. " lua_ssl_trusted_certificate names the file with the CAs, and lua_ssl_verify_depth says"
-  .. " how many certificates may stand between"
+  .. " lua_ssl_trusted_certificate, in the block `http`, names the file with the CAs, and"
+  .. " lua_ssl_verify_depth says how many certificates may stand between"
 
 local function is_untrusted(err)
   for _, part in ipairs(UNTRUSTED) do

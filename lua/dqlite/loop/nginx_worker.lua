@@ -1,4 +1,4 @@
---- The loop of pools under nginx. Its connections belong to the worker, and every request may use
+--- The loop of nginx. Its connections belong to the worker, and every request may use
 -- them: a timer of nginx holds the socket of each, sends what a call hands over, and wakes the call
 -- when something has come in. Everything else is as in dqlite.loop.nginx.
 --
@@ -6,25 +6,32 @@
 -- keep it alive. So the first request that a VM sees uses sockets of its own.
 -- @module dqlite.loop.nginx_worker
 
-local base = require "resty.core.base"
 local core = require "dqlite.core"
+local errors = require "dqlite.error"
 local nginx = require "dqlite.loop.nginx"
+local phases = require "dqlite.loop.phases"
 local semaphore = require "ngx.semaphore"
 
-local math, ngx, pcall, setmetatable = math, ngx, pcall, setmetatable
+local math, ngx, collectgarbage, next, pairs = math, ngx, collectgarbage, next, pairs
+local pcall, setmetatable = pcall, setmetatable
 local exiting, kill, spawn = ngx.worker.exiting, ngx.thread.kill, ngx.thread.spawn
-local get_request, now = base.get_request, core.now
+local now = core.now
 
 local worker = setmetatable({}, { __index = nginx })
 
 local OVER = "the deadline has passed"
 local TICK = 0.25 -- seconds between two checks of work that has no caller
+local SOON = 0.01 -- the same, while requests take connections
 local READ_MOST = 64 * 1024
+local UNREAD_MOST = 256 * 1024 -- bytes; the server waits while a program takes its time with rows
 local PAGE = 4096 -- nginx reads into buffers of this size, or a multiple: a full one may not be all
 local PROMPT = 1 -- a woken coroutine goes on within so many seconds of `patience`
 local DAY = 86400
 
 -- ---- requests that end ----
+
+local watched_at = -math.huge -- when the end of a request has last become of interest
+local watching = semaphore.new(0) -- posted then
 
 local Request = {}
 Request.__index = Request
@@ -34,6 +41,8 @@ Request.__index = Request
 function worker.request()
   local self = setmetatable({ sign = ngx.socket.udp(), is_open = false }, Request)
   self:open()
+  watched_at = now()
+  if watching:count() < 0 then watching:post(1) end
   return self.is_open and self or nil
 end
 
@@ -48,8 +57,9 @@ end
 function Request:is_over()
   if not self.is_open then return false end -- it could not be opened again
   local is_ours, closed = pcall(self.sign.close, self.sign)
-  if is_ours and closed then self:open() end
-  return is_ours and not closed
+  if not is_ours then return false end
+  if closed then self:open() else watched_at = now() end -- others may end in the same way
+  return not closed
 end
 
 --- Closes that socket, when `is_over` is no longer needed.
@@ -57,13 +67,31 @@ function Request:forget()
   pcall(self.sign.close, self.sign)
 end
 
-local first -- the request that this VM has seen first; false once there was another one
+--- Returns a value that stands for the current request or timer.
+function worker.context()
+  return ngx.ctx
+end
 
+-- Identifies a request together with its subrequests. Raises in timers and in TLS handshakes.
+local function request_id()
+  return ngx.var.connection .. " " .. (ngx.var.connection_requests or "")
+end
+
+local first -- the context that this VM has seen first; false once there was another one
+
+-- Timers that run soon after the first request may be its own.
 local function is_in_first()
-  first = first == nil and { address = get_request(), ctx = ngx.ctx } or first
-  if first and (first.address ~= get_request() or first.ctx ~= ngx.ctx) then first = false end
+  if first == false then return false end
+  local is_request, id = pcall(request_id)
+  id = is_request and id or ngx.ctx
+  first = first or { id = id, is_request = is_request, at = now() }
+  local is_its_timer = first.is_request and not is_request and now() < first.at + PROMPT
+  if id ~= first.id and not is_its_timer then first = false end
   return first ~= false
 end
+
+--- Do connections and light threads end with the current request?
+worker.is_passing = is_in_first
 
 -- ---- what runs in the worker ----
 -- All of this runs in light threads of one timer, since nginx allows few timers
@@ -73,32 +101,51 @@ end
 local MOST = 1000 -- most light threads of one timer
 
 local jobs, news, is_there = {}, semaphore.new(0), false
+local running = 0 -- light threads that have not ended, in all timers
+
+local function run_job(fn)
+  running = running + 1
+  local ok, err = pcall(fn)
+  running = running - 1
+  if not ok then ngx.log(ngx.ERR, errors.describe(err)) end
+end
 
 local function run_jobs()
   local list = jobs
   jobs = {}
-  for i = 1, #list do spawn(list[i]) end
+  for i = 1, #list do spawn(run_job, list[i]) end
   return #list
 end
 
+local function has_work()
+  return running > 0 or jobs[1] ~= nil
+end
+
+-- Ends when there is nothing to do. A worker that nginx shuts down waits for that, so connections
+-- that requests have dropped are collected then.
 local function serve_worker()
   if is_there then return end
   is_there = true
-  local count = run_jobs()
-  while count < MOST and not exiting() do
-    news:wait(TICK)
+  local count, ticks = run_jobs(), 0
+  while has_work() and (count < MOST or exiting()) do
+    if not news:wait(TICK) and exiting() then
+      ticks = ticks + 1
+      if ticks % 4 == 0 then collectgarbage() end
+    end
     count = count + run_jobs()
   end
   is_there = false
-  run_jobs()
-  if not exiting() then ngx.timer.at(0, serve_worker) end
+  if has_work() then ngx.timer.at(0, serve_worker) end
 end
 
 --- Runs a function beside the caller, in the worker.
 -- @treturn boolean|nil
 -- @treturn string|nil why nginx has no timer for it
 function worker.start(fn)
-  if is_in_first() then return spawn(fn) end
+  if is_in_first() then
+    if phases.refusal() then fn() else spawn(fn) end -- the former fails at its first wait
+    return true
+  end
   jobs[#jobs + 1] = fn
   if not is_there then return ngx.timer.at(0, serve_worker) end
   news:post(1)
@@ -106,7 +153,6 @@ function worker.start(fn)
 end
 
 worker.background, worker.outlive = worker.start, worker.start
-worker.detach, worker.SILENCE = false, false
 
 -- Calls are handed over to a light thread of the connection, which can serve several at once.
 worker.hands_over = true
@@ -127,18 +173,46 @@ function worker.patience()
   return patience
 end
 
---- Calls a function four times a second until it returns false. Its argument is true once nginx
--- shuts down the worker, which waits until the function returns false.
+local tended, is_tending = {}, false -- functions, as keys
+
+local function tend_all()
+  local list, is_ending = {}, exiting()
+  for fn in pairs(tended) do list[#list + 1] = fn end
+  for i = 1, #list do
+    local ok, goes_on = pcall(list[i], is_ending)
+    if not ok then ngx.log(ngx.ERR, errors.describe(goes_on)) end
+    if not goes_on then tended[list[i]] = nil end
+  end
+end
+
+-- While requests take connections, one of them may end with the write lock, which others wait for.
+-- So they are looked after more often then, as far as that takes little time.
+local function tend_on()
+  repeat
+    local began = now()
+    tend_all()
+    if began < watched_at + PROMPT then
+      ngx.sleep(math.min(math.max(SOON, 50 * (now() - began)), TICK))
+    else
+      watching:wait(TICK)
+    end
+    local time = now()
+    patience, looked_at = patience + math.min(time - looked_at, TICK), time
+  until not next(tended)
+  is_tending = false
+end
+
+--- Calls a function at least four times a second, until it returns false. It must not wait. Its
+-- argument is true once nginx shuts down the worker, which waits until the function returns false.
 -- @treturn boolean false: this request cannot start it, try again in another one
 function worker.tend(fn)
   if is_in_first() then return false end
-  return worker.start(function()
-    while fn(exiting()) do
-      ngx.sleep(TICK)
-      local time = now()
-      patience, looked_at = patience + math.min(time - looked_at, TICK), time
-    end
-  end) ~= nil
+  tended[fn] = true
+  if not is_tending then
+    is_tending = true
+    worker.start(tend_on) -- if there is no timer now, it begins together with the next job
+  end
+  return true
 end
 
 -- ---- what the light threads of a connection do ----
@@ -166,8 +240,9 @@ local function read_on(self)
   while true do
     local data, err = self.sock:receiveany(READ_MOST)
     if data then
-      self.data[#self.data + 1] = data
+      self.data[#self.data + 1], self.unread, self.doubt = data, self.unread + #data, false
       wake(self)
+      if self.unread > UNREAD_MOST then self.room:wait(DAY) end
     elseif err ~= "timeout" then
       return lost(self, err)
     end
@@ -188,7 +263,7 @@ local function send_on(self)
 end
 
 local function serve(self, address, deadline, tls)
-  local stream, kind, reason = nginx.connect(address, deadline, nil, nil, tls)
+  local stream, kind, reason = nginx.connect(address, deadline, tls)
   if not stream then return fail(self, kind, reason) end
   if self.woken:count() >= 0 then return stream:close() end -- the request has ended
   self.sock, self.doubt = stream.sock, stream.doubt
@@ -209,7 +284,7 @@ local function wait(self, is_done, deadline)
     if self.failure then return nil, self.failure[1], self.failure[2] end
     local left, before = deadline - now(), self.interrupts
     if left <= 0 then return nil, "timeout", OVER end
-    self.waiting = true
+    self.waiting, self.woken_at = true, false
     self.woken:wait(math.min(left + 0.001, DAY)) -- nginx counts whole milliseconds
     self.waiting = false
     if self.interrupts ~= before then return nil, "closed", self.interruption end
@@ -225,18 +300,20 @@ local function has_data(self)
   return self.data[1]
 end
 
---- Connects, see dqlite.loop.nginx.
-function worker.connect(address, deadline, hold, _, tls)
-  if is_in_first() then return nginx.connect(address, deadline, nil, nil, tls) end
+--- Connects, see docs/internals/loops.md.
+function worker.connect(address, deadline, hold, tls)
+  if is_in_first() then return nginx.connect(address, deadline, tls) end
   local self = setmetatable({
     sock = false,
     doubt = false,
     data = {}, -- received bytes
+    unread = 0, -- their number
+    room = semaphore.new(0), -- posted when they were taken, if reading has paused
     unsent = false, -- bytes to send
     work = semaphore.new(0), -- posted when there is something to send, or when the stream is closed
     woken = semaphore.new(0), -- posted when a coroutine waits and something has arrived
     waiting = false, -- does a coroutine wait? It stays true if the request ends meanwhile
-    woken_at = 0, -- value of `patience` when `woken` was last posted
+    woken_at = false, -- value of `patience` when `woken` was posted for that coroutine
     failure = false, -- kind and reason of the error that has ended the connection
     closing = false, -- why the program has closed it
     interrupts = 0, -- number of interrupts
@@ -247,7 +324,8 @@ function worker.connect(address, deadline, hold, _, tls)
   if hold then hold(self) end
   local begun, err = worker.start(function() serve(self, address, deadline, tls) end)
   if not begun then return nil, "connect", "nginx has no timer for the connection: " .. err end
-  local done, kind, reason = wait(self, is_connected, deadline)
+  -- the light thread ends at the deadline, too, and knows better why
+  local done, kind, reason = wait(self, is_connected, deadline + SOON)
   if done then return self end
   self:close()
   return nil, kind, reason
@@ -278,6 +356,8 @@ local function receive(self, session)
     session:feed(data[i])
     data[i] = nil
   end
+  if self.unread > UNREAD_MOST then self.room:post(1) end
+  self.unread = 0
   return true
 end
 
@@ -309,7 +389,7 @@ end
 --- Lets nginx process what has happened to an idle connection. A timer runs after that. So does
 -- ngx.sleep(0), but without OpenResty's patches it writes to the error log.
 function Stream:listen()
-  if ngx.timer.at(0, function() self.woken:post(1) end) then self.woken:wait(PROMPT) end
+  if ngx.timer.at(0, function() wake(self) end) then self.woken:wait(PROMPT) end
 end
 
 function Stream:alive()
@@ -320,9 +400,14 @@ function Stream:is_over()
   return self.closing ~= false or self.failure ~= false
 end
 
+function Stream:is_of_use()
+  return not self:is_over()
+end
+
+--- Is the coroutine gone that has waited? One that was woken may not have had its turn yet.
 function Stream:was_left()
   return self.waiting and self.woken:count() >= 0
-    and patience - self.woken_at > PROMPT
+    and (not self.woken_at or patience - self.woken_at > PROMPT)
 end
 
 Stream.was_killed = Stream.was_left

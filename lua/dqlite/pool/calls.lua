@@ -156,6 +156,29 @@ local function shares(pool, info, params, opts)
     and pool.meter.calls:is_harmless(info.text) and loops.can_wait(pool.loop)
 end
 
+local function run_shared(pool, deadline, name, ...)
+  local done, value, err = pool.sharing:call(name, deadline, ...)
+  if not done then return run(pool, deadline, err, true, false, Connection[name], ...) end
+  if err then return nil, err end
+  return value
+end
+
+--- Makes a call with a time limit of its own, and without other options.
+-- @tparam table pool
+-- @tparam number seconds at most the pool's `timeout`
+-- @tparam string name of the call: "fetch", "execute", ...
+-- @tparam string text of a statement that does not begin or end a transaction
+-- @param ... its parameters
+-- @return what the call returns
+function pool_calls.within(pool, seconds, name, text, ...)
+  local info = examined[text]
+  if info.shares and pool.sharing and shares(pool, info) then
+    return run_shared(pool, pool.loop.now() + seconds, name, text, ...)
+  end
+  pool:bind()
+  return run(pool, pool.loop.now() + seconds, nil, true, false, Connection[name], text, ...)
+end
+
 -- Makes a call with the option `max_age`.
 local function fetch_cached(self, name, text, params, opts)
   local cache = self.cache
@@ -177,14 +200,7 @@ for _, name in ipairs(calls.NAMES) do
       return fetch_cached(self, name, text, params, opts)
     end
     if info.shares and self.slots.used_count >= self.shares_from and shares(self, info, ...) then
-      local deadline = self.loop.now() + self.settings.timeout
-      local done, value, err = self.sharing:call(name, deadline, text, ...)
-      if not done then
-        return run(self, deadline, err, true, false, Connection[name], text, ...)
-      elseif err then
-        return nil, err
-      end
-      return value
+      return run_shared(self, self.loop.now() + self.settings.timeout, name, text, ...)
     end
     local conn = checkout.take_ready(self)
     if conn then

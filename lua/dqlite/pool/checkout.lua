@@ -15,7 +15,7 @@ local eviction = require "dqlite.pool.eviction"
 local fork = require "dqlite.util.fork"
 local loops = require "dqlite.loop"
 
-local error, pairs, pcall = error, pairs, pcall
+local math, error, pairs, pcall = math, error, pairs, pcall
 
 local checkout = {}
 
@@ -74,7 +74,7 @@ function checkout.lease(pool, slot, is_own, limit)
       checkout.put(pool, slot, conn)
       return nil, unnoticed_error()
     end
-    slot.owner = false
+    slot.owner, slot.uses = false, slot.uses + 1
     conn.lease.request = slot.request
   end
   conn:set_limit(limit)
@@ -135,7 +135,7 @@ end
 local function is_sound(slot, now)
   if slot.stale or now > slot.dies then return false end
   local stream = slot.channel.stream
-  return stream and (not slot.is_passing or stream:is_of_use())
+  return stream and (not stream.is_of_use or stream:is_of_use())
 end
 
 -- Does the node answer on a connection that was idle for long? If not, enough time must be left to
@@ -178,10 +178,10 @@ local function dial(pool, slot, deadline)
     return nil, err
   end
   slot.channel, slot.stale = channel, false
-  -- a worker of nginx that is ending stops looking after a pool without connections
+  -- a worker of nginx stops looking after a pool without connections
   if pool.loop.tend and not pool.is_tended then pool:bind() end
   local now = pool.loop.now()
-  slot.since, slot.dies = now, now + life_of(pool)
+  slot.since, slot.dies, slot.uses = now, now + life_of(pool), 0
   slot.is_passing = channel.stream.is_passing or false
   slot.conn = connection.new(channel, pool.settings, pool.observer)
   pool.observer:connected(channel, now - began)
@@ -216,6 +216,10 @@ end
 --- The error of a caller that has waited this long for a connection.
 function checkout.timeout_error(pool, seconds)
   local slots = pool.slots
+  if slots.most == math.huge then
+    local message = ("no connection was made in %.1f s"):format(seconds)
+    return errors.new { kind = "timeout", message = message, retryable = true }
+  end
   return errors.new {
     kind = "pool",
     message = ("no connection became free in %.1f s: %d of %d are in use, %d other calls wait")

@@ -118,6 +118,19 @@ function eviction.drop_all(pool)
   drop_idle(pool, is_any)
 end
 
+local SPARE = 0.25 -- seconds without use after which a connection is not needed for the load
+
+--- Drops the connections that were idle longest, down to a number of idle ones.
+-- @tparam table pool
+-- @tparam number most
+-- @tparam number now of the loop
+function eviction.trim(pool, most, now)
+  local slots = pool.slots
+  while slots.idle_count > most and now - slots:oldest().since > SPARE do
+    eviction.drop(pool, slots:take_idle(is_any, loops.running()))
+  end
+end
+
 --- Drops connections that are too old. Also drops those that were idle for too long, down to
 -- `min_size`.
 -- @tparam table pool

@@ -14,6 +14,7 @@ local errors = require "dqlite.error"
 local events = require "dqlite.config.events"
 local exactly_once = require "dqlite.pool.exactly_once"
 local fork = require "dqlite.util.fork"
+local keepalive = require "dqlite.pool.keepalive"
 local lifetime = require "dqlite.pool.lifetime"
 local metrics = require "dqlite.pool.metrics"
 local options = require "dqlite.config.pool_options"
@@ -48,6 +49,7 @@ function pools.new(cluster, settings, own)
     sharing = false, -- of dqlite.pool.sharing, if the loop allows that
     shares_from = math.huge, -- connections in use from which on reads may share one
     cache = false, -- of dqlite.pool.cache, once it is needed
+    kept = false, -- of dqlite.pool.keepalive, if the program does not see the pool
     is_tended = false, -- does the loop look after it?
     retry_at = 0, -- when it may make connections that nobody has asked for
     slots = nil, -- of dqlite.pool.slots: its connections
@@ -94,7 +96,15 @@ end
 -- @tparam table conn
 -- @local
 function Pool:give(conn)
+  if self.kept and conn.closed then return keepalive.drop(self, conn) end
   checkout.give(self, conn, false)
+end
+
+--- The same for Connection:set_keepalive.
+-- @local
+function Pool:keep(conn, idle, size)
+  keepalive.set(self, idle, size)
+  return keepalive.give(self, conn)
 end
 
 --- Runs a function with a connection, which is given back when it ends, however it ends.

@@ -91,8 +91,9 @@ local function look_after(pool, is_ending)
     return slots.size > 0
   end
   eviction.sweep(pool, now)
+  if pool.kept then eviction.trim(pool, pool.own.max_idle, now) end
   keep_enough(pool, now)
-  return true
+  return slots.size > 0 or pool.own.min_size > 0
 end
 
 -- A request that still runs may use it again: it is looked after anew then.
@@ -101,11 +102,12 @@ local function goes_on(pool, is_ending)
   return pool.is_tended
 end
 
--- Where requests come and go the loop itself looks after the pool, as long as there is one.
+-- Where requests come and go the loop itself looks after the pool, as long as there is one. A
+-- pool that the program does not see is kept alive meanwhile.
 local function tend(pool)
   local loop = pool.loop
   if pool.is_tended or not loop.tend then return end
-  local weak = setmetatable({ pool = pool }, { __mode = "v" })
+  local weak = setmetatable({ pool = pool }, { __mode = not pool.kept and "v" or nil })
   pool.is_tended = loop.tend(function(is_ending)
     local mine = weak.pool
     return mine ~= nil and goes_on(mine, is_ending)
@@ -125,7 +127,6 @@ function lifetime.bind(pool)
     leave_loop(pool)
   end
   local loop = loops.select(pool.settings.loop)
-  loop = loop.lasting or loop
   pool.cluster = pool.cluster:for_loop(loop)
   pool.cluster:bind(pool.settings, loop)
   pool.cluster.pools[pool] = true

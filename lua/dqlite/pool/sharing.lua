@@ -271,6 +271,8 @@ end
 function Sharing:is_worthwhile(info)
   local lane, slots, alone = self.lane, self.pool.slots, self.slow[info]
   if alone and self.pool.loop.now() < alone then return false end
+  -- in the first request of a Lua VM in nginx, a lane would keep that request from ending
+  if self.pool.loop.tend and not self.pool.is_tended then return false end
   if not (lane and lane.is_busy) and slots.used_count < self.busy then return false end
   return lane and lane.conn or slots:has_free() or may_wait(slots)
 end

@@ -124,6 +124,7 @@ local function add(self, owner)
     turn = 1, -- number of its use
     conn = false, -- its connection, unless that is in use
     channel = false, -- the channel of its connection
+    uses = 0, -- how often a program has taken its connection
     dies = 0, -- when its connection is too old, in terms of the loop's now()
     since = 0, -- when its connection was made, or came back
     overdue = overdue(self), -- while it is reserved: when its owner counts as gone

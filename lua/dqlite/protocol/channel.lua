@@ -9,7 +9,6 @@ local drain = require "dqlite.protocol.drain"
 local errors = require "dqlite.error"
 local fork = require "dqlite.util.fork"
 local loops = require "dqlite.loop"
-local reuse = require "dqlite.protocol.nginx_reuse"
 local secure = require "dqlite.loop.tls"
 local tls = require "dqlite.config.tls"
 
@@ -61,7 +60,6 @@ function channels.new(loop, address, settings, name)
     dialler = settings.dial, -- the user's `dial` function
     tls = security, -- TLS settings, or false (dqlite.config.tls)
     filter = false, -- what encrypts its bytes, unless nginx does
-    keeping = nil, -- how nginx keeps the socket (dqlite.protocol.nginx_reuse)
     -- These start as false, not nil: assigning them later then needs no memory, even in LuaJIT.
     dialling = false, -- the stream that is being connected
     watch = false, -- looks for a new leader while an answer is overdue (dqlite.leader.failover)
@@ -87,27 +85,11 @@ function channels.new(loop, address, settings, name)
   }, Channel)
 end
 
---- Returns a channel to open a database on. Under nginx it may reuse a socket that nginx has kept.
--- @tparam table loop as of channels.new
--- @tparam string address likewise
--- @tparam table settings likewise
--- @tparam string|nil name likewise
--- @tparam number deadline in terms of the loop's now()
--- @return as channels.new
-function channels.reusable(loop, address, settings, name, deadline)
-  if not loop.detach then return channels.new(loop, address, settings, name) end
-  local used = reuse.take(address, settings, name or address, deadline)
-  if used then return used end
-  local channel, err = channels.new(loop, address, settings, name)
-  if channel then channel.keeping = reuse.of(channel, settings, deadline) end
-  return channel, err
-end
-
 -- Returns a stream, or nil with the kind of the error and its reason.
 local function connect(self, deadline)
   if self.dialler then return dial_by(self.dialler, self.address, deadline) end
-  local hold = not self.keeping and function(begun) self.dialling = begun end or nil
-  return self.loop.connect(self.address, deadline, hold, self.keeping, self.tls)
+  local function hold(begun) self.dialling = begun end
+  return self.loop.connect(self.address, deadline, hold, self.tls)
 end
 
 local function not_dialled(self, kind, reason)
@@ -306,27 +288,6 @@ function Channel:lose(err)
   self:close(err)
 end
 
---- Completes a LEADER request that acknowledgement bytes have begun (dqlite.loop.nginx_cosocket),
--- and reads the answers to all such requests. Another session can then use the connection.
--- @tparam number deadline in terms of the loop's now()
--- @treturn true|nil
--- @treturn table|nil the error
-function Channel:settle(deadline)
-  local session = self.core
-  session:settle()
-  while session:owed() > 0 do
-    local name, failed, detail = session:next()
-    if name then return nil, self:fail("protocol", "a reply that belongs to no request") end
-    if failed then return nil, self:fail(failed, detail) end
-    if session:owed() > 0 then
-      local method = detail > 0 and "send" or "recv"
-      local done, kind, reason = self:wait(self.stream, method, deadline)
-      if not done then return nil, broken_wait(self, kind, reason) end
-    end
-  end
-  return true
-end
-
 Channel.drain, Channel.quit, Channel.forsake = drain.drain, drain.quit, drain.forsake
 
 --- Closes the stream. Calling it again does nothing.
@@ -335,8 +296,7 @@ function Channel:close(cause)
   -- in LuaJIT, assigning nil to a missing field may need memory
   if cause and not self.cause then self.cause = cause end
   local stream = self.stream or self.abandoned
-  local is_stuck = stream and close_stream(self, stream)
-  if is_stuck and self.keeping then reuse.distrust(self.keeping) end
+  if stream then close_stream(self, stream) end
   if self.dialling then close_stream(self, self.dialling) end
   self.stream = false
   self.owner = false
@@ -353,15 +313,6 @@ function Channel:tell()
   if not observer or is_inherited(self) then return end
   self.observer = false
   observer:closed(self)
-end
-
---- Hands the stream over to the caller. The channel must be dialled again before it can be used.
--- @return the stream
-function Channel:hand_over()
-  local stream = self.stream
-  self.stream, self.owner, self.watch, self.observer = false, false, false, false
-  self.leader_name, self.overtaken = nil, nil
-  return stream
 end
 
 --- Sets the watch that looks for a new leader while an answer is overdue.

@@ -25,7 +25,7 @@ local function drop_reply(self, stream, deadline)
   if name == "FAILURE" then self.dropped = self:failure() end
   if name then return detail end
   if ended then return nil, detail end
-  local patience = math.min(deadline, self.loop.now() + (self.loop.SILENCE or SILENCE))
+  local patience = math.min(deadline, self.loop.now() + (stream.SILENCE or SILENCE))
   local done, _, reason = self:wait(stream, detail > 0 and "send" or "recv", patience)
   return done and 0, reason
 end
@@ -41,14 +41,14 @@ function drain.are_due(self)
 end
 
 --- Should the rest of a result be read after this error? A loop that cannot do it in the background
--- leaves it to the next call. Under nginx, where that would hold up a request, nothing is read from
--- a node that another leader has replaced.
+-- leaves it to the next call. Where that would hold up a request of nginx, nothing is read from a
+-- node that another leader has replaced.
 -- @tparam table self the channel
 -- @tparam string kind of the error
 -- @treturn boolean
 function drain.is_worth_while(self, kind)
   local stream, session = self.stream, self.core
-  if not stream or self.silent or self.overtaken and self.loop.detach then return false end
+  if not stream or self.silent or self.overtaken and stream.is_passing then return false end
   local goes_on = self.loop.background and not self.loop.stands_still
   if not (kind == "timeout" or goes_on) or not drain.are_due(self) then return false end
   if goes_on or session:pending() == 0 then return true end

@@ -7,7 +7,6 @@ local channels = require "dqlite.protocol.channel"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
 local requests = require "dqlite.protocol.requests"
-local reuse = require "dqlite.protocol.nginx_reuse"
 local routes = require "dqlite.protocol.routes"
 
 local math = math
@@ -91,14 +90,6 @@ local function read_opening(channel, settings, dialled, deadline, wants_members)
   return true, members
 end
 
--- Makes sure that a socket that nginx has kept for long still works.
-local function resumed(channel, deadline)
-  if reuse.idle_time(channel) <= channels.QUIET then return true end
-  local works, err = channel:confirm(deadline)
-  if not works then reuse.distrust(channel.keeping) end
-  return works, err
-end
-
 --- Connects and opens the database if the node is the leader. Otherwise the channel is closed.
 -- @tparam table channel not dialled yet
 -- @tparam table settings from dqlite.config.options
@@ -113,21 +104,13 @@ end
 function handshake.session(channel, settings, deadline, wants_members, patience)
   patience = patience or settings.connect_timeout
   local dialled = math.min(deadline, channel.loop.now() + patience)
-  local ok, told, leader
-  if channel.keeping then
-    ok, told = channel:dial(dialled)
-    if not ok then return nil, told end
-    -- on a socket that nginx has kept, the first call finds out whether the node still leads
-    if reuse.resume(channel) then return resumed(channel, dialled) end
-    -- the time spent waiting for a free connection of nginx's pool does not count
-    dialled = math.min(deadline, channel.loop.now() + patience)
-  end
   local queued, _, reason = channel.core:open(settings.database, wants_members)
   if not queued then
     return nil, errors.new { kind = "value", message = errors.visible(reason) }
   end
   if not settings.create then requests.send(channel, "QUERY_SQL", TABLES) end
-  if not channel.keeping then ok, told = channel:dial(dialled) end
+  local ok, told = channel:dial(dialled)
+  local leader
   if ok then
     ok, told, leader = read_opening(channel, settings, dialled, deadline, wants_members)
   end
@@ -136,7 +119,7 @@ function handshake.session(channel, settings, deadline, wants_members, patience)
 end
 
 local function attempt(loop, address, settings, deadline)
-  local channel, err = channels.reusable(loop, address, settings, nil, deadline)
+  local channel, err = channels.new(loop, address, settings)
   if not channel then return nil, err end
   local ok, failed = handshake.session(channel, settings, deadline)
   if ok then return channel end
@@ -147,11 +130,12 @@ end
 -- is asked again until the deadline.
 -- @tparam string address as in dqlite.connect
 -- @tparam table settings from dqlite.config.options
+-- @tparam[opt] number deadline in terms of the loop's now(); default: by the setting `timeout`
 -- @treturn table|nil an open channel
 -- @treturn table|nil the error
-function handshake.direct(address, settings)
+function handshake.direct(address, settings, deadline)
   local loop = channels.loop(settings)
-  local deadline = loop.now() + settings.timeout
+  deadline = deadline or loop.now() + settings.timeout
   local pause = FIRST_PAUSE
   while true do
     local channel, err = attempt(loop, address, settings, deadline)

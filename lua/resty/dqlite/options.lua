@@ -1,12 +1,17 @@
---- Converts the options of resty.dqlite's `db:connect` to those of dqlite.connect.
+--- Converts the options of resty.dqlite's `db:connect` to those of dqlite.connect, and finds the
+-- pool for them.
 -- @module resty.dqlite.options
 
+local clusters = require "dqlite.cluster"
 local dqlite = require "dqlite"
 local options = require "dqlite.config.options"
 
-local math, pairs, tostring, type = math, pairs, tostring, type
+local math, pairs, setmetatable, tostring, type = math, pairs, setmetatable, tostring, type
+local loaded, unpack = package.loaded, table.unpack or rawget(_G, "unpack")
 
 local resty_options = {}
+
+local DAY = 86400
 
 local OWN = {
   host = "string", port = "number", path = "string", cluster = "table",
@@ -58,7 +63,7 @@ local function translated(opts, seconds)
   local one_node = options.DEFAULTS.connect_timeout
   local given = {
     null = dqlite.null,
-    timeout = seconds,
+    timeout = DAY, -- each call has a limit of its own
     connect_timeout = opts.cluster and math.min(seconds, one_node) or seconds,
     max_message_size = opts.max_packet_size,
     tls = tls_of(opts),
@@ -69,17 +74,59 @@ local function translated(opts, seconds)
   return given
 end
 
---- Reads the options.
+-- ---- a cache ----
+
+-- The last options for each database, with their pool, until the garbage collector frees them. A
+-- handler gives the same ones in each request, and reading them takes a tenth of its time.
+local recent = setmetatable({}, { __mode = "v" })
+
+local function is_list(value)
+  return type(value) == "table" and type(value[1]) == "string"
+end
+
+local function copy(opts)
+  local made, count = {}, 0
+  for name, value in pairs(opts) do
+    made[name], count = is_list(value) and { unpack(value) } or value, count + 1
+  end
+  return made, count
+end
+
+local function is_same_list(a, b)
+  if not (is_list(a) and is_list(b)) or #a ~= #b then return false end
+  for i = 1, #a do
+    if a[i] ~= b[i] then return false end
+  end
+  return true
+end
+
+local function is_recent(last, opts, seconds)
+  local count = 0
+  for name, value in pairs(opts) do
+    if value ~= last.opts[name] and not is_same_list(value, last.opts[name]) then return false end
+    count = count + 1
+  end
+  return count == last.count and seconds == last.seconds and loaded.cjson == last.cjson
+end
+
+--- Returns the pool of the worker for the options. Raises if a value is invalid.
 -- @param opts as the user has given them
--- @tparam number seconds that connecting may take
--- @return where to connect to, or nil
--- @treturn table|string the options of dqlite.connect, or what is wrong
-function resty_options.read(opts, seconds)
+-- @tparam number seconds that a node may take to accept a connection
+-- @treturn table|nil
+-- @treturn string|table|nil what is wrong
+function resty_options.pool(opts, seconds)
+  local last = type(opts) == "table" and recent[opts.database or ""]
+  if last and is_recent(last, opts, seconds) then return last.pool end
   local wrong = problem(opts)
   if wrong then return nil, wrong end
   local where, missing = where_of(opts)
   if not where then return nil, missing end
-  return where, translated(opts, seconds)
+  local pool, err = clusters.resty_pool(where, translated(opts, seconds))
+  if not pool or pool.kept.only_user or pool.kept.is_private then return pool, err end
+  local copied, count = copy(opts)
+  recent[opts.database or ""] =
+    { opts = copied, count = count, seconds = seconds, cjson = loaded.cjson, pool = pool }
+  return pool
 end
 
 return resty_options

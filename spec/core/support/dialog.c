@@ -10,7 +10,7 @@ void dialog_begin_with(struct dialog *dialog, const struct vectors *vectors,
 {
   dialog->vectors = vectors;
   dqc_session_init(&dialog->session, alloc, DQC_FRAME_MAX);
-  dqc_session_resume(&dialog->session, 1);
+  dialog->session.greeted = 1;
   text_init(&dialog->written);
   text_init(&dialog->log);
 }
@@ -52,13 +52,6 @@ size_t dialog_nudge(struct dialog *dialog, size_t n)
     dqc_session_nudged(&dialog->session);
   }
   return n;
-}
-
-int dialog_settle(struct dialog *dialog)
-{
-  int rc = dqc_session_settle(&dialog->session);
-  write_pending(dialog);
-  return rc;
 }
 
 int dialog_answer(struct dialog *dialog, const char *name)

@@ -24,9 +24,8 @@ void dialog_begin_with(struct dialog *dialog, const struct vectors *vectors,
                        struct dqc_alloc alloc);
 void dialog_end(struct dialog *dialog);
 
-/* Sends a request, or the rest of one that was begun. */
+/* Sends a request, behind the rest of one that was begun. */
 int dialog_ask(struct dialog *dialog, const char *name);
-int dialog_settle(struct dialog *dialog);
 
 /* Nudges up to n times. Returns how many bytes were sent. */
 size_t dialog_nudge(struct dialog *dialog, size_t n);

@@ -1,0 +1,127 @@
+-- Requests without a pool of their own that end at any point, and Lua VMs that serve one request.
+local cluster = require "spec.support.cluster"
+local core = require "dqlite.core"
+local eventually = require "spec.support.eventually"
+local nginx_cluster = require "spec.nginx.nginx_cluster"
+
+-- Both have `query`.
+local WAYS = {
+  ["resty.dqlite"] = [[
+    local db = require "resty.dqlite":new()
+    assert(db:connect { cluster = where }) ]],
+  ["dqlite.connect"] = "local db = assert(dqlite.connect(where)) ",
+}
+
+local LARGE = [[db:query("WITH RECURSIVE c(x) AS (VALUES(1) UNION ALL SELECT x + 1 FROM c"
+  .. " WHERE x < 200000) SELECT hex(zeroblob(50)) FROM c")]]
+
+local BEGIN = [[
+  assert(db:query "BEGIN IMMEDIATE")
+  assert(db:query "INSERT INTO t VALUES ('never')")
+  ngx.thread.spawn(function() %s end)
+  ngx.log(ngx.WARN, "it is under way: %d.")
+  ngx.sleep(0.005)
+  %s]]
+
+-- What a request does in a transaction, and how it ends.
+local ENDS = {
+  ["returns"] = { "", "" },
+  ["exits"] = { "ngx.sleep(5)", "ngx.exit(200)" },
+  ["exits in a result"] = { LARGE, "ngx.exit(200)" },
+  ["loses its client in a result"] = { LARGE, "ngx.sleep(5)", is_aborted = true },
+}
+
+-- A node that is not guarded keeps the lock of a client that leaves in a result, since 1.18.2.
+for _, guarded in ipairs { true, false } do
+  describe(("a request to a node that is %sguarded"):format(guarded and "" or "not "), function()
+    local server, inside
+    local count = 0
+
+    setup(function()
+      server = nginx_cluster.start_inside(cluster.start { nodes = 1, guarded = guarded },
+        { workers = 1, http = "lua_check_client_abort on; lingering_close off;" })
+      inside = nginx_cluster.inside(server)
+      inside "assert(pool:execute 'CREATE TABLE t (a)')"
+    end)
+    teardown(function()
+      local errors = server and server:errors()
+      nginx_cluster.stop_all()
+      assert.same({}, errors)
+    end)
+
+    it("does not hold up others for long with a lock that it has left", function()
+      local began, sent = core.now(), {}
+      for i = 1, 30 do
+        sent[i] = nginx_cluster.send_inside(server,
+          WAYS["resty.dqlite"] .. "assert(db:query 'BEGIN IMMEDIATE')")
+      end
+      for i = 1, 30 do sent[i].results() end
+      assert.is_true(core.now() - began < 5) -- a quarter of a second for each would be more
+    end)
+
+    for way, connect in pairs(WAYS) do
+      for name, how in pairs(ENDS) do
+        it(("leaves no lock if it %s, with %s"):format(name, way), function()
+          count = count + 1
+          local sent = nginx_cluster.send_inside(server,
+            connect .. BEGIN:format(how[1], count, how[2]))
+          server:await_log(("it is under way: %d."):format(count))
+          if how.is_aborted then sent.request:close() else assert(sent.request:read()) end
+          assert.equal(0, inside [[
+            assert(pool:execute("INSERT INTO t VALUES (1)", {}, { busy_timeout = 10 }))
+            return pool:fetchval "SELECT count(*) FROM t WHERE a = 'never'"]])
+        end)
+      end
+    end
+  end)
+end
+
+describe("the first request of a Lua VM", function()
+  local one, server
+
+  setup(function() one = cluster.start { nodes = 1, cuttable = true } end)
+  after_each(function() server:stop() end)
+  teardown(nginx_cluster.stop_all)
+
+  it("starts no timer and leaves no connection, as lua_code_cache off needs it", function()
+    server = nginx_cluster.start_inside(one, { workers = 1, http = "lua_code_cache off;" })
+    local inside = nginx_cluster.inside(server)
+    for _, connect in pairs(WAYS) do
+      local fastest = math.huge
+      for _ = 1, 3 do
+        local began = core.now()
+        assert.same({ 1, 0 }, inside(connect .. [[
+          for _, text in ipairs { "BEGIN", "COMMIT", "SELECT 1", "SELECT 1", "SELECT 1" } do
+            assert(db:query(text))
+          end
+          assert(db:set_keepalive())
+          ngx.ctx = {}
+          local done
+          ngx.timer.at(0, function() done = assert(dqlite.connect(where)):set_keepalive() end)
+          while not done do ngx.sleep(0.005) end
+          return { 1, ngx.timer.running_count() + ngx.timer.pending_count() }]]))
+        fastest = math.min(fastest, core.now() - began)
+      end
+      assert.is_true(fastest < 1, fastest) -- shared reads would linger for so long
+    end
+    eventually("all are closed", function() return one.nodes[1].proxy:open_count() == 0 end)
+    assert.equal(1, #server:errors()) -- that the cache is off
+  end)
+
+  it("may end while it searches for the leader, and others wait for that, too", function()
+    server = nginx_cluster.start_inside(one, { workers = 1 })
+    one.nodes[1].proxy:black_hole()
+    local first = nginx_cluster.send_inside(server, [[
+      ngx.thread.spawn(dqlite.connect, where)
+      ngx.log(ngx.WARN, "it searches")
+      while not kept.joins do ngx.sleep(0.005) end
+      ngx.exit(204)]])
+    server:await_log "it searches"
+    local second = nginx_cluster.send_inside(server, [[
+      kept.joins = true
+      return assert(dqlite.connect(where, { timeout = 5 })):ping()]])
+    assert(first.request:read())
+    one.nodes[1].proxy:pass()
+    assert.is_true(second.results())
+  end)
+end)
