@@ -47,6 +47,18 @@ describe("a name that no server knows in time", function()
     scratch.write("/etc/resolv.conf", "")
   end)
 
+  it("may be one of many, and takes few descriptors however often it is asked for", function()
+    assert.equal("300\ttrue\n", (subprocess.run [[
+      local dqlite, handles = require "dqlite", require "spec.support.handles"
+      local timeouts, before = 0, handles.descriptors()
+      for i = 1, 300 do
+        local address = ("db-%d.example:9001"):format(math.min(i, 50))
+        local _, err = dqlite.connect(address, { connect_timeout = 0.001 })
+        if err.kind == "timeout" then timeouts = timeouts + 1 end
+      end
+      print(timeouts, handles.descriptors() - before < 130)]]))
+  end)
+
   for loop, code in pairs(LOOPS) do
     it("holds up no other coroutine, and no longer than the deadline: " .. loop, function()
       local began = core.now()

@@ -6,6 +6,7 @@
 #include <errno.h>
 #include <netdb.h>
 #include <pthread.h>
+#include <resolv.h>
 #include <signal.h>
 #include <stdio.h>
 #include <string.h>
@@ -22,8 +23,9 @@
 #define MSG_NOSIGNAL 0
 #endif
 
-#define HOSTS 32 /* that are remembered */
-#define ASKERS 1000 /* that one answer is for */
+#define HOSTS 256 /* that are remembered, or looked up at once */
+#define SOME 16 /* askers, after which those are removed that have given up */
+#define ASKERS (64 * SOME) /* that one answer is for */
 
 struct host {
   char name[DQC_HOST_SIZE];
@@ -33,7 +35,7 @@ struct host {
 };
 
 static struct host hosts[HOSTS];
-static int next_place;
+static int used, next_place;
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
 /* A forked process has no threads that could answer, and a lock that one of them
@@ -41,10 +43,10 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static void begin_anew(void)
 {
   pthread_mutex_init(&lock, NULL);
-  for (int i = 0; i < HOSTS; i++) {
+  for (int i = 0; i < used; i++) {
     while (hosts[i].n > 0) close(hosts[i].askers[--hosts[i].n]);
-    hosts[i].name[0] = '\0';
   }
+  used = next_place = 0;
 }
 
 /* The threads may outlive the Lua state that has loaded this library. */
@@ -70,7 +72,7 @@ static void leave(void)
 
 static struct host *find(const char *name)
 {
-  for (int i = 0; i < HOSTS; i++) {
+  for (int i = 0; i < used; i++) {
     if (strcmp(hosts[i].name, name) == 0) return &hosts[i];
   }
   return NULL;
@@ -81,6 +83,7 @@ static struct host *add(const char *name)
 {
   for (int i = 0; i < HOSTS; i++) {
     struct host *host = &hosts[next_place];
+    if (used < HOSTS) used++;
     next_place = (next_place + 1) % HOSTS;
     if (host->n > 0) continue;
     memset(host, 0, sizeof *host);
@@ -95,6 +98,9 @@ static struct host *add(const char *name)
 static void look_up(const char *name, struct dqc_names *names)
 {
   struct addrinfo hints, *list = NULL;
+#ifdef __GLIBC__
+  res_init(); /* after a fork, it could use the socket of a thread of the parent */
+#endif
   memset(&hints, 0, sizeof hints);
   hints.ai_socktype = SOCK_STREAM;
   int rc = getaddrinfo(name, NULL, &hints, &list);
@@ -139,7 +145,7 @@ static int start(struct host *host)
 
 /* ---- for others ---- */
 
-/* Removes those that have given up. */
+/* One stays, as a sign that a thread is at work. */
 static void forget_askers(struct host *host)
 {
   char byte;
@@ -156,7 +162,7 @@ static int join(const char *name, int fd)
 {
   struct host *host = find(name);
   if (!host) host = add(name);
-  if (host && host->n == ASKERS) forget_askers(host);
+  if (host && host->n % SOME == 0) forget_askers(host);
   if (!host || host->n == ASKERS) return EAGAIN;
   int error = host->n == 0 ? start(host) : 0;
   if (!error) host->askers[host->n++] = fd;

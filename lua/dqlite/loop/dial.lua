@@ -3,7 +3,7 @@
 
 local core = require "dqlite.core"
 
-local table, ipairs = table, ipairs
+local math, table, ipairs = math, table, ipairs
 
 local SOON = 0.2 -- seconds for a name server, if the last addresses are known
 
@@ -38,9 +38,8 @@ end
 -- to do.
 local function find(host, deadline, lookup)
   local now, before = core.now(), core.recall(host)
-  local patience = (deadline - now) / 2
-  if before and patience > SOON then patience = SOON end
-  local ips, kind, reason = lookup(host, now + patience)
+  if before then deadline = now + math.min(SOON, (deadline - now) / 2) end
+  local ips, kind, reason = lookup(host, deadline)
   if ips or FINAL[kind] then return ips, kind, reason end
   reason = "its name was not found" .. (kind == "timeout" and " in time" or ": " .. reason)
   return before or core.recall(host), kind, reason
