@@ -87,6 +87,7 @@ build = {
     ["dqlite.leader.connector"] = "lua/dqlite/leader/connector.lua",
     ["dqlite.leader.endpoints"] = "lua/dqlite/leader/endpoints.lua",
     ["dqlite.leader.failover"] = "lua/dqlite/leader/failover.lua",
+    ["dqlite.leader.identity"] = "lua/dqlite/leader/identity.lua",
     ["dqlite.leader.nginx_shared"] = "lua/dqlite/leader/nginx_shared.lua",
     ["dqlite.leader.outcome"] = "lua/dqlite/leader/outcome.lua",
     ["dqlite.leader.probe"] = "lua/dqlite/leader/probe.lua",

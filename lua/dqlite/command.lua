@@ -85,19 +85,21 @@ function Context.addresses(text)
 end
 
 --- Returns the option `tls` for all connections, or nil.
-function Context:tls()
+function Context:tls(is_trusted)
   local given = {}
   for _, each in ipairs(TLS) do
     local name = each[1]
     local value = self.args["tls_" .. name] or os.getenv(variable_of(name))
     if value ~= "" then given[name] = value end
   end
-  return next(given) and given or nil
+  if not next(given) then return nil end
+  if is_trusted then given.verify = false end
+  return given
 end
 
---- Returns the options for connections.
-function Context:options(timeout)
-  return { timeout = timeout or self.args.timeout, loop = "blocking", tls = self:tls() }
+--- Returns the options for connections. The certificate of a node that is trusted is not checked.
+function Context:options(timeout, is_trusted)
+  return { timeout = timeout or self.args.timeout, loop = "blocking", tls = self:tls(is_trusted) }
 end
 
 --- Returns the cluster of the given addresses, or that which --cluster or DQLITE_CLUSTER names.

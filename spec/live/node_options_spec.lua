@@ -73,7 +73,8 @@ describe("dqlite.node", function()
 
     it("returns an error for addresses that libdqlite cannot listen on", function()
       for _, address in ipairs { "", "127.0.0.1", "/run/node.sock", "0.0.0.0:9001", "[::]:9001",
-        "256.0.0.1:9001", "1.2.3:9001", "127.0.0.1:70000", "@",
+        "256.0.0.1:9001", "1.2.3:9001", "10.0.0.1O:9001", "10.O.0.1:9001",
+        "127.0.0.1:70000", "@",
         "@" .. ("n"):rep(107), ("n"):rep(300) .. ":9001" } do
         local made, err = make { address = address }
         assert.is_nil(made)

@@ -49,13 +49,20 @@ end
 
 local TLS = "DQLITE_TLS_CA=%s DQLITE_TLS_CERT=%s DQLITE_TLS_KEY=%s"
 
+local function variables_for(certificate)
+  return certificates and TLS:format(certificates:path "ca", certificates:path(certificate),
+    certificates:key_path(certificate)) or ""
+end
+
 -- Each node has a certificate of its own.
 function Cluster:start(i, certificate)
-  certificate = certificate or NAMES[i]
-  local variables = certificates and TLS:format(certificates:path "ca",
-    certificates:path(certificate), certificates:key_path(certificate)) or ""
-  self[i]:start(place:fresh "log", variables, "--dir", self.dirs[i], "--address", addresses[i],
-    "--members", table.concat(addresses, ","))
+  self[i]:start(place:fresh "log", variables_for(certificate or NAMES[i]), "--dir", self.dirs[i],
+    "--address", addresses[i], "--members", table.concat(addresses, ","))
+end
+
+-- Runs luadqlite on a machine, and returns what it prints.
+function Cluster:command(i, ...)
+  return self[i]:run(variables_for(NAMES[i]), "--cluster", table.concat(addresses, ","), ...)
 end
 
 -- Returns the numeric address that a name has in this cluster.
@@ -206,14 +213,28 @@ for _, secured in ipairs { false, true } do
       assert.same({ 1, 2, 3, 4 }, pool:fetchcol "SELECT a FROM t")
     end)
 
+    it("are found under any spelling", function()
+      local spelled = assert(dqlite.cluster({ "DB-1:9001", "Db-2:9001" }, options()))
+      local health = assert(spelled:health())
+      assert.same({ 3, addresses[1] }, { #health.nodes, health.nodes[1].address })
+      assert(spelled:add { id = "77", address = "DB-9.:9001" })
+      assert.matches("db%-9:9001", machines:command(1, "remove", "DB-9:9001"))
+    end)
+
+    it("are checked by a probe that needs no name", function()
+      assert.matches("^localhost:9001 answers: the leader is db%-%d:9001",
+        machines:command(1, "status", "--node", "localhost:9001"))
+    end)
+
     if secured then
       it("refuse one whose certificate is for another name", function()
         machines[2]:kill()
         machines:start(2, "client")
         write(pool, 5)
-        dqlite.sleep(3)
-        local node = cluster:node(addresses[2])
-        assert.is_nil(node:leader())
+        eventually("it is refused", function()
+          local _, err = cluster:node(addresses[2]):leader()
+          return err and err.message:find("certificate is not for 'db-2'", 1, true)
+        end)
       end)
     else
       it("may all lose their data, one after the other, while a program runs", function()
@@ -310,6 +331,51 @@ for _, secured in ipairs { false, os.getenv "EVERYWHERE" and true } do
       assert.same({ 100, -100, -1 }, assert(pool2:query(COUNT))[1])
       pool:close()
       pool2:close()
+    end)
+
+    -- Lets the first name lead to the leader of the other cluster.
+    local function mislead()
+      local cluster2 = assert(dqlite.cluster(addresses, options_of_other()))
+      for _, node in ipairs(assert(cluster2:nodes())) do
+        if index_of(node) == 1 then assert(cluster2:transfer(node.id)) end
+      end
+      one:publish { ["db-1"] = other[1], ["db-2"] = one[2], ["db-3"] = one[3] }
+      return cluster2
+    end
+
+    local function lowest(cluster, timeout)
+      local conn = cluster:connect { timeout = timeout }
+      local value = conn and conn:fetchval "SELECT min(a) FROM t"
+      if conn then conn:close() end
+      return value
+    end
+
+    it("send no new client to the other one, nor an old one while all nodes are down", function()
+      local old = assert(dqlite.cluster(addresses, options()))
+      assert.equal(1, lowest(old, PATIENCE))
+      one[1]:kill()
+      mislead()
+      assert.equal(1, lowest(assert(dqlite.cluster(addresses, options())), PATIENCE))
+      one[2]:kill()
+      assert.is_nil(lowest(assert(dqlite.cluster(addresses, options())), 1))
+      one[3]:kill()
+      assert.is_nil(lowest(old, 1))
+    end)
+
+    it("let no machine without data take the place of a member of the other one", function()
+      local cluster2 = mislead()
+      local ids2 = voters(cluster2)
+      one:start(2)
+      eventually("it runs", function()
+        return assert(dqlite.cluster(addresses, options())):node(addresses[2]):nodes()
+      end)
+      one.dirs[3] = place:fresh "node"
+      one:start(3)
+      eventually("it waits", function()
+        return one[3].node:output():find "another cluster"
+      end, 20)
+      assert.same(ids2, voters(cluster2))
+      assert.is_nil(one[2].node:output():find "removed")
     end)
   end)
 end

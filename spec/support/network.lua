@@ -54,18 +54,30 @@ function Machine:learn(hosts)
   scratch.write(("/etc/netns/%s/hosts"):format(self.id), hosts)
 end
 
+local function command_at(machine, variables, ...)
+  return ("ip netns exec %s env %s %s"):format(machine.id, variables,
+    subprocess.lua_command("bin/luadqlite", ...))
+end
+
 --- Starts `luadqlite node`.
 -- @string log the beginning of the names of its output files
 -- @string variables of its environment, as for the program env
 -- @string ... its arguments
 function Machine:start(log, variables, ...)
-  self.node = leashed.start(("ip netns exec %s env %s %s"):format(self.id, variables,
-    subprocess.lua_command("bin/luadqlite", "node", ...)), log)
+  self.node = leashed.start(command_at(self, variables, "node", ...), log)
 end
 
---- Kills the node.
+--- Runs another command of luadqlite.
+-- @treturn string what it prints
+function Machine:run(variables, ...)
+  return subprocess.output_of(command_at(self, variables, ...) .. " 2>&1")
+end
+
+--- Kills the node, which has a process of its own, and the program that supervises it.
 function Machine:kill()
-  if self.node then self.node:kill() end
+  if not self.node then return end
+  subprocess.output_of(("kill -9 $(ip netns pids %s) 2>&1"):format(self.id))
+  self.node:kill()
   self.node = nil
 end
 

@@ -11,7 +11,6 @@
 local addresses = require "dqlite.util.address"
 local core = require "dqlite.core"
 local clusters = require "dqlite.cluster"
-local ip = require "dqlite.util.ip"
 local membership = require "dqlite.app.membership"
 local node = require "dqlite.node"
 local node_core = require "dqlite.node_core"
@@ -49,7 +48,7 @@ end
 
 -- This process reaches its own node also while nobody knows the machine's name yet.
 local function translate(address)
-  if address ~= config.address or ip.parse(address:match "^%[?(.-)%]?:%d+$") then return address end
+  if address ~= config.address or not addresses.is_name(address) then return address end
   return (config.bind_address:gsub("^%[::%]", "127.0.0.1"))
 end
 
@@ -196,7 +195,8 @@ function world.ask(address)
 end
 
 local function connect_to_itself()
-  local nodes, reason = world.ask(config.address)
+  local is_name = addresses.is_name(config.address) -- which its certificate has to have
+  local nodes, reason = world.ask(is_name and config.address or config.bind_address)
   return nodes, reason and "this machine cannot connect to itself: " .. reason
 end
 

@@ -245,8 +245,8 @@ local function await_following(self, node)
     loops.pause(loop, loops.jitter(PAUSE))
   until loop.now() + PAUSE >= self.deadline
   return refuse("timeout", node, "the node does not follow the leader yet: was it started with"
-    .. " another id than %s, or can the leader not reach this address? (libdqlite looks up no"
-    .. " names; a large database needs a longer timeout)", node.id)
+    .. " another id than %s, or can the leader not reach this address? (A large database"
+    .. " needs a longer timeout)", node.id)
 end
 
 -- A node becomes a standby before it becomes a voter: promoting a node that cannot follow the

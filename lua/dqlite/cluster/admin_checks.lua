@@ -61,6 +61,7 @@ function checks.added(given)
   local address, reason = checks.address(given.address)
   reason = reason or member.unreachable(address)
   if reason then errors.misuse(reason) end
+  if member.is_name(address) then address = member.canonical(address) end -- as the node has it
   local role = given.role == nil and "spare" or checks.role(given.role)
   return { id = checks.id(given.id), address = address, role = role }
 end

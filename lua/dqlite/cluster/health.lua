@@ -4,6 +4,7 @@
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
+local member = require "dqlite.util.address"
 local members = require "dqlite.util.node_list"
 local requests = require "dqlite.protocol.requests"
 local routes = require "dqlite.protocol.routes"
@@ -45,6 +46,10 @@ local function visit(self, report)
   report.seconds = report.answers and loop.now() - began or nil
 end
 
+local function report_of(self, node)
+  return self.by_name[member.canonical(node.address)]
+end
+
 local function begin(self, address)
   local report = {
     address = address,
@@ -61,7 +66,7 @@ local function begin(self, address)
     weight = nil,
     error = nil,
   }
-  self.by_name[address] = report
+  self.by_name[member.canonical(address)] = report
   self.reports[#self.reports + 1] = report
   if #self.reports > members.ASKED then
     local message = ("not asked: it is not among the first %d nodes"):format(members.ASKED)
@@ -82,7 +87,7 @@ end
 local function count_contrary(self, nodes)
   local contrary = 0
   for _, node in ipairs(nodes) do
-    local report = node.role == "voter" and self.by_name[node.address]
+    local report = node.role == "voter" and report_of(self, node)
     if report and report.nodes and not members.equal(report.nodes, nodes) then
       contrary = contrary + 1
     end
@@ -108,7 +113,7 @@ end
 local function ask_others(self, nodes)
   local before = #self.reports
   for _, node in ipairs(nodes) do
-    if not self.by_name[node.address] then begin(self, node.address) end
+    if not report_of(self, node) then begin(self, node.address) end
   end
   return #self.reports > before
 end
@@ -127,8 +132,8 @@ end
 local function summarize(self, nodes)
   local summary = { nodes = self.reports, voters = 0, answering = 0, leader = nil, quorum = false }
   for _, node in ipairs(nodes) do
-    local report = self.by_name[node.address]
-    report.id, report.role = node.id, node.role
+    local report = report_of(self, node)
+    report.id, report.address, report.role = node.id, node.address, node.role
     if node.role == "voter" or node.role == nil and not report.nodes then
       summary.voters = summary.voters + 1
       if report.answers and not report.waits then summary.answering = summary.answering + 1 end

@@ -20,6 +20,7 @@ local failovers = require "dqlite.leader.failover"
 local fork = require "dqlite.util.fork"
 local handshake = require "dqlite.protocol.handshake"
 local health = require "dqlite.cluster.health"
+local identity = require "dqlite.leader.identity"
 local keepalive = require "dqlite.pool.keepalive"
 local lists = require "dqlite.util.node_list"
 local loops = require "dqlite.loop"
@@ -29,9 +30,7 @@ local of_pool = require "dqlite.config.pool_options"
 local options = require "dqlite.config.options"
 local outcome = require "dqlite.leader.outcome"
 local pools = require "dqlite.pool"
-local probes = require "dqlite.leader.probe"
 local restore = require "dqlite.cluster.restore"
-local routes = require "dqlite.protocol.routes"
 local searches = require "dqlite.leader.search"
 local stores = require "dqlite.store"
 local tls = require "dqlite.config.tls"
@@ -47,15 +46,6 @@ Cluster.__name = "dqlite.cluster"
 local in_nginx = loops.is_nginx()
 
 local FRESH = 30 -- seconds after which the nodes are asked for again
-local PATIENCE = 0.5 -- seconds for a node that may know better
-
--- Does a name lead to one of the nodes? It may lead to another machine tomorrow.
-local function has_name(nodes)
-  for _, each in ipairs(nodes) do
-    if each.address:find "^[^%[@/:]*%a" then return true end
-  end
-  return false
-end
 
 -- Makes a cluster. Returns nil and an error of kind "value" for a malformed address.
 local function new(where, settings, home)
@@ -78,7 +68,8 @@ local function new(where, settings, home)
     listed = listed, -- nodes from the user or the store
     members = nil, -- nodes from the cluster itself
     known = listed or {}, -- both, merged
-    is_named = has_name(listed or {}),
+    is_named = identity.has_name(listed or {}), -- may an address lead to another cluster?
+    trusted = nil, -- then: the members that the last leader has listed
     learned = -math.huge, -- when the members were read
     unsaved = false, -- must the members be written to the store?
     refresh_error = nil, -- of the last write to the store
@@ -117,7 +108,7 @@ local function read_store(self, settings)
   local list, err = endpoints.read_store(self.store, self.loop, settings.connect_timeout)
   if not list then return err end
   self.listed, self.known = list, merge(list, self.members)
-  self.is_named = has_name(self.known)
+  self.is_named = identity.has_name(self.known)
 end
 
 --- Returns the known nodes.
@@ -145,27 +136,6 @@ function Cluster:wants_members()
   return self.loop.now() - self.learned > FRESH
 end
 
--- Are these the members of another cluster, as far as this one is known? Numeric addresses are not
--- checked, as they lead to the same machine tomorrow.
-local function is_strange(self, members)
-  return self.is_named and self.members ~= nil and not lists.are_related(self.members, members)
-end
-
--- Does another node still list the known members? Otherwise all of them were replaced.
-local function is_confirmed(self, name)
-  for _, each in ipairs(self.known) do
-    local address = each.address ~= name and routes.find(self.settings, each.address)
-    if address then
-      local probe = probes.new(self.settings, each.address, address, self.loop)
-      local answers = probe:ask(self.loop.now() + PATIENCE, true)
-      local members = answers and lists.is_cluster(probe.members) and probe.members
-      probe:close()
-      if members and not is_strange(self, members) then return true end
-    end
-  end
-  return false
-end
-
 --- Takes a connection to a node that leads. Closes it if the node belongs to another cluster.
 -- @tparam table channel
 -- @tparam[opt] table members that the node has listed
@@ -173,19 +143,16 @@ end
 -- @treturn table|nil the members; or the error
 -- @local
 function Cluster:admit(channel, members)
-  if not members or not is_strange(self, members) then return channel, members end
-  if not is_confirmed(self, channel.name) then
-    self.members = nil
-    return channel, members
+  if not (members and self.is_named and identity.is_known(members)) then return channel, members end
+  local trusted = self.trusted or self.listed
+  local is_new = not identity.is_known(trusted) or identity.differ(trusted, members)
+  local err = is_new and identity.refusal(self, channel, members)
+  if err then
+    channel:close()
+    return nil, err
   end
-  channel:close()
-  return nil, errors.new {
-    kind = "not_leader",
-    message = "this address leads to a node of another cluster now",
-    address = channel.address,
-    fatal = true,
-    retryable = true,
-  }
+  self.trusted = members
+  return channel, members
 end
 
 --- Remembers the members that a node has listed. The list is empty if the node has not joined a
@@ -193,11 +160,12 @@ end
 -- @tparam table members list of id, address, role
 -- @local
 function Cluster:learn(members)
-  if not lists.is_cluster(members) or is_strange(self, members) then return end
+  if not lists.is_cluster(members) then return end
+  if self.is_named and identity.differ(self.trusted or self.listed, members) then return end
   self.learned = self.loop.now()
   if lists.equal(self.members, members) then return end
   self.members, self.known = members, merge(self.listed, members)
-  self.is_named = has_name(self.known)
+  self.is_named = identity.has_name(self.known)
   self.unsaved = self.store and self.settings.refresh or false
 end
 

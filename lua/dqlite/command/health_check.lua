@@ -1,6 +1,8 @@
 --- `luadqlite status --node`: the health check of a container.
 -- @module dqlite.command.health_check
 
+local addresses = require "dqlite.util.address"
+local clusters = require "dqlite.cluster"
 local output = require "dqlite.command.output"
 local node_list = require "dqlite.util.node_list"
 
@@ -10,8 +12,8 @@ local PATIENCE = 5 -- seconds for an answer
 
 -- Returns the state of a node that answers, in words. `members` are the nodes that it knows.
 local function describe(address, leader, members)
-  if leader == address then return "it leads" end
-  if leader then return "it follows " .. leader end
+  if leader and addresses.same(leader, address) then return "it leads" end
+  if leader then return "the leader is " .. leader end
   if not node_list.is_cluster(members) then return "it waits for the other members" end
   for _, member in ipairs(members) do
     if member.address == address and member.role ~= "voter" then
@@ -24,13 +26,15 @@ end
 -- Asks one node, and no other. One that answers is healthy: if the others are missing, or its disk
 -- is full, a restart does not help, and restarting all nodes would stop the cluster.
 return function(address, context)
-  local node = context:cluster(address, math.min(context.args.timeout, PATIENCE)):node(address)
+  local is_local = address:find "^localhost:" ~= nil -- which is in no certificate
+  local opts = context:options(math.min(context.args.timeout, PATIENCE), is_local)
+  local cluster, wrong = clusters.new(address, opts)
+  if not cluster then context:misuse(wrong.message) end
+  local node = cluster:node(address)
   local leader, err = node:leader()
   local answers = leader ~= nil or err.kind == "no_leader"
-    or err.message:find("certificate is not for", 1, true) ~= nil -- such as for localhost
   leader = leader and leader.address
-  local is_known = leader or answers and err.kind == "no_leader"
-  local state = is_known and describe(address, leader, node:nodes() or {}) or err.message
+  local state = answers and describe(address, leader, node:nodes() or {}) or err.message
   if context.json then
     context:print_json { address = address, answers = answers, leader = leader, state = state }
   else

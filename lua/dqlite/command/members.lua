@@ -1,6 +1,7 @@
 --- `luadqlite remove` and `luadqlite transfer`.
 -- @module dqlite.command.members
 
+local addresses = require "dqlite.util.address"
 local output = require "dqlite.command.output"
 
 local ipairs = ipairs
@@ -10,7 +11,7 @@ local function find(cluster, wanted)
   local nodes, err = cluster:nodes()
   if not nodes then return nil, err end
   for _, node in ipairs(nodes) do
-    if node.id == wanted or node.address == wanted then return node end
+    if node.id == wanted or addresses.same(node.address, wanted) then return node end
   end
   return nil, ("there is no node %s: `luadqlite status` lists them"):format(wanted)
 end

@@ -110,9 +110,9 @@ local DONE = [[
 The node at %s is a cluster of its own now.
 It has everything up to entry %d of term %d. Writes that only the others had are lost.
 What to do:
-1. Start it as before.
-2. On each other machine, remove the directory of the node, and then start it: it joins by itself.
-   Never start one with its old data. For a new machine, see `luadqlite node --help`.
+1. Start it, with --address %s.
+2. On each other machine, remove the directory of the node, and then start it: it joins by itself
+   if its --members has that address. Never start one with its old data.
 ]]
 
 local recover = { summary = "Make a new cluster from a node that is left, if most are lost." }
@@ -159,7 +159,7 @@ function recover.run(args, context)
   end
   local done, failed = make_cluster(newest, address)
   if not done then return nil, failed end
-  output.write(DONE:format(address, newest.log.entry, newest.log.term))
+  output.write(DONE:format(address, newest.log.entry, newest.log.term, address))
   return true
 end
 

@@ -26,6 +26,12 @@ local function is_ipv4(host)
   return true
 end
 
+-- Is it neither an IPv4 address nor a name, though it looks like the former?
+local function is_mistyped(host)
+  if is_ipv4(host) or is_ipv6(host) then return false end
+  return ("." .. host):find "%.%d+%.?$" or host:find "^%d+%.%d+%.%d+%.[^.]*$"
+end
+
 -- Names are compared as texts, so they have one spelling.
 local function canonical(host)
   if is_ipv4(host) or is_ipv6(host) then return host end
@@ -50,7 +56,7 @@ function address.parse(text)
     return refused("libdqlite listens on TCP and on abstract sockets (@name) only", text)
   elseif kind == "tcp" and is_ipv6(host) and not library.features.ipv6 then
     return nil, library.unsupported "ipv6"
-  elseif kind == "tcp" and host:find "^[%d.]+$" and not is_ipv4(host) then
+  elseif kind == "tcp" and is_mistyped(host) then
     return refused("an IPv4 address has four numbers up to 255", text)
   end
   return kind, kind == "tcp" and canonical(host) or host, port

@@ -117,6 +117,13 @@ function member.canonical(address)
   return (host:find(":", 1, true) and "[%s]:%d" or "%s:%d"):format(host, port)
 end
 
+--- Has an address a host name?
+-- @tparam string address
+-- @treturn boolean
+function member.is_name(address)
+  return address:find "^[^%[@/:]*%a" ~= nil
+end
+
 --- Are two addresses the same?
 -- @tparam string a
 -- @tparam string b

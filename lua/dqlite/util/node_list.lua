@@ -76,27 +76,6 @@ function members.is_cluster(list)
   return list[1] ~= nil and not (list[2] and list[2].id == "0")
 end
 
--- The first node of each cluster has one of these ids: of dqlite.node, or of go-dqlite and
--- dqlite.app.
-local FIRST = { ["1"] = true, ["3297041220608546238"] = true }
-
---- Can these be the members of the same cluster? Nothing is known of one that has only its first
--- node.
--- @tparam table a
--- @tparam table b
--- @treturn boolean
-function members.are_related(a, b)
-  local known, is_known, is_told = {}, false, false
-  for _, each in ipairs(a) do
-    if each.id and not FIRST[each.id] then known[each.id], is_known = true, true end
-  end
-  for _, each in ipairs(b) do
-    if known[each.id] then return true end
-    is_told = is_told or not FIRST[each.id]
-  end
-  return not (is_known and is_told)
-end
-
 --- Are two lists the same?
 -- @tparam[opt] table a
 -- @tparam table b
