@@ -19,8 +19,6 @@ spec:
   replicas: 3
   podManagementPolicy: Parallel # the first start needs all of them
   minReadySeconds: 30 # after an update, a node has to catch up before the next one stops
-  persistentVolumeClaimRetentionPolicy:
-    whenScaled: Delete # a node that was removed cannot come back with its old data
   selector: { matchLabels: { app: dqlite } }
   template:
     metadata:
@@ -36,12 +34,14 @@ spec:
           image: registry.example/dqlite:1
           args:
             - node
-            - --dir=/var/lib/dqlite/node
+            - --dir=/var/lib/dqlite
             - --address=$(NAME).dqlite:9001
-            - --members=dqlite-0.dqlite:9001,dqlite-1.dqlite:9001,dqlite-2.dqlite:9001
+            - --members=$(DQLITE_CLUSTER)
           env:
             - name: NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: DQLITE_CLUSTER
+              value: dqlite-0.dqlite:9001,dqlite-1.dqlite:9001,dqlite-2.dqlite:9001
           readinessProbe: &probe
             exec: { command: [luadqlite, status, --node, "localhost:9001"] } # needs no name server
             periodSeconds: 20

@@ -31,13 +31,14 @@ local function is_nameless(node)
   return node.error ~= nil and node.error.message:find("name was not found", 1, true) ~= nil
 end
 
-local LOOK_UP = "look at the name server of this machine, and at /etc/hosts"
+local LOOK_UP = "look at the name server of this machine, and at /etc/hosts. A container has no"
+  .. " name while it is stopped: start it, or remove its node"
 
 -- Returns how a cluster gets a majority again.
 local function find_voters(nodes)
   local silent = {}
   for _, node in ipairs(nodes) do
-    if is_nameless(node) then return LOOK_UP .. ": some names were not found" end
+    if is_nameless(node) then return "some names were not found: " .. LOOK_UP end
     if node.role == "voter" and not node.answers then silent[#silent + 1] = node.address end
   end
   if not silent[1] then return "the others have lost their data: see `luadqlite recover --help`" end
