@@ -420,6 +420,12 @@ describe("machines whose name server", function()
   end)
 
   it("does not answer go on with the last addresses", function()
+    for i, machine in ipairs(machines) do
+      eventually("each has found both others", function()
+        return network.is_connected(machine, machines[i % 3 + 1])
+          and network.is_connected(machine, machines[(i + 1) % 3 + 1])
+      end)
+    end
     answer "never"
     local i = index_of(cluster:leader())
     machines[i]:kill()

@@ -39,6 +39,12 @@ function network.cut(machine)
     machine.id))
 end
 
+--- Is a machine connected to the node of another one?
+function network.is_connected(machine, other)
+  return subprocess.output_of(("ip netns exec %s ss -tnH dst 10.9.0.%d:9001"):format(machine.id,
+    other.host)):find "ESTAB" ~= nil
+end
+
 --- Returns the lines of /etc/hosts for some machines.
 -- @tparam table names machines by their names
 function network.hosts(names)

@@ -39,6 +39,7 @@
 #define SETTLE 25 /* for entries that are being stored */
 #define STEP 300 /* a later heir gives each earlier one so much time */
 #define AGAIN 50 /* until an attempt without effect is repeated */
+#define CALM 500 /* after a change of the members, until they are greeted */
 #define LONGEST 2000 /* then the node begins an election by itself */
 
 /* Messages of raft */
@@ -53,6 +54,7 @@ enum {
 #define URGED 1 /* the candidate has got TIMEOUT_NOW */
 #define PRE_VOTE 2
 
+#define CHANGE 3 /* the type of an entry that has the members */
 #define ENTRY (2 * DQC_WORD) /* the size of its header: term, type, size */
 
 /* What a node needs to know for TimeoutNow */
@@ -82,6 +84,7 @@ struct dqn_heir {
   /* The id of a leader that has not been heard since its connection ended, or its
    * machine was silent; or 0 */
   uint64_t misses;
+  int64_t greeting; /* when the other voters are to be greeted; 0: never */
   struct attempt *attempt; /* the last one, while it goes on */
 };
 
@@ -230,7 +233,8 @@ static void after_attempt(uv_work_t *work, int status)
 
 /* A node that is not guarded notices only at its second message that this one has
  * restarted, and the first ones are lost: its vote, for example. So it is asked for
- * votes that it refuses, since the term is 0. */
+ * votes that it refuses, since the term is 0. Both nodes look up each other's names
+ * for that, and can then hold an election while no name server answers. */
 static void greet(uv_work_t *work)
 {
   const struct attempt *attempt = work->data;
@@ -381,6 +385,7 @@ static uint64_t take_entries(struct dqn_sender *leader, const uint8_t *header,
   for (; left > 0 && entry + ENTRY <= end; left--, entry += ENTRY) {
     leader->log.last_term = dqc_load64(entry);
     payload += dqc_load32(entry + DQC_WORD + 4);
+    if (entry[DQC_WORD] == CHANGE) dqn_loop->heir->greeting = dqn_now() + CALM;
   }
   return payload;
 }
@@ -391,7 +396,9 @@ static void follow(const struct dqn_sender *leader)
   struct dqn_heir *heir = dqn_loop->heir;
   if (leader->log.term < heir->log.term) return;
   end_attempt(heir);
-  if (heir->log.term == 0) begin(heir, leader, 0, greet);
+  int is_due = heir->greeting && dqn_now() >= heir->greeting;
+  if (is_due) heir->greeting = 0;
+  if (is_due || heir->log.term == 0) begin(heir, leader, 0, greet);
   heir->log = leader->log;
   __atomic_store_n(&heir->term, leader->log.term, __ATOMIC_RELAXED);
   heir->leader = leader;
