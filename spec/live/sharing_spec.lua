@@ -2,6 +2,7 @@
 local dqlite = require "dqlite"
 local live = require "spec.support.live"
 local proxy = require "spec.support.proxy"
+local state_of = require "dqlite.util.class".state_of
 
 local MANY = 40 -- coroutines
 local SLOW = [[WITH RECURSIVE c(x) AS (VALUES(1) UNION ALL SELECT x + 1 FROM c WHERE x < ?)
@@ -44,6 +45,23 @@ live.each("reads that share a connection", function(server)
     assert.equal(0, stats.query_errors)
     -- On a busy machine an answer may take so long that others do not wait behind it. But some do.
     assert.is_true(stats.acquires - before.acquires < MANY * 100)
+  end)
+
+  it("do so only where that is faster", function()
+    open {}
+    local function shared(callers)
+      local before = pool:stats().acquires
+      at_once(callers, function()
+        for _ = 1, 50 do assert(pool:fetchval "SELECT b FROM t") end
+      end)
+      return 1 - (pool:stats().acquires - before) / (callers * 50)
+    end
+    assert.equal(0, shared(8))
+    local has_threads = pool:with(function(conn)
+      return conn:features().statement_tail and not state_of(conn).core:guard()
+    end)
+    local share = shared(MANY) -- on a busy machine, sharing may end early with any server
+    assert.is_true(share > 0 and (share < 0.1 or not has_threads), share)
   end)
 
   it("get their own errors", function()

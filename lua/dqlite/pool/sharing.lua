@@ -27,7 +27,7 @@ Sharing.__index = Sharing
 local MOST = 16 -- reads that are under way on one connection
 local PATIENCE = 0.02 -- seconds without an answer after which others leave the lane; also how long
 -- a lane keeps a connection that others wait for
-local BUSY = 4 -- connections in use from which on sharing one pays off
+local BUSY = 10 -- connections in use from which on sharing one pays off
 local LINGER = 0.001 -- seconds that an idle lane waits for calls, and delays the end of a program
 local ALONE = 10 -- seconds for which a statement that has held up others runs alone
 
@@ -51,6 +51,7 @@ function sharing.of(pool)
     lane = false, -- the lane that takes them
     news = loops.cond(loop), -- wakes a lane that has nothing to do
     slow = setmetatable({}, { __mode = "k" }), -- info on a statement -> until when it runs alone
+    off_until = 0, -- until when no reads are shared, since the leader is slower then
     spare = false, -- a ticket for the next call; its `spare` is another one
   }, Sharing), loop.hands_over and 0 or 1
 end
@@ -135,10 +136,17 @@ local function serve(self, lane)
   return failed
 end
 
+-- Is the node faster with a connection for each call? One of 1.18 that is not guarded runs the
+-- statements of each connection in a thread. Under nginx, sharing saves more than that.
+local function prefers_many(self, session)
+  return not self.pool.loop.hands_over and not session:guard() and session:server()
+end
+
 -- Runs the queued reads on the lane's connection. Returns false if the connection cannot be used.
 local function run_on(self, lane, text)
   local conn = lane.conn
   lane.sent, lane.received = 0, 0
+  if prefers_many(self, conn.core) then self.off_until = self.pool.loop.now() + ALONE end
   if not request.begin(conn, text) then return false end
   local ok, failed = pcall(serve, self, lane)
   local lost = lane.received + 1
@@ -271,9 +279,11 @@ end
 function Sharing:is_worthwhile(info)
   local lane, slots, alone = self.lane, self.pool.slots, self.slow[info]
   if alone and self.pool.loop.now() < alone then return false end
+  if self.off_until > 0 and self.pool.loop.now() < self.off_until then return false end
   -- in the first request of a Lua VM in nginx, a lane would keep that request from ending
   if self.pool.loop.tend and not self.pool.is_tended then return false end
-  if not (lane and lane.is_busy) and slots.used_count < self.busy then return false end
+  local taken = slots.size - slots.idle_count
+  if not (lane and lane.is_busy) and taken < self.busy then return false end
   return lane and lane.conn or slots:has_free() or may_wait(slots)
 end
 
