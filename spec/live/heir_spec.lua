@@ -42,6 +42,18 @@ describe("three nodes", function()
     assert.is_true(core.now() - began < 2)
   end)
 
+  -- If the next one stood for election meanwhile, each would vote for itself.
+  it("have a new leader soon if the voter with the lowest id has a slow disk", function()
+    local three = cluster.start { nodes = 3, latency = false, faulty = true }
+    local leader = three:leader()
+    core.sleep(1) -- both have heard of all entries
+    three:followers()[1]:set_fault("vote", 300)
+    leader:kill()
+    local began = core.now()
+    three:wait_for_leader(leader)
+    assert.is_true(core.now() - began < 2.5)
+  end)
+
   it("keep a leader that is stopped for a while", function()
     local three = cluster.start { nodes = 3, latency = false }
     local leader = three:leader()

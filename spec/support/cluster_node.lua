@@ -165,9 +165,9 @@ function Node:thaw()
   self.process:thaw()
 end
 
---- Fills its disk or changes its clock (spec/support/faults.c), also after a restart.
--- @tparam string what "disk" or "clock"
--- @tparam[opt] number number bytes that stay free, or seconds; nil ends the fault
+--- Fills or slows its disk, or changes its clock (spec/support/faults.c), also after a restart.
+-- @tparam string what "disk", "vote" or "clock"
+-- @tparam[opt] number number bytes that stay free, ms, or seconds; nil ends the fault
 function Node:set_fault(what, number)
   local path = ("%s.%s"):format(self.dir, what)
   if number then scratch.write(path, ("%d"):format(number)) else os.remove(path) end

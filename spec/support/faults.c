@@ -1,6 +1,7 @@
 /* Preloaded into a node. Its disk is full while the file $FAULTS.disk
  * exists, which contains the number of free bytes. Its clock is wrong by the
- * number of seconds in $FAULTS.clock; the monotonic clock never jumps. */
+ * number of seconds in $FAULTS.clock; the monotonic clock never jumps.
+ * Storing its term or its vote takes the milliseconds in $FAULTS.vote. */
 #define _GNU_SOURCE
 
 #include <errno.h>
@@ -9,6 +10,7 @@
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
 #include <time.h>
@@ -36,6 +38,8 @@ int open64(const char *path, int flags, ...)
   va_start(rest, flags);
   mode_t mode = flags & O_CREAT ? va_arg(rest, mode_t) : 0;
   va_end(rest);
+  if (strstr(path, "/metadata") && is_faulty("vote", &left))
+    usleep((useconds_t)left * 1000);
   if (flags & O_CREAT && is_faulty("disk", &left) && left == 0) {
     errno = ENOSPC;
     return -1;

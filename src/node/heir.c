@@ -182,6 +182,26 @@ static int rank_of(const struct attempt *attempt, const struct dqn_view *own)
   return (int)rank;
 }
 
+/* A voter that stands for election first stores its vote, and answers nobody
+ * meanwhile. With a slow disk, that takes longer than its turn. */
+static void await_earlier(const struct attempt *attempt,
+                          const struct dqn_view *own)
+{
+  struct dqn_view view;
+  char address[256];
+  size_t i = 0;
+  while (next_voter(attempt, own, &i, address)) {
+    int is_slow = own->members[i - 1].id < attempt->peers->id;
+    for (int tries = 0; is_slow && tries < 3; tries++) {
+      int64_t began = dqn_now();
+      is_slow = dqn_ask(attempt->peers->dial, attempt->peers->data, address,
+                        &view) &&
+                dqn_now() > began + AGAIN;
+      poll(NULL, 0, SETTLE);
+    }
+  }
+}
+
 /* Sends TimeoutNow to the own node. */
 static void urge(const struct attempt *attempt)
 {
@@ -212,13 +232,13 @@ static void succeed(uv_work_t *work)
   struct dqn_view own;
   if (!is_waiting(attempt, &own)) return;
   if (!(attempt->is_silent ? is_lost : has_ended)(attempt, &own)) return;
+  poll(NULL, 0, SETTLE + rank_of(attempt, &own) * STEP);
+  if (!is_waiting(attempt, &own)) return;
+  await_earlier(attempt, &own);
   int64_t end = dqn_now() + LONGEST;
-  int pause = SETTLE + rank_of(attempt, &own) * STEP;
-  while (dqn_now() < end) {
-    poll(NULL, 0, pause);
-    if (!is_waiting(attempt, &own)) return;
+  while (dqn_now() < end && is_waiting(attempt, &own)) {
     urge(attempt);
-    pause = AGAIN;
+    poll(NULL, 0, AGAIN);
   }
 }
 
