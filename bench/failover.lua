@@ -16,6 +16,7 @@ local failover = {}
 
 local POLL = 0.001 -- seconds between two questions
 local LOOK = 0.05 -- seconds between two readings of the clients' output
+local CATCH_UP = 1 -- seconds for a restarted node, which the next leader would wait for
 local PATIENCE = 30 -- seconds until each client writes again
 
 -- ---- the clients ----
@@ -122,6 +123,7 @@ local function measure_all(self, run)
     io.stderr:write(("failover, round %d of %d\n"):format(round, run.sizes.failovers))
     if killed then killed:restart() end
     self.cluster:settle()
+    if killed then dqlite.sleep(CATCH_UP) end
     killed = measure_round(self)
   end
 end
