@@ -42,6 +42,8 @@ local unpack = table.unpack or rawget(_G, "unpack")
 local NEW, CLOSED = "not initialized", "closed"
 local IDLE, SENT, READING = "nothing was sent", "a result is unread", "a result is being read"
 
+local DEFAULT_MS = options.DEFAULTS.timeout * 1000
+
 -- ---- failures ----
 
 local HERE = debug.getinfo(1, "S").short_src:gsub("%.lua$", "")
@@ -129,7 +131,8 @@ end
 
 local function leave(self)
   local pool, conn = self.pool, self.conn
-  self.pool, self.conn, self.is_bound, self.sent, self.state = nil, nil, false, nil, CLOSED
+  self.pool, self.conn, self.state = nil, nil, CLOSED
+  if self.is_bound or self.sent then self.is_bound, self.sent = false, nil end
   if conn then conn:close() end
   if pool and pool.kept.is_private then pool:close(0) end
   return true
@@ -185,7 +188,7 @@ end
 -- Reads the answer to a statement. If it has not been sent yet, this sends it, too.
 local function receive(self, sent)
   local conn, text = self.conn, sent.info.text
-  if not self.is_put then return run(self, sent.name, sent.info, unpack(sent, 1, sent.n)) end
+  if not sent.is_put then return run(self, sent.name, sent.info, unpack(sent, 1, sent.n)) end
   limit(self, self.read_ms)
   conn.core:extend(conn.limit)
   return request.finish(conn,
@@ -233,8 +236,6 @@ local function check(self, text, ...)
   if n > 1 and type((...)) == "table" then
     return nil, "parameters are given one by one, or as one table"
   end
-  wrong = calls.check_params(info, ...)
-  if wrong then return nil, wrong.misuse or wrong end
   return info, n
 end
 
@@ -260,17 +261,16 @@ end
 function resty.new()
   return setmetatable({
     pool = nil, -- of the worker (dqlite.pool.keepalive), once it is connected
-    conn = nil, -- a connection of its own
-    has_run = nil, -- `inserts`, `counts`: has a statement on it had an id, and a number of rows?
-    is_bound = false, -- has that a transaction or a setting, which later statements need?
     state = NEW,
-    sent = nil, -- the statement whose answer is to be read
-    is_put = false, -- false: `read_result` has yet to send it
-    failure = nil, -- for last_error
     compact = false,
-    connect_ms = options.DEFAULTS.timeout * 1000,
-    send_ms = options.DEFAULTS.timeout * 1000,
-    read_ms = options.DEFAULTS.timeout * 1000,
+    read_ms = DEFAULT_MS,
+    connect_ms = DEFAULT_MS,
+    send_ms = DEFAULT_MS,
+    failure = nil, -- for last_error
+    conn = nil, -- a connection of its own
+    -- Most objects never get these, and a small table is faster. `is_bound`: has `conn` a
+    -- transaction or a setting, which later statements need? `has_run`: see `asks_about`. `sent`:
+    -- the statement whose answer is to be read.
   }, resty)
 end
 
@@ -289,7 +289,7 @@ end
 -- @treturn number|nil 1
 -- @treturn string|nil the error
 function resty:connect(opts)
-  attempt(leave, self)
+  if self.pool then attempt(leave, self) end
   self.state = NEW
   local pool, err = attempt(resty_options.pool, opts, self.connect_ms / 1000)
   if not pool then return fail(self, err) end
@@ -318,10 +318,9 @@ function resty:set_timeouts(connect, send_ms, read)
   if not (is_milliseconds(connect) and is_milliseconds(send_ms) and is_milliseconds(read)) then
     return fail(self, "timeouts are numbers of milliseconds")
   end
-  local default = options.DEFAULTS.timeout * 1000
-  self.connect_ms = connect > 0 and connect or default
-  self.send_ms = send_ms > 0 and send_ms or default
-  self.read_ms = read > 0 and read or default
+  self.connect_ms = connect > 0 and connect or DEFAULT_MS
+  self.send_ms = send_ms > 0 and send_ms or DEFAULT_MS
+  self.read_ms = read > 0 and read or DEFAULT_MS
 end
 
 --- Sets whether rows are returned by position. Only rows by name contain the names of the columns.
@@ -344,10 +343,13 @@ function resty:send_query(text, ...)
   local info, n = check(self, text, ...)
   if not info then return fail(self, n) end
   local sent = { name = name_of(self, info), info = info, n = n, ... }
+  local wrong = calls.check_params(info, unpack(sent, 1, n))
+  if wrong then return fail(self, wrong.misuse or wrong) end
   local is_put, err = false, nil
   if info.plain then is_put, err = attempt(put, self, sent) end
   if err then return finish(self, sent.name, info, nil, err) end
-  self.sent, self.is_put, self.state, self.failure = sent, is_put, SENT, nil
+  sent.is_put = is_put -- false: `read_result` has yet to send it
+  self.sent, self.state, self.failure = sent, SENT, nil
   return #text
 end
 

@@ -7,7 +7,7 @@ local dqlite = require "dqlite"
 local options = require "dqlite.config.options"
 
 local math, pairs, setmetatable, tostring, type = math, pairs, setmetatable, tostring, type
-local loaded, unpack = package.loaded, table.unpack or rawget(_G, "unpack")
+local concat, loaded, unpack = table.concat, package.loaded, table.unpack or rawget(_G, "unpack")
 
 local resty_options = {}
 
@@ -79,6 +79,8 @@ end
 -- The last options for each database, with their pool, until the garbage collector frees them. A
 -- handler gives the same ones in each request, and reading them takes a tenth of its time.
 local recent = setmetatable({}, { __mode = "v" })
+-- luacheck: ignore 241
+local kept = {} -- the very last ones, which it must not free
 
 local function is_list(value)
   return type(value) == "table" and type(value[1]) == "string"
@@ -93,17 +95,14 @@ local function copy(opts)
 end
 
 local function is_same_list(a, b)
-  if not (is_list(a) and is_list(b)) or #a ~= #b then return false end
-  for i = 1, #a do
-    if a[i] ~= b[i] then return false end
-  end
-  return true
+  if type(a) ~= "table" or type(b) ~= "table" or #a ~= #b or #b == 0 then return false end
+  return a[1] == b[1] and (#a == 1 or concat(a, " ") == concat(b, " "))
 end
 
 local function is_recent(last, opts, seconds)
-  local count = 0
+  local known, count = last.opts, 0
   for name, value in pairs(opts) do
-    if value ~= last.opts[name] and not is_same_list(value, last.opts[name]) then return false end
+    if value ~= known[name] and not is_same_list(value, known[name]) then return false end
     count = count + 1
   end
   return count == last.count and seconds == last.seconds and loaded.cjson == last.cjson
@@ -124,8 +123,8 @@ function resty_options.pool(opts, seconds)
   local pool, err = clusters.resty_pool(where, translated(opts, seconds))
   if not pool or pool.kept.only_user or pool.kept.is_private then return pool, err end
   local copied, count = copy(opts)
-  recent[opts.database or ""] =
-    { opts = copied, count = count, seconds = seconds, cjson = loaded.cjson, pool = pool }
+  kept[1] = { opts = copied, count = count, seconds = seconds, cjson = loaded.cjson, pool = pool }
+  recent[opts.database or ""] = kept[1]
   return pool
 end
 
