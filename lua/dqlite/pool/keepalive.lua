@@ -22,6 +22,11 @@ local IDLE, SIZE = 60, 30 -- seconds and connections, as nginx has them for its 
 -- Seconds for which a pool keeps connections that perhaps no other request will ever find.
 local BRIEF = 0.05
 
+-- Sets how long a pool keeps unused connections. `own` is from keepalive.settings.
+local function keep_for(own, seconds)
+  own.idle_timeout = seconds
+end
+
 -- ---- finding the pool ----
 
 local pools = setmetatable({}, { __mode = "v" }) -- by their keys
@@ -69,7 +74,8 @@ function keepalive.find(where, settings, opts, is_shared)
   end
   local kept = pool.kept
   if kept.only_user and kept.only_user ~= loops.select "nginx".context() then
-    kept.only_user, pool.own.idle_timeout = false, IDLE
+    kept.only_user = false
+    keep_for(pool.own, IDLE)
   end
   pool.settings = settings
   return pool
@@ -98,7 +104,7 @@ function keepalive.add(pool, key, has_objects)
     is_private = not key, -- must its caller close it?
     times = 0, -- see `count_use`
   }
-  if has_objects then pool.own.idle_timeout = BRIEF end
+  if has_objects then keep_for(pool.own, BRIEF) end
   if key then pools[key] = pool end
   return pool
 end
@@ -134,7 +140,7 @@ function keepalive.set(pool, idle, size)
   if size and not pool.settings.pool_size then own.max_idle = size end
   idle = pool.kept.only_user and BRIEF or idle == 0 and math.huge or idle or IDLE
   if idle < own.idle_timeout then pool.slots:looked_through(0) end
-  own.idle_timeout = idle
+  keep_for(own, idle)
 end
 
 --- Counts a resty.dqlite that has changed no connection, for `get_reused_times`.
