@@ -287,10 +287,12 @@ describe("a node with TLS", function()
   -- The query takes the node's only thread, and 128 connections wait in the node's queue.
   it("serves all clients that have come while the node was busy", function()
     local silent
-    finally(function() silent:kill() end)
+    finally(function() return silent and silent:kill() end)
     local address, client, answers = nodes.start({ tls = as "node" }).address, as "client", {}
-    local busy = assert(connect(address, client, 0.1))
-    assert.is_nil((busy:fetchval("SELECT count(*) FROM (" .. live.ROWS .. ")", 4e6)))
+    local busy = assert(connect(address, client))
+    local count = "SELECT count(*) FROM (" .. live.ROWS .. ")"
+    local _, late = busy:fetchval(count, { 4e6 }, { timeout = 0.1 })
+    assert.equal("timeout", late.kind)
     dqlite.run(function()
       for _ = 1, 300 do
         dqlite.spawn(function() table.insert(answers, { answer(address, client) }) end)
