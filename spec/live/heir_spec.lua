@@ -3,6 +3,7 @@
 local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
+local uv = require "luv"
 
 describe("three nodes", function()
   after_each(cluster.stop_all)
@@ -52,6 +53,16 @@ describe("three nodes", function()
     local began = core.now()
     three:wait_for_leader(leader)
     assert.is_true(core.now() - began < 2.5)
+  end)
+
+  it("wait for the timeout of raft with DQLITE_HEIR=0", function()
+    finally(function() uv.os_unsetenv "DQLITE_HEIR" end)
+    uv.os_setenv("DQLITE_HEIR", "0")
+    local three = cluster.start { nodes = 3, latency = false }
+    local leader, began = three:leader(), core.now()
+    leader:kill()
+    three:wait_for_leader(leader)
+    assert.is_true(core.now() - began > 2)
   end)
 
   it("keep a leader that is stopped for a while", function()
