@@ -31,6 +31,19 @@ local METHODS = {
 }
 
 describe("a method of a C object", function()
+  it("does not take what a server sends for the addresses of a host", function()
+    local listener, sock = require "luv".new_tcp(), core.socket()
+    finally(function()
+      sock:close()
+      listener:close()
+      require "spec.support.handles".settle()
+    end)
+    assert(listener:bind("127.0.0.1", 0))
+    assert(listener:listen(1, function() end))
+    assert(sock:connect("127.0.0.1:" .. listener:getsockname().port, 10))
+    assert.error_matches(function() sock:addresses() end, "call look_up first")
+  end)
+
   for class, method in pairs(METHODS) do
     it("accepts an object of its class: " .. class, function()
       assert.is_not_nil(method(objects()[class]))

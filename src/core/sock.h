@@ -16,6 +16,7 @@ struct dqc_sock {
   uint8_t quiet; /* no receive was tried since the last send */
   uint8_t greeted; /* something was sent */
   uint8_t tuned; /* its TCP options are set */
+  uint8_t resolves; /* fd is from dqc_names_ask, not a connection */
   unsigned forks; /* dqc_fork_count() of the process that opened it */
   int patience; /* ms that a blocking receive waits; 0: not set */
   size_t due; /* replies that are due */

@@ -129,6 +129,7 @@ static int sock_look_up(lua_State *L)
   const char *host = luaL_checkstring(L, 2);
   dqc_sock_close(sock);
   sock->fd = dqc_names_ask(host);
+  sock->resolves = sock->fd >= 0;
   return sock->fd < 0 ? dql_push_error(L, DQC_EOS) : push_bool(L, 1);
 }
 
@@ -147,7 +148,9 @@ static int push_names(lua_State *L, const struct dqc_names *names)
 static int sock_addresses(lua_State *L)
 {
   struct dqc_names names;
-  int rc = dqc_names_read(check_open(L)->fd, &names);
+  const struct dqc_sock *sock = check_open(L);
+  if (!sock->resolves) return luaL_error(L, "call look_up first");
+  int rc = dqc_names_read(sock->fd, &names);
   if (rc == DQC_WANT_READ) return push_bool(L, 0);
   return rc ? dql_push_failure(L, rc, names.reason) : push_names(L, &names);
 }
