@@ -213,13 +213,16 @@ describe("a call", function()
     end
 
     it("ends as soon as another node leads, whatever kind of call it is", function()
-      local known, fns = dqlite.cluster(three:addresses()), {}
-      for i, case in ipairs(CASES) do fns[i] = case[3](connect(known)) end
+      local known, fns, used = dqlite.cluster(three:addresses()), {}, {}
+      for i, case in ipairs(CASES) do
+        fns[i] = case[3](connect(known))
+        used[i] = core.now()
+      end
       local seen, calls = while_frozen(function() return run_all(fns) end)
       for i, case in ipairs(CASES) do
         local name, expected, call = case[1], case[2], calls[i]
         -- a connection that was idle for a second is asked first, so nothing was sent
-        if call.began > calls[1].began + 1 then expected = "retryable" end
+        if call.began > used[i] + 1 then expected = "retryable" end
         assert.is_nil(call.result, name)
         is_overtaken(name, call.err, seen, expected)
         assert.equal(leader.address, call.err.address)
