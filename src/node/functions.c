@@ -1,10 +1,12 @@
 /* SQL functions that take minutes for two large texts in SQLite, where nothing
- * can end them. These have the same results. */
+ * can end them. These have the same results. Also unistr, which older versions
+ * of SQLite lack. */
 #define _GNU_SOURCE /* memmem */
 
 #include "node/functions.h"
 
 #include <stdint.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "node/limits.h"
@@ -190,6 +192,73 @@ static void trim(sqlite3_context *context, int n, sqlite3_value **values)
                           SQLITE_TRANSIENT, SQLITE_UTF8);
 }
 
+/* ---- unistr ---- */
+
+/* Reads what follows a backslash: XXXX, uXXXX, +XXXXXX or UXXXXXXXX. Returns
+ * its size, or 0 if it is none of these. */
+static size_t read_escape(const char *text, uint32_t *code)
+{
+  char digits[9] = "";
+  size_t prefix = *text == 'u' || *text == '+' || *text == 'U';
+  size_t count = *text == 'U' ? 8 : *text == '+' ? 6 : 4;
+  for (size_t i = 0; i < count; i++) {
+    digits[i] = text[prefix + i];
+    if (!strspn(&digits[i], "0123456789abcdefABCDEF")) return 0;
+  }
+  *code = (uint32_t)strtoul(digits, NULL, 16);
+  return prefix + count;
+}
+
+static size_t put_utf8(uint32_t code, unsigned char *out)
+{
+  static const unsigned char first[] = {0, 0, 0xC0, 0xE0, 0xF0};
+  size_t size = code < 0x80 ? 1 : code < 0x800 ? 2 : code < 0x10000 ? 3 : 4;
+  code &= 0x1FFFFF;
+  for (size_t i = size - 1; i > 0; i--, code >>= 6)
+    out[i] = (unsigned char)(0x80 | (code & 0x3F));
+  out[0] = (unsigned char)(first[size] | code);
+  return size;
+}
+
+/* Returns the size of the result, which is no longer than the text, or -1. */
+static int64_t unescape(struct text in, unsigned char *out)
+{
+  size_t size = 0;
+  for (size_t at = 0; at < in.size; at++) {
+    uint32_t code;
+    if (in.bytes[at] != '\\' || in.bytes[at + 1] == '\\') {
+      out[size++] = in.bytes[at];
+      at += in.bytes[at] == '\\';
+      continue;
+    }
+    size_t length = read_escape((const char *)in.bytes + at + 1, &code);
+    if (length == 0) return -1;
+    size += put_utf8(code, out + size);
+    at += length;
+  }
+  return (int64_t)size;
+}
+
+/* Since 3.50, the command .dump of sqlite3 writes line breaks with this. */
+static void unistr(sqlite3_context *context, int n, sqlite3_value **values)
+{
+  (void)n;
+  struct text in = text_of(values[0]);
+  if (!in.bytes) return;
+  unsigned char *out = sqlite3_malloc64(in.size + 1);
+  if (!out) {
+    sqlite3_result_error_nomem(context);
+    return;
+  }
+  int64_t size = unescape(in, out);
+  if (size < 0)
+    sqlite3_result_error(context, "invalid Unicode escape", -1);
+  else
+    sqlite3_result_text64(context, (char *)out, (sqlite3_uint64)size,
+                          SQLITE_TRANSIENT, SQLITE_UTF8);
+  sqlite3_free(out);
+}
+
 /* ---- all of them ---- */
 
 static void define(sqlite3 *db, const char *name, int n, int sides,
@@ -205,6 +274,8 @@ void dqn_define_functions(sqlite3 *db)
   sqlite3_limit(db, SQLITE_LIMIT_LIKE_PATTERN_LENGTH, MAX_PATTERN);
   define(db, "instr", 2, 0, instr);
   define(db, "replace", 3, 0, replace);
+  if (sqlite3_libversion_number() < 3050000)
+    define(db, "unistr", 1, 0, unistr);
   for (int n = 1; n <= 2; n++) {
     define(db, "ltrim", n, LEFT, trim);
     define(db, "rtrim", n, RIGHT, trim);

@@ -33,7 +33,7 @@ int dqn_begins_with(const char *sql, const char *word)
   return dqc_token_is(token, word);
 }
 
-/* ---- virtual tables of a dump ---- */
+/* ---- tables of a dump ---- */
 
 /* Returns the length of a list of five literals that ends the text, or 0. */
 static size_t length_of_list(struct dqc_bytes text)
@@ -105,11 +105,22 @@ static int is_dumped_table(sqlite3 *db, const char *sql)
   return 0;
 }
 
+/* Newer dumps create this table themselves, although its name is reserved. */
+static int is_dumped_sequence(const char *sql)
+{
+  static const char form[] =
+      "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)";
+  if (strncmp(sql, form, strlen(form)) != 0) return 0;
+  struct dqc_bytes rest = bytes_of(sql + strlen(form));
+  struct dqc_token last = next_token(&rest);
+  return last.kind == DQC_TOKEN_SEMI || last.kind == DQC_TOKEN_END;
+}
+
 /* ---- permission ---- */
 
 int dqn_schema_begin(sqlite3 *db, const char *sql)
 {
-  return is_dumped_table(db, sql) &&
+  return (is_dumped_table(db, sql) || is_dumped_sequence(sql)) &&
          sqlite3_db_config(db, SQLITE_DBCONFIG_WRITABLE_SCHEMA, 1, NULL) == 0;
 }
 

@@ -1,6 +1,6 @@
 /* The table of the schema, sqlite_schema. A wrong row there makes the database
- * unreadable for everybody, so PRAGMA writable_schema does nothing, and only the
- * virtual tables of a dump may be written. */
+ * unreadable for everybody, so PRAGMA writable_schema does nothing, and only
+ * what a dump needs may be written: virtual tables, and sqlite_sequence. */
 #ifndef DQN_SCHEMA_H
 #define DQN_SCHEMA_H
 

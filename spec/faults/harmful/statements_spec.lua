@@ -230,6 +230,28 @@ describe("a guarded node", function()
     answers("TEXT u; TEXT My V", "SELECT name FROM sqlite_schema WHERE name IN ('u', 'My V')")
   end)
 
+  it("reads the sequences of a dump of sqlite3 3.50", function()
+    local create = "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)"
+    answers("object name reserved for internal use: sqlite_sequence", create .. " STRICT",
+      plain.execute)
+    for _, line in ipairs { create .. ";", "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT)",
+      create, "INSERT INTO sqlite_sequence VALUES('t',7);", "INSERT INTO t VALUES (NULL)",
+    } do answers("RESULT", line, plain.execute) end
+    answers("INTEGER 8", "SELECT id FROM t")
+  end)
+
+  -- The results are those of SQLite 3.53.
+  it("has the function unistr", function()
+    for text, hex in pairs { [""] = "", ["a\\u000ab\\\\c"] = "610A625C63", ["\\0041"] = "41",
+      ["\\u00e9\\u20AC"] = "C3A9E282AC", ["\\+01F600\\U0001F600"] = "F09F9880F09F9880",
+      ["\\u0000a"] = "0061", ["\\UFFFFFFFF"] = "F7BFBFBF", ["\\\\u0041"] = "5C7530303431",
+    } do answers("TEXT <" .. hex .. ">", ("SELECT '<' || hex(unistr('%s')) || '>'"):format(text)) end
+    answers("NULL", "SELECT unistr(NULL)")
+    for _, text in ipairs { "a\\", "\\x", "\\u12", "\\U0001F60", "\\+-12345" } do
+      answers("invalid Unicode escape", ("SELECT unistr('%s')"):format(text))
+    end
+  end)
+
   -- libdqlite moves the changes to the file after 1000 pages. From 1.17 to 1.18.1, it cannot make
   -- a file smaller.
   it("copies a database before and after its file has shrunk, and opens it again", function()
