@@ -32,10 +32,23 @@ live.each("a cached read", function(server)
     end
   end)
 
+  it("asks the server once for a blob", function()
+    assert.equal(3, pool:fetchval("SELECT length(?)", { dqlite.blob "a\0b" }, LONG))
+    local before = queries()
+    assert.equal(3, pool:fetchval("SELECT length(?)", { dqlite.blob "a\0b" }, LONG))
+    assert.equal(before, queries())
+  end)
+
+  it("fails on a closed pool", function()
+    assert.equal(1, pool:fetchval("SELECT 1", {}, LONG))
+    pool:close()
+    live.fails("pool", pool:fetchval("SELECT 1", {}, LONG))
+  end)
+
   it("depends on its parameters, whatever they are", function()
     local large = 2 ^ 53
     local values = { 1, 2, "1", "2", "", "1:1", "=1", true, false, 0.1 + 0.2, 0.3, large, large - 1,
-      1e300, -1, dqlite.null, "a\0b", "a\1b" }
+      1e300, -1, dqlite.null, "a\0b", "a\1b", dqlite.blob "1", dqlite.int64 "1", dqlite.real(1) }
     for _ = 1, 2 do
       for _, value in ipairs(values) do
         local text = "SELECT quote(?1), typeof(?1)"

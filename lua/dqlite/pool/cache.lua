@@ -60,6 +60,8 @@ local function text_of(value)
     return math_type and is_simple(value) and "=" .. value or ("%a"):format(value)
   end
   if kind == "boolean" or value == core.null then return tostring(value) end
+  local bytes = kind == "userdata" and tostring(value)
+  if bytes and value == core.blob(bytes) then return "x" .. text_of(bytes) end
 end
 
 local function text_of_all(params)
@@ -139,6 +141,7 @@ local function ask(self, now, deadline)
   if not ok then error(conn, 0) end
   if not conn then return nil, number end
   self.conn = conn
+  if not self.pool:is_open() then self:close() end
   if self.number ~= number then self.number, self.version = number, { seen = now } end
   self.version.seen, self.asked = now, math.max(self.asked, now)
   return true
@@ -166,13 +169,13 @@ end
 --- Must be called when the pool may have written something: results are then checked before they
 -- are used.
 function Cache:outdate()
-  self.written = self.pool.loop.now()
+  self.written = math.max(self.written, self.pool.loop.now())
 end
 
---- Closes the connection of the cache.
+--- Closes the connection of the cache. No result is valid any more.
 function Cache:close()
   if self.conn then self.conn:close() end
-  self.conn = false
+  self.conn, self.written = false, math.huge
 end
 
 -- ---- the results ----
@@ -233,7 +236,7 @@ function Cache:call(name, text, params, opts)
   local place, key = place_of(name, params)
   local entry, now = key and find(self, text, place, key), pool.loop.now()
   local others, stale, is_common = options.cached(opts)
-  if not (key and is_common) then return pool[name](pool, text, params, others) end
+  if not (key and is_common and pool:is_open()) then return pool[name](pool, text, params, others) end
   entry = entry or { text = text, name = place, key = key, value = nil, version = nil, sent = nil }
   local since = math.max(self.written, now - max_age)
   local deadline = now + (opts.timeout or pool.settings.timeout)
