@@ -169,13 +169,18 @@ end
 --- Must be called when the pool may have written something: results are then checked before they
 -- are used.
 function Cache:outdate()
-  self.written = math.max(self.written, self.pool.loop.now())
+  self.written = self.pool.loop.now()
 end
 
---- Closes the connection of the cache. No result is valid any more.
+--- Closes the connection of the cache. It makes another one when it needs it.
 function Cache:close()
   if self.conn then self.conn:close() end
-  self.conn, self.written = false, math.huge
+  self.conn = false
+end
+
+--- Does it have a connection, or is it making one?
+function Cache:is_connected()
+  return self.conn ~= false or self.asking ~= false
 end
 
 -- ---- the results ----
@@ -236,7 +241,8 @@ function Cache:call(name, text, params, opts)
   local place, key = place_of(name, params)
   local entry, now = key and find(self, text, place, key), pool.loop.now()
   local others, stale, is_common = options.cached(opts)
-  if not (key and is_common and pool:is_open()) then return pool[name](pool, text, params, others) end
+  local is_cached = key and is_common and pool:is_open()
+  if not is_cached then return pool[name](pool, text, params, others) end
   entry = entry or { text = text, name = place, key = key, value = nil, version = nil, sent = nil }
   local since = math.max(self.written, now - max_age)
   local deadline = now + (opts.timeout or pool.settings.timeout)

@@ -81,6 +81,10 @@ local function keep_enough(pool, now)
   end)
 end
 
+local function has_connections(pool)
+  return pool.slots.size > 0 or pool.cache and pool.cache:is_connected()
+end
+
 -- Looks after a pool between calls. Returns whether there is anything left to do.
 local function look_after(pool, is_ending)
   local slots, now = pool.slots, pool.loop.now()
@@ -88,12 +92,13 @@ local function look_after(pool, is_ending)
   eviction.reclaim(pool)
   if is_ending then
     eviction.drop_all(pool)
-    return slots.size > 0
+    if pool.cache then pool.cache:close() end
+    return has_connections(pool)
   end
   eviction.sweep(pool, now)
   if pool.kept then eviction.trim(pool, pool.own.max_idle, now) end
   keep_enough(pool, now)
-  return slots.size > 0 or pool.own.min_size > 0
+  return has_connections(pool) or pool.own.min_size > 0
 end
 
 -- A request that still runs may use it again: it is looked after anew then.
@@ -170,6 +175,7 @@ function lifetime.close(pool, timeout)
   local slots = pool.slots
   slots:close()
   if pool.cache then pool.cache:close() end
+  pool.cache = false
   eviction.drop_all(pool)
   if slots.size == 0 then return end
   local deadline = pool.loop.now() + timeout
