@@ -27,6 +27,7 @@ live.each("a strict object", function(server)
     assert.same({ { a = 1 }, { a = 2 } }, db:fetch "SELECT a FROM t")
     assert.is_nil(db:fetchone "SELECT a FROM t WHERE a = 3")
     assert.equal(1, db:execute("DELETE FROM t WHERE a = ?", 2).rows_affected)
+    assert.is_true(db:transaction(function() end))
     assert.same({ "x", 1 }, { db:transaction(function(conn)
       return "x", conn:fetchval "SELECT a FROM t"
     end) })

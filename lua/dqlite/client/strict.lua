@@ -38,11 +38,11 @@ end
 local methods = {}
 
 -- Returns an error to the call that runs the function, which may run it again.
-local function hand_back(ok, first, ...)
-  if ok then return first, ... end
-  local err = errors.behind(first)
+local function hand_back(ok, ...)
+  if ok then return ... end
+  local err = errors.behind((...))
   if err then return nil, err end
-  error(first, 0)
+  error((...), 0)
 end
 
 local function with_strict(fn)
