@@ -8,6 +8,8 @@ file = {
   "lua/dqlite/client/statement.lua",
   "lua/dqlite/client/transaction.lua",
   "lua/dqlite/pool/init.lua",
+  "lua/dqlite/shared/dict.lua",
+  "lua/dqlite/shared/lock.lua",
   "lua/dqlite/cluster/init.lua",
   "lua/dqlite/cluster/node.lua",
   "lua/dqlite/loop/task.lua",
@@ -28,6 +30,8 @@ file = {
   "lua/dqlite/luasql/connection.lua",
   "lua/dqlite/luasql/cursor.lua",
   "lua/resty/dqlite.lua",
+  "lua/resty/dqlite/session.lua",
+  "lua/resty/dqlite/acme.lua",
 }
 format = "plain"
 template = "docs"

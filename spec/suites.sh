@@ -151,6 +151,11 @@ chaos() { # LUA SECONDS
   done
 }
 
+# Locks and dictionaries while leaders fail.
+shared() { # LUA SECONDS
+  suite "chaos of locks, $1, $2 s" "$(in_tree "$1" "$1 spec/faults/chaos/shared.lua $2")"
+}
+
 # Programs that host Lua: gcc and clang, and the first under valgrind.
 c_hosts() {
   local lua
@@ -186,7 +191,7 @@ lint() {
   else
     echo 'lint: no lua-language-server: the definitions for editors are not checked' >&2
   fi
-  suite spelling "codespell --ignore-regex '\\\\n' *.md docs lua src library bin examples && $passed"
+  suite spelling "codespell -L iif --ignore-regex '\\\\n' *.md docs lua src library bin examples && $passed"
   suite 'links and reference' "make doc && $passed"
   suite 'files in rockspecs' "lua5.4 $support/check_rockspecs.lua $(echo *.rockspec)"
   for rockspec in *.rockspec; do
@@ -256,6 +261,7 @@ choose() {
       servers luajit cqueues
       harmful
       chaos lua5.4 15
+      shared lua5.4 16
       schedules
       export OOM_STRIDE=3
       each oom
@@ -308,7 +314,10 @@ choose() {
       fi
       ;;
     test-schedules) schedules ;;
-    chaos) chaos "${LUA:-lua5.4}" "${CHAOS_S:-60}" ;;
+    chaos)
+      chaos "${LUA:-lua5.4}" "${CHAOS_S:-60}"
+      shared "${LUA:-lua5.4}" "${CHAOS_S:-60}"
+      ;;
     oom) each oom ;;
     valgrind) each valgrind spec/unit ;;
     valgrind-binding) each valgrind "$binding" ;;

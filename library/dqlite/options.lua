@@ -175,3 +175,18 @@
 ---@field timeout? number seconds after which no further try begins (15)
 ---@field retries? integer most further tries; default: no limit
 ---@field loop? dqlite.Loop default: the one that is running the caller
+
+---Options of `pool:dict`.
+---@class dqlite.DictOptions: dqlite.Options
+---@field max_age? number seconds: reads may come from memory, and lack what others wrote since then
+---@field stale? number with `max_age`: how old a value may be while there is no leader
+---@field idempotent? boolean repeat writes whose answer was lost; for keys with a single writer
+
+---Options of `pool:lock`.
+---@class dqlite.LockOptions: dqlite.Options
+---@field ttl? number seconds after which others may take the lock, unless it is renewed (30)
+---@field timeout? number seconds to wait (5); 0: a single try
+
+---Options of `pool:watch`.
+---@class dqlite.WatchOptions: dqlite.Options
+---@field interval? number seconds between two checks (0.5)

@@ -89,6 +89,30 @@ function Pool:once(id, fn, opts) end
 ---@return dqlite.Error err
 function Pool:forget_requests(seconds) end
 
+---Returns a dictionary that all programs with this database share, like `ngx.shared.DICT`.
+---@nodiscard
+---@param name string
+---@param opts? dqlite.DictOptions
+---@return dqlite.Dict
+function Pool:dict(name, opts) end
+
+---Waits for a lock that all programs with this database know.
+---@async
+---@nodiscard
+---@param name string
+---@param opts? dqlite.LockOptions
+---@return dqlite.Lock? lock
+---@return "timeout"|dqlite.Error err
+function Pool:lock(name, opts) end
+
+---Returns an iterator that gives the rows of a query at once, and then each time they have changed.
+---@nodiscard
+---@param text string one statement that only reads
+---@param params? dqlite.Parameters
+---@param opts? dqlite.WatchOptions
+---@return async fun(): dqlite.Row[]
+function Pool:watch(text, params, opts) end
+
 ---Runs a statement. If it yields rows, these are dropped.
 ---@async
 ---@overload async fun(self: dqlite.Pool, text: string, params: dqlite.Parameters, opts?: dqlite.FetchOptions): dqlite.Outcome?, dqlite.Error

@@ -56,6 +56,7 @@ loop policy store wire
 config host adapter
 protocol node
 leader client session
+shared
 pool
 cluster
 init

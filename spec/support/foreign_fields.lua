@@ -11,6 +11,7 @@ local EXCEPTIONS = {
   { "lua/dqlite/command.lua", "parser", "argparse calls its method `error`" },
   { "lua/dqlite/session.lua", "rows", "C makes the messages" },
   { "lua/dqlite/session.lua", "answer.rows", "likewise" },
+  { "lua/dqlite/shared/dict.lua", "row", "C makes the rows" },
   { "lua/dqlite/loop/", "wait", "the parts of a scheduler share what stands for a coroutine" },
   { "lua/dqlite/loop/", "last", "a wait" },
   { "lua/dqlite/loop/", "loop", "each layer of a loop adds its functions" },

@@ -168,7 +168,7 @@ http {
   fastcgi_temp_path $dir/fastcgi;
   uwsgi_temp_path $dir/uwsgi;
   scgi_temp_path $dir/scgi;
-  lua_package_path "$tree/lua/?.lua;$tree/lua/?/init.lua;$dir/lua/?.lua;;";
+  lua_package_path "$tree/lua/?.lua;$tree/lua/?/init.lua;$dir/lua/?.lua;;$stand_ins";
   lua_package_cpath "$cpath";
   lua_socket_log_errors $socket_log_errors;
   $http
@@ -193,6 +193,7 @@ local function conf_text(opts, dir, numbers)
     env = lines_of(opts.env, "env %s;"),
     main = opts.main,
     tree = uv.cwd(),
+    stand_ins = uv.cwd() .. "/spec/support/stand_ins/?.lua", -- for what is not installed
     cpath = luajit_cpath(),
     socket_log_errors = opts.lua_socket_log_errors and "on" or "off",
     http = opts.http,

@@ -127,7 +127,7 @@ local function run()
   assert(load(source, "@" .. path))()
   for _, err in ipairs(failures) do
     local is_meant = source:find('["\n ]' .. err.kind .. '[":]')
-      or err.message:find "dqlite_once" -- which the first `once` of a pool creates
+      or err.message:find "no such table: dqlite_" -- which the first call creates
     if not is_meant then error("a statement failed: " .. tostring(err), 0) end
   end
 end

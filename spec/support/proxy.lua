@@ -134,6 +134,11 @@ function Proxy:cut_after(bytes)
   command(self, "cut_after", bytes)
 end
 
+--- Resets each open connection on both sides when the server begins its next answer.
+function Proxy:lose_answer()
+  command(self, "lose_answer")
+end
+
 --- Ends the stream to each client (FIN) and drops what the server still sends. The other direction
 -- continues.
 function Proxy:half_close()

@@ -278,6 +278,10 @@ function commands.cut_after(bytes)
   for connection in pairs(connections) do connection.up:break_after(bytes) end
 end
 
+function commands.lose_answer()
+  for connection in pairs(connections) do connection.down:break_after(1) end
+end
+
 function commands.half_close()
   for connection in pairs(connections) do connection.down:end_early() end
 end

@@ -11,6 +11,7 @@ exec unshare ${as_root:-} --net --mount --pid --fork --kill-child --mount-proc b
   ip address add 10.0.0.0/8 dev lo
   ip link set lo up
   for lua in lua5.4 luajit; do make -s install LUA=$lua DESTDIR=/run/installed; done
+  cp -r spec/support/stand_ins/resty /run/installed/usr/local/share/lua/5.1
   mount --bind /run/installed/usr/local /usr/local
   ln -s "$(command -v lua5.4)" /usr/local/bin/lua
   mkfifo /run/status

@@ -67,8 +67,18 @@ function methods:rows(...)
   return function() return pass(coroutines.pcall(step)) end, columns
 end
 
-for _, name in ipairs { "acquire", "begin", "prepare" } do
-  methods[name] = function(self, ...) return strict.new(call(self, name, ...)) end
+function methods:watch(...)
+  local step = call(self, "watch", ...)
+  return function() return pass(coroutines.pcall(step)) end
+end
+
+local function wrap(object, ...)
+  if object then return strict.new(object) end
+  return nil, ... -- such as "timeout" for a lock
+end
+
+for _, name in ipairs { "acquire", "begin", "prepare", "dict", "lock" } do
+  methods[name] = function(self, ...) return wrap(call(self, name, ...)) end
 end
 
 -- ---- the object ----
@@ -91,7 +101,7 @@ function Strict:__tostring()
 end
 
 --- Makes the object.
--- @tparam table target a connection, a pool, a prepared statement or a transaction
+-- @tparam table target a connection, a pool, or an object that one of them has made
 -- @treturn table
 function strict.new(target)
   return setmetatable({ target = target }, Strict)

@@ -22,6 +22,9 @@ local DAY = 86400
 --- Returns the seconds of a clock that never goes back.
 nginx.now = now
 
+--- Is nginx shutting down this worker? It waits until all requests and timers have ended.
+nginx.is_ending = ngx.worker.exiting
+
 --- Returns why the caller cannot wait here, or nil if it can. Either the phase has no cosockets, or
 -- a C function has called the caller. nginx does not check the second: the wait would return an
 -- error, and crash the worker later.

@@ -21,7 +21,7 @@ local options = require "dqlite.config.pool_options"
 local pool_calls = require "dqlite.pool.calls"
 local strict = require "dqlite.client.strict"
 
-local math, pairs, setmetatable, type = math, pairs, setmetatable, type
+local math, pairs, require, setmetatable, type = math, pairs, require, setmetatable, type
 local traceback = debug.traceback
 
 local Pool = {}
@@ -153,6 +153,44 @@ end
 -- @treturn dqlite.error|nil the error
 function Pool:forget_requests(seconds)
   return exactly_once.forget(self, seconds)
+end
+
+-- ---- what programs share ----
+
+--- Returns a dictionary that all programs with this database share, like `ngx.shared.DICT`. It
+-- sends nothing. Entries are kept in the table `dqlite_dict`, which the first call creates.
+-- @tparam string name
+-- @tparam[opt] table opts `max_age` and `stale`: seconds, as for cached reads; `idempotent`: repeat
+-- writes whose answer was lost, which is safe for keys that only one program writes
+-- @treturn dqlite.dict
+function Pool:dict(name, opts)
+  errors.check_self(self)
+  return require "dqlite.shared.dict".new(self, name, opts)
+end
+
+--- Waits for a lock that all programs with this database know.
+-- @tparam string name
+-- @tparam[opt] table opts `ttl` (30): seconds after which others may take it, unless it is renewed;
+-- `timeout` (5): seconds to wait, 0 for a single try
+-- @treturn dqlite.lock|nil
+-- @return "timeout" if somebody else has it, or a @{dqlite.error}
+function Pool:lock(name, opts)
+  errors.check_self(self)
+  self:bind()
+  return require "dqlite.shared.lock".take(self, self.loop, name, opts)
+end
+
+--- Returns an iterator that gives the rows of a query at once, and then each time they have
+-- changed. While there is no leader, it waits. It ends when the pool is closed, and when nginx
+-- shuts down the worker. Other errors are raised.
+-- @tparam string text one statement that only reads
+-- @tparam[opt] table params
+-- @tparam[opt] table opts `interval` (0.5): seconds between two checks
+-- @treturn function returns a list of rows by column name
+function Pool:watch(text, params, opts)
+  errors.check_self(self)
+  self:bind()
+  return require "dqlite.shared.watch".rows(self, self.loop, text, params, opts)
 end
 
 -- ---- calls ----

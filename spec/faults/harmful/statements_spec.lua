@@ -245,7 +245,7 @@ describe("a guarded node", function()
     for text, hex in pairs { [""] = "", ["a\\u000ab\\\\c"] = "610A625C63", ["\\0041"] = "41",
       ["\\u00e9\\u20AC"] = "C3A9E282AC", ["\\+01F600\\U0001F600"] = "F09F9880F09F9880",
       ["\\u0000a"] = "0061", ["\\UFFFFFFFF"] = "F7BFBFBF", ["\\\\u0041"] = "5C7530303431",
-    } do answers("TEXT <" .. hex .. ">", ("SELECT '<' || hex(unistr('%s')) || '>'"):format(text)) end
+    } do answers("TEXT x" .. hex, ("SELECT 'x' || hex(unistr('%s'))"):format(text)) end
     answers("NULL", "SELECT unistr(NULL)")
     for _, text in ipairs { "a\\", "\\x", "\\u12", "\\U0001F60", "\\+-12345" } do
       answers("invalid Unicode escape", ("SELECT unistr('%s')"):format(text))

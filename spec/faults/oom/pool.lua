@@ -91,6 +91,13 @@ return {
   pools("pool:transaction: an error answered", function(pool)
     return pool:transaction(function() return nil, "no" end)
   end, calls.gives(nil, "no")),
+  pools("dict", function(pool) return pool:dict "d":add("key", 1) end, { true, nil, false, n = 3 }),
+  pools("lock", function(pool)
+    local lock, err = pool:lock("name", { timeout = 0 })
+    if not lock then return nil, err end
+    return lock:transaction(insert)
+  end, { 1 }),
+  pools("watch", function(pool) return pool:watch "SELECT alive"() end, { { { alive = 7 } } }),
   pools("stats", function(pool) return pool:stats().size end, { 1 }),
   pools("metrics", function(pool) return #metrics.text(pool:stats()) > 100 end, { true }),
   pools("on_event", function(pool) return pool:fetchval "SELECT alive" end, { 7 },

@@ -1,0 +1,331 @@
+--- A dictionary that all programs of a cluster share, from `pool:dict`. Its methods, their results
+-- and their error texts are those of OpenResty's `ngx.shared.DICT`. Any method can also return nil
+-- and a @{dqlite.error}, which is `ambiguous` if the answer to a write was lost.
+--
+-- Keys are strings of 1 to 65535 bytes; other values are converted by `tostring`. Values are
+-- strings, numbers and booleans. Times are seconds, by the clock of the leader's machine.
+-- @classmod dqlite.dict
+
+local classes = require "dqlite.util.class"
+local core = require "dqlite.core"
+local entries = require "dqlite.shared.entries"
+local errors = require "dqlite.error"
+local must = require "dqlite.config.check"
+local options = require "dqlite.config.options"
+
+local math, setmetatable, tonumber, tostring, type = math, setmetatable, tonumber, tostring, type
+local now, random, sql = core.now, core.random, entries.sql
+
+local Dict = {}
+Dict.__name = "dqlite.dict"
+
+local dicts = {}
+
+local OPTIONS = { max_age = must.seconds, stale = must.seconds_or_none, idempotent = must.flag }
+local NEVER, WEAK = math.huge, { __mode = "v" }
+
+-- The name of the dictionary stands in the text: a pool finds a cached result faster by a single
+-- parameter.
+local GET = sql [[SELECT value, type, flags, iif(expires IS NULL, 9e999, expires - NOW) AS ttl
+  FROM dqlite_dict WHERE dict = '%s' AND key = ?]]
+local KEYS = sql "SELECT key FROM dqlite_dict WHERE dict = ? AND LIVE LIMIT ?"
+local REPLACE = sql [[UPDATE dqlite_dict SET (value, type, flags, expires, mark)
+  = (?3, ?4, ?5, iif(?6 > 0, NOW + ?6, NULL), ?7) WHERE dict = ?1 AND key = ?2 AND LIVE]]
+local INCR = "UPDATE dqlite_dict SET value = value + ?3, mark = ?4 WHERE dict = ?1 AND key = ?2"
+local EXPIRE = sql [[UPDATE dqlite_dict SET expires = iif(?3 > 0, NOW + ?3, NULL), mark = ?4
+  WHERE dict = ?1 AND key = ?2 AND LIVE]]
+local DELETE = "DELETE FROM dqlite_dict WHERE dict = ? AND key = ?"
+local FLUSH_ALL = "DELETE FROM dqlite_dict WHERE dict = ?"
+local FLUSH_EXPIRED = sql [[DELETE FROM dqlite_dict WHERE dict = ?1
+  AND key IN (SELECT key FROM dqlite_dict WHERE dict = ?1 AND expires <= NOW LIMIT ?2)]]
+
+--- Makes a dictionary, see Pool:dict.
+-- @local
+function dicts.new(pool, name, opts)
+  if type(name) ~= "string" or name:find("\0", 1, true) then
+    errors.misuse "the name of a dictionary is a string without a NUL"
+  end
+  opts = opts or {}
+  options.check(opts, OPTIONS)
+  if opts.stale and not opts.max_age then errors.misuse "option 'stale' goes with max_age" end
+  return setmetatable({
+    pool = pool,
+    name = name,
+    select = GET:format((name:gsub("'", "''"))), -- the statement that reads an entry
+    reading = opts.max_age and { max_age = opts.max_age, stale = opts.stale }, -- its options
+    writing = opts.idempotent and entries.IDEMPOTENT or nil, -- the options of writes
+    params = setmetatable({}, WEAK), -- its parameters by key, for keys that are read often
+  }, Dict)
+end
+
+-- ---- arguments ----
+
+-- Returns a key as a parameter, or nil and what is wrong with it.
+local function key_of(self, key)
+  errors.check_self(self)
+  if key == nil then return nil, "nil key" end
+  key = tostring(key)
+  if key == "" then return nil, "empty key" end
+  if #key > 65535 then return nil, "key too long" end
+  return entries.string(key)
+end
+
+local function check_number(name, value, least)
+  local number = tonumber(value)
+  if not (number and number >= least) then errors.misuse(('bad "%s" argument'):format(name)) end
+  return number
+end
+
+local function limit_of(count)
+  count = check_number("max_count", count, 0)
+  return count > 0 and count < 2 ^ 31 and math.ceil(count) or -1
+end
+
+-- ---- reads ----
+
+local function params_of(self, key)
+  local param, err = key_of(self, key)
+  if err then return nil, err end
+  local params = { param }
+  if param == key then self.params[key] = params end
+  return params
+end
+
+-- Reads an entry again after an error. A pool does not repeat a read that may have stopped a node,
+-- which this one cannot.
+local function read_again(self, params, err)
+  if err.fatal and not err.retryable then
+    return entries.call(self.pool, "fetchone", self.select, params, entries.IDEMPOTENT)
+  end
+  local created, failed = entries.create_after(self.pool, err)
+  if not created then return nil, failed end
+  return self.pool:fetchone(self.select, params)
+end
+
+-- Converts a new row, whatever options the pool has for blobs and large integers. A cached row gets
+-- older without a write, so it notes when its time ends on the monotonic clock of this machine.
+local function convert(row)
+  local value = row.value
+  if row.type == "boolean" then
+    row.value = value == 1
+  elseif type(value) ~= row.type then
+    row.value = row.type == "string" and tostring(value) or tonumber(value)
+  end
+  row.type, row.ttl = false, row.ttl < NEVER and now() + row.ttl
+end
+
+-- Returns the row of a key and the seconds that it has left, or nil and the error if there is one.
+local function read(self, key)
+  local params, row, err = self.params and self.params[key]
+  if not params then params, err = params_of(self, key) end
+  if not params then return nil, err end
+  if self.reading then
+    row, err = self.pool:fetchone(self.select, params, self.reading)
+  else
+    row, err = self.pool:fetchone(self.select, params[1])
+  end
+  if err then row, err = read_again(self, params, err) end
+  if not row then return nil, err end
+  if row.type then convert(row) end
+  return row, row.ttl and row.ttl - now() or NEVER
+end
+
+--- Returns the value of a key.
+-- @param key
+-- @return the value; nil if there is none, or if it has expired
+-- @return its flags, unless they are 0; after nil, the error if there is one
+function Dict:get(key)
+  local row, left = read(self, key)
+  if not row then return nil, left end
+  if left <= 0 then return nil end
+  if row.flags ~= 0 then return row.value, row.flags end
+  return row.value
+end
+
+--- Returns the value of a key even if it has expired, as long as it has not been deleted.
+-- @param key
+-- @return the value; nil if there is none
+-- @return its flags, unless they are 0; after nil, the error if there is one
+-- @treturn boolean has it expired?
+function Dict:get_stale(key)
+  local row, left = read(self, key)
+  if not row then return nil, left end
+  return row.value, row.flags ~= 0 and row.flags or nil, left <= 0
+end
+
+--- Returns the seconds until a key expires.
+-- @param key
+-- @treturn number|nil 0 if it never does
+-- @return "not found", or the error
+function Dict:ttl(key)
+  local row, left = read(self, key)
+  if not row then return nil, left or "not found" end
+  if left <= 0 then return nil, "not found" end
+  return left == NEVER and 0 or math.max(math.floor(left * 1000 + 0.5), 1) / 1000
+end
+
+--- Returns the keys that have not expired. It always asks the leader.
+-- @tparam[opt=1024] number max_count 0 for all
+-- @treturn {string,...}|nil
+-- @treturn dqlite.error|nil the error
+function Dict:get_keys(max_count)
+  errors.check_self(self)
+  local keys, err = entries.call(self.pool, "fetchcol", KEYS,
+    { self.name, limit_of(max_count or 1024) }, { idempotent = true, blobs = "string" })
+  if not keys then return nil, err end
+  return keys
+end
+
+-- ---- writes ----
+
+local LINEARIZABLE = { consistency = "linearizable", idempotent = true }
+
+-- A statement that finds nothing to delete needs no quorum, so a leader that was cut off would
+-- confirm it without knowing the newest entries. It therefore runs again behind a read that does.
+local function remove(self, text, params)
+  local count, err = entries.write(self.pool, text, params, self.writing)
+  if count == 0 then
+    count, err = self.pool:fetchval("SELECT 1", {}, LINEARIZABLE)
+    if count then count, err = entries.write(self.pool, text, params, self.writing) end
+  end
+  if not count then return nil, err end
+  return true
+end
+
+local TYPES = { string = true, number = true, boolean = true }
+
+-- `refusal` is the error text if the statement changes nothing.
+local function store(self, text, opts, refusal, key, value, exptime, flags)
+  local param, err = key_of(self, key)
+  exptime = check_number("exptime", exptime or 0, 0)
+  flags = math.floor(check_number("flags", flags or 0, -2 ^ 31) % 2 ^ 32)
+  if err then return nil, err end
+  local kind, count = type(value)
+  if value == nil and refusal then return false, "attempt to add or replace nil values", false end
+  if value == nil then
+    count, err = remove(self, DELETE, { self.name, param })
+  elseif TYPES[kind] and value == value then -- SQLite has no NaN
+    count, err = entries.write(self.pool, text, { self.name, param,
+      kind == "string" and entries.string(value) or value, kind, flags, exptime, random() }, opts)
+  else
+    err = "bad value type"
+  end
+  if not count then return nil, err end
+  if count == 0 then return false, refusal, false end
+  return true, nil, false
+end
+
+--- Sets the value of a key.
+-- @param key
+-- @param value nil deletes the key
+-- @tparam[opt=0] number exptime seconds until it expires; 0 for never
+-- @tparam[opt=0] number flags 32 bits that `get` returns with the value
+-- @treturn true|nil
+-- @return the error
+-- @treturn false `forcible`: other entries are never removed to make room
+function Dict:set(key, value, exptime, flags)
+  return store(self, entries.SET, self.writing, nil, key, value, exptime, flags)
+end
+
+--- Sets the value of a key that has none. Of several callers, one succeeds. If the answer is lost,
+-- the call is repeated, and recognizes its own entry.
+-- @param key
+-- @param value
+-- @tparam[opt=0] number exptime as for `set`
+-- @tparam[opt=0] number flags as for `set`
+-- @treturn boolean|nil
+-- @return "exists" after false, or the error
+function Dict:add(key, value, exptime, flags)
+  return store(self, entries.ADD, entries.IDEMPOTENT, "exists", key, value, exptime, flags)
+end
+
+--- Sets the value of a key that has one.
+-- @param key
+-- @param value
+-- @tparam[opt=0] number exptime as for `set`
+-- @tparam[opt=0] number flags as for `set`
+-- @treturn boolean|nil
+-- @return "not found" after false, or the error
+function Dict:replace(key, value, exptime, flags)
+  return store(self, REPLACE, self.writing, "not found", key, value, exptime, flags)
+end
+
+--- Deletes a key, if it exists.
+-- @param key
+-- @treturn true|nil
+-- @return the error
+function Dict:delete(key)
+  return store(self, DELETE, self.writing, nil, key, nil)
+end
+
+local function increment(self, conn, key, value, init, init_ttl)
+  local row, err = conn:fetchone(self.select, key)
+  if err then return nil, err end
+  if row and row.ttl > 0 then
+    if row.type ~= "number" then return nil, "not a number" end
+    conn:execute(INCR, self.name, key, value, random())
+  elseif init then
+    conn:execute(entries.SET, self.name, key, init + value, "number", 0, init_ttl, random())
+  else
+    return nil, "not found"
+  end
+  return tonumber(conn:fetchval(self.select, key) or 0) -- the transaction reports what has failed
+end
+
+--- Adds to the number that a key has. It keeps its time to live. The call is never repeated after
+-- a lost answer, not even with the option `idempotent`.
+-- @param key
+-- @tparam number value
+-- @tparam[opt] number init the number to add to if the key has no value
+-- @tparam[opt=0] number init_ttl seconds until the key expires in that case
+-- @treturn number|nil the sum
+-- @return "not found", "not a number", or the error
+function Dict:incr(key, value, init, init_ttl)
+  local param, err = key_of(self, key)
+  if err then return nil, err end
+  value, init = check_number("value", value, -NEVER), init and check_number("init", init, -NEVER)
+  local ttl = check_number("init_ttl", init_ttl or 0, 0)
+  if init_ttl and not init then errors.misuse 'must provide "init" when providing "init_ttl"' end
+  local sum, failed = entries.call(self.pool, "transaction", function(conn)
+    return increment(self, conn, param, value, init, ttl)
+  end)
+  if not sum then return nil, failed end
+  if init then return sum, nil, false end
+  return sum
+end
+
+--- Sets when a key expires.
+-- @param key
+-- @tparam number exptime seconds from now; 0 for never
+-- @treturn true|nil
+-- @return "not found", or the error
+function Dict:expire(key, exptime)
+  local param, err = key_of(self, key)
+  local params = { self.name, param, check_number("exptime", exptime, 0), random() }
+  if err then return nil, err end
+  local count, failed = entries.write(self.pool, EXPIRE, params, self.writing)
+  if count ~= 1 then return nil, failed or "not found" end
+  return true
+end
+
+--- Deletes all keys of this dictionary.
+-- @treturn true|nil
+-- @treturn dqlite.error|nil the error
+function Dict:flush_all()
+  errors.check_self(self)
+  return remove(self, FLUSH_ALL, { self.name })
+end
+
+--- Deletes the keys that have expired. Programs need not call it: each write deletes some.
+-- @tparam[opt=0] number max_count 0 for all
+-- @treturn number|nil how many were deleted
+-- @treturn dqlite.error|nil the error
+function Dict:flush_expired(max_count)
+  errors.check_self(self)
+  return entries.write(self.pool, FLUSH_EXPIRED, { self.name, limit_of(max_count or 0) },
+    entries.IDEMPOTENT)
+end
+
+classes.lock(Dict)
+
+return dicts

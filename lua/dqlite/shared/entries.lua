@@ -1,0 +1,94 @@
+--- The table `dqlite_dict`, which holds the entries of all dictionaries, and the locks. Times are
+-- computed by its statements, so only the leader's clock counts.
+-- @module dqlite.shared.entries
+
+local core = require "dqlite.core"
+
+local entries = {}
+
+--- Unix time in SQL, with milliseconds. SQLite 3.40 has no unixepoch('subsec').
+entries.NOW = "((julianday('now') - 2440587.5) * 86400)"
+
+--- Replaces NOW and LIVE in a statement. LIVE is true for an entry that has not expired.
+-- @tparam string text
+-- @treturn string
+function entries.sql(text)
+  return (text:gsub("LIVE", "(expires IS NULL OR expires > NOW)"):gsub("NOW", entries.NOW))
+end
+
+-- Each write deletes some expired entries. The last 20 stay, for `get_stale`.
+local PURGE = [[ ON dqlite_dict BEGIN
+  DELETE FROM dqlite_dict WHERE (dict, key) IN (SELECT dict, key FROM dqlite_dict
+    WHERE expires <= NOW ORDER BY expires DESC LIMIT 20 OFFSET 20);
+END;]]
+
+local CREATE = entries.sql([[
+CREATE TABLE IF NOT EXISTS dqlite_dict (
+  dict TEXT NOT NULL,
+  key TEXT NOT NULL,
+  value NOT NULL,
+  type TEXT NOT NULL, -- of the value in Lua
+  flags INTEGER NOT NULL,
+  expires REAL, -- Unix time; NULL for never
+  mark REAL NOT NULL, -- a random number, by which the last writer knows the row
+  PRIMARY KEY (dict, key)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS dqlite_dict_expires ON dqlite_dict (expires) WHERE expires IS NOT NULL;
+CREATE TRIGGER IF NOT EXISTS dqlite_dict_insert AFTER INSERT]] .. PURGE .. [[
+CREATE TRIGGER IF NOT EXISTS dqlite_dict_update AFTER UPDATE]] .. PURGE)
+
+--- Writes an entry. Parameters: dict, key, value, type, flags, seconds to live (0: for ever), mark.
+entries.SET = entries.sql [[
+INSERT INTO dqlite_dict VALUES (?1, ?2, ?3, ?4, ?5, iif(?6 > 0, NOW + ?6, NULL), ?7)
+ON CONFLICT DO UPDATE SET (value, type, flags, expires, mark) = (?3, ?4, ?5, excluded.expires, ?7)]]
+
+--- The same, unless the key has a live entry of another writer. It can be repeated: the mark shows
+-- that an earlier try was applied. A try with a lower value, which has come late, changes nothing.
+entries.ADD = entries.SET .. entries.sql " WHERE NOT LIVE OR mark = ?7 AND value <= ?3"
+
+--- The options of a call that may run twice.
+entries.IDEMPOTENT = { idempotent = true }
+
+--- Returns a string as a parameter. A text of SQL cannot contain a NUL, so those become blobs.
+-- @tparam string bytes
+function entries.string(bytes)
+  return bytes:find("\0", 1, true) and core.blob(bytes) or bytes
+end
+
+local function create(conn)
+  return conn:script(CREATE)
+end
+
+--- Creates the table if an error says that it is missing.
+-- @tparam table pool
+-- @param err of a call
+-- @treturn true|nil should the call run again?
+-- @return its error otherwise
+function entries.create_after(pool, err)
+  if err.message ~= "no such table: dqlite_dict" then return nil, err end
+  return pool:transaction(create, entries.IDEMPOTENT)
+end
+
+--- Makes a call of a pool, and creates the table if that is needed.
+-- @tparam table pool
+-- @tparam string name of the call
+-- @param ... its arguments
+-- @return its result, or nil and its error
+function entries.call(pool, name, ...)
+  local result, err = pool[name](pool, ...)
+  if err == nil then return result end
+  result, err = entries.create_after(pool, err)
+  if not result then return nil, err end
+  return pool[name](pool, ...)
+end
+
+--- Runs a statement that writes.
+-- @treturn number|nil how many entries it has changed
+-- @treturn table|nil the error
+function entries.write(pool, text, params, opts)
+  local done, err = entries.call(pool, "execute", text, params, opts)
+  if not done then return nil, err end
+  return done.rows_affected
+end
+
+return entries

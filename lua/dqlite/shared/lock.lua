@@ -1,0 +1,134 @@
+--- A lock that all programs of a cluster know, from `pool:lock`. In Lua 5.4,
+-- `local lock <close> = assert(pool:lock(name))` unlocks at the end of its block.
+--
+-- A holder that pauses for longer than `ttl` can lose the lock without noticing. Writes in
+-- `lock:transaction` are safe even then.
+-- @classmod dqlite.lock
+
+-- A lock is an entry of a dictionary. Its mark stands for the holder, and its value is the number
+-- of the try that took it: an earlier try that reaches the leader late must not bring back a lock
+-- that was lost meanwhile.
+
+local classes = require "dqlite.util.class"
+local core = require "dqlite.core"
+local entries = require "dqlite.shared.entries"
+local errors = require "dqlite.error"
+local loops = require "dqlite.loop"
+local must = require "dqlite.config.check"
+local options = require "dqlite.config.options"
+
+local math, setmetatable, type = math, setmetatable, type
+
+local Lock = {}
+Lock.__name = "dqlite.lock"
+
+local locks = {}
+
+local OPTIONS = { ttl = must.seconds, timeout = must.seconds_or_none }
+local SHORTEST, LONGEST = 0.005, 0.1 -- seconds between two tries
+local TRY = 2 -- seconds that a try may take, however short `timeout` is
+
+local DICT = "dqlite.locks"
+local MINE = (" WHERE dict = '%s' AND key = ?1 AND mark = ?2"):format(DICT)
+local RENEW = entries.sql "UPDATE dqlite_dict SET expires = NOW + ?4" .. MINE .. " AND value = ?3"
+local UNLOCK = "DELETE FROM dqlite_dict" .. MINE
+
+local function try(self, deadline)
+  self.tries = self.tries + 1
+  local params = { DICT, self.key, self.tries, "number", 0, self.ttl, self.mark }
+  local opts = { timeout = math.max(deadline - self.loop.now(), TRY) }
+  return entries.write(self.pool, entries.ADD, params, opts)
+end
+
+-- A try whose answer was lost is followed by another one even if the time is over, since it may
+-- have taken the lock.
+local function take(self, deadline)
+  local was_late = false
+  while true do
+    local count, err = try(self, deadline)
+    if count == 1 then return self end
+    if err and not (err.retryable or err.ambiguous) then return nil, err end
+    local left = deadline - self.loop.now()
+    if left <= 0 and (was_late or not (err and err.ambiguous)) then return nil, err or "timeout" end
+    was_late = left <= 0
+    local pause = loops.jitter(math.min(SHORTEST * self.tries, LONGEST))
+    local broken = loops.pause(self.loop, math.max(math.min(pause, left), 0))
+    if broken then errors.misuse(broken) end
+  end
+end
+
+--- Takes a lock, see Pool:lock.
+-- @local
+function locks.take(pool, loop, name, opts)
+  if type(name) ~= "string" then
+    errors.misuse("the name of a lock is a string, not a " .. type(name))
+  end
+  opts = opts or {}
+  options.check(opts, OPTIONS)
+  return take(setmetatable({
+    pool = pool,
+    loop = loop,
+    key = entries.string(name),
+    ttl = opts.ttl or 30,
+    mark = core.random(),
+    tries = 0,
+    is_unlocked = false,
+  }, Lock), loop.now() + (opts.timeout or 5))
+end
+
+-- `db` is the pool, or the connection of a transaction.
+local function renew(self, db, opts)
+  local done, err = db:execute(RENEW, { self.key, self.mark, self.tries, self.ttl }, opts)
+  if not done then return nil, err end
+  if done.rows_affected == 0 then return nil, "lost" end
+  return true
+end
+
+--- Keeps the lock for `ttl` seconds from now.
+-- @treturn true|nil
+-- @return "lost" if the caller does not hold it any more, or a @{dqlite.error}
+function Lock:renew()
+  errors.check_self(self)
+  return renew(self, self.pool, entries.IDEMPOTENT)
+end
+
+--- Runs a function in a transaction, like `pool:transaction`, but only if nobody else has had the
+-- lock since the caller took it. No clock is compared for that. It also renews the lock.
+-- @tparam function fn called with a connection
+-- @tparam[opt] table opts as for `pool:transaction`
+-- @return what `pool:transaction` returns; nil and "lost" if the lock was lost, and nothing was
+-- applied
+function Lock:transaction(fn, opts)
+  errors.check_self(self)
+  if type(fn) ~= "function" then return self.pool:transaction(fn) end -- raises
+  return self.pool:transaction(function(conn)
+    local held, err = renew(self, conn)
+    if not held then return nil, err end
+    return fn(conn)
+  end, opts)
+end
+
+--- Gives the lock up. If it was lost or given up before, nothing happens.
+-- @treturn true|nil
+-- @treturn dqlite.error|nil the error; the lock then ends after its `ttl` at the latest
+function Lock:unlock()
+  errors.check_self(self)
+  if self.is_unlocked then return true end
+  local done, err = self.pool:execute(UNLOCK, { self.key, self.mark }, entries.IDEMPOTENT)
+  if not done then return nil, err end
+  self.is_unlocked = true
+  return true
+end
+
+-- A coroutine that is being closed cannot wait, so another one unlocks for it.
+function Lock:__close()
+  if loops.can_wait(self.loop) then
+    self:unlock()
+  elseif self.loop.start then
+    self.loop.start(function() self:unlock() end)
+  end
+end
+
+classes.lock(Lock)
+
+return locks

@@ -1,0 +1,116 @@
+--- Storage for [lua-resty-session](https://github.com/bungle/lua-resty-session) 4, which calls
+-- these methods. They return errors as texts. A write whose answer was lost is repeated.
+--
+--    local storage = require("resty.dqlite.session").new { pool = pool }
+--    require("resty.session").init { storage = storage }
+--
+-- @module resty.dqlite.session
+
+-- Sessions are the entries of one dictionary. With `store_metadata`, each user has another one,
+-- whose keys are those of the user's sessions.
+
+local classes = require "dqlite.util.class"
+local core = require "dqlite.core"
+local entries = require "dqlite.shared.entries"
+local errors = require "dqlite.error"
+
+local math, getmetatable, ipairs = math, getmetatable, ipairs
+local setmetatable, tostring, type = setmetatable, tostring, type
+
+local Storage = {}
+Storage.__name = "resty.dqlite.session"
+
+local session = {}
+
+local DICT = "dqlite.sessions"
+local SHORTEN = entries.sql [[UPDATE dqlite_dict SET expires = NOW + ?3
+  WHERE dict = ?1 AND key = ?2 AND expires > NOW + ?3]]
+local OF_USER = entries.sql [[SELECT user.key, session.expires - NOW
+  FROM dqlite_dict AS user CROSS JOIN dqlite_dict AS session
+  WHERE user.dict = ?1 AND session.dict = ?2 AND session.key = ?3 || user.key
+    AND session.expires > NOW]]
+
+local function dict_of_user(name, audience, subject)
+  return ("%s %q %q %q"):format(DICT, name, audience, subject)
+end
+
+local function with_text(result, err)
+  return result, err and tostring(err)
+end
+
+--- Makes a storage. It sends nothing, so it can be called in any phase, and for each request.
+-- @tparam table conf `pool`, from `dqlite.create_pool`
+-- @treturn table the storage
+function session.new(conf)
+  local pool = type(conf) == "table" and conf.pool
+  if getmetatable(pool) ~= "dqlite.pool" then
+    errors.misuse "the storage needs { pool = pool }, with a pool from dqlite.create_pool"
+  end
+  return setmetatable({ pool = pool, dict = pool:dict(DICT, entries.IDEMPOTENT) }, Storage)
+end
+
+--- Stores a session.
+-- @tparam string name of the cookie
+-- @tparam string key of the session
+-- @tparam string value
+-- @tparam number ttl seconds until it expires, by the leader's clock
+-- @tparam number _ the time of the caller, which is not used
+-- @tparam[opt] string old_key the session that it replaces
+-- @tparam[opt] number stale_ttl seconds for which that one stays valid
+-- @tparam[opt] table metadata `audiences` and `subjects`, two lists
+-- @treturn true|nil
+-- @treturn string|nil the error
+function Storage:set(name, key, value, ttl, _, old_key, stale_ttl, metadata)
+  ttl = math.max(ttl, 0.001) -- 0 would mean for ever
+  local entry = name .. ":" .. key
+  if not (old_key or metadata) then return with_text(self.dict:set(entry, value, ttl)) end
+  return with_text(entries.call(self.pool, "transaction", function(conn)
+    local mark = core.random()
+    conn:execute(entries.SET, DICT, entry, entries.string(value), "string", 0, ttl, mark)
+    if old_key then conn:execute(SHORTEN, DICT, name .. ":" .. old_key, stale_ttl) end
+    for i, audience in ipairs(metadata and metadata.audiences or {}) do
+      local dict = dict_of_user(name, audience, metadata.subjects[i])
+      conn:execute(entries.SET, dict, key, true, "boolean", 0, ttl, mark)
+    end
+  end, entries.IDEMPOTENT))
+end
+
+--- Returns the data of a session.
+-- @tparam string name of the cookie
+-- @tparam string key of the session
+-- @treturn string|nil nil if there is none
+-- @treturn string|nil the error
+function Storage:get(name, key)
+  return with_text(self.dict:get(name .. ":" .. key))
+end
+
+--- Ends a session.
+-- @tparam string name of the cookie
+-- @tparam string key of the session
+-- @treturn true|nil
+-- @treturn string|nil the error
+function Storage:delete(name, key)
+  return with_text(self.dict:delete(name .. ":" .. key))
+end
+
+--- Returns the sessions of a user, for example to end all of them. It needs the option
+-- `store_metadata` of lua-resty-session. The read is linearizable, so that none is missing.
+-- @tparam string name of the cookie
+-- @tparam string audience
+-- @tparam string subject
+-- @tparam number current_time Unix time of the caller
+-- @treturn table|nil the key of each session -> when it expires, in terms of `current_time`
+-- @treturn string|nil the error
+function Storage:read_metadata(name, audience, subject, current_time)
+  local rows, err = entries.call(self.pool, "fetchall", OF_USER,
+    { dict_of_user(name, audience, subject), DICT, name .. ":" },
+    { consistency = "linearizable", idempotent = true })
+  if not rows then return nil, tostring(err) end
+  local sessions = {}
+  for _, row in ipairs(rows) do sessions[row[1]] = current_time + math.floor(row[2] + 0.5) end
+  return sessions
+end
+
+classes.lock(Storage)
+
+return session

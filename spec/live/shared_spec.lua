@@ -1,0 +1,316 @@
+-- Dictionaries, locks and watches of a pool. spec/nginx/shared_spec.lua compares a dictionary with
+-- ngx.shared.DICT, and spec/faults/chaos/shared.lua runs them while leaders fail.
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local live = require "spec.support.live"
+local proxy = require "spec.support.proxy"
+local raises = require "spec.support.raises"
+
+local pools = {}
+
+local function open(server, opts, address)
+  opts = opts or {}
+  opts.database, opts.connect_timeout = server.database, 10
+  pools[#pools + 1] = assert(dqlite.create_pool(address or server.address, opts))
+  return pools[#pools]
+end
+
+local function close_all()
+  for i = #pools, 1, -1 do table.remove(pools, i):close(0) end
+  proxy.stop_all()
+end
+
+-- Returns a pool, and `lose(pattern, meanwhile)`: the next statement that matches is applied, but
+-- its answer is lost. `meanwhile` runs when the pool has connected again.
+local function open_lossy(server)
+  local between, pattern, meanwhile = proxy.start(server.address), nil, nil
+  local pool = open(server, {
+    translate = function() return between.address end,
+    on_event = function(event)
+      if event.name ~= "query_start" or not pattern or not event.sql:find(pattern) then return end
+      between:lose_answer()
+      pattern = nil
+    end,
+    init = function()
+      local run = meanwhile
+      meanwhile = nil
+      if run then run() end
+    end,
+  }, between.address)
+  return pool, function(...) pattern, meanwhile = ... end
+end
+
+live.each("pool:dict", function(server)
+  after_each(close_all)
+
+  it("keeps values and keys as they are, whatever the options of the pool", function()
+    local values = { "text", "", "12", "a\0b", "\255\254", ("x"):rep(100000), 7, -2.5, 2 ^ 60, 1e15,
+      math.huge, math.maxinteger or 0, true, false }
+    for i, opts in ipairs { {}, { null = false }, { int64 = "string-all" }, { blobs = "wrap" } } do
+      local pool = open(server, opts)
+      for _, dict in ipairs { pool:dict("it's 100%" .. i), pool:dict("c" .. i, { max_age = 9 }) } do
+        for _, value in ipairs(values) do
+          assert(dict:set("k\0ey", value))
+          assert.same({ value }, { dict:get "k\0ey" })
+          assert.same({ value }, { dict:get "k\0ey" })
+        end
+        assert.same({ "k\0ey" }, dict:get_keys())
+        assert.same({ nil }, { dict:get "k" })
+      end
+    end
+  end)
+
+  it("shares its entries with other pools, and with no other dictionary", function()
+    local a, b = open(server):dict "a", open(server):dict "b"
+    assert(a:set("key", 1))
+    assert(b:set("key", 2))
+    assert(b:flush_all())
+    assert.equal(1, pools[2]:dict "a":get "key")
+    assert.same({}, b:get_keys())
+  end)
+
+  it("reads from memory with max_age, but nothing that has expired", function()
+    local pool = open(server)
+    local dict = pool:dict("d", { max_age = 3600 })
+    assert(dict:set("short", 1, 1))
+    assert(dict:set("long", 2))
+    assert.same({ 1, 2 }, { dict:get "short", dict:get "long" })
+    assert.is_nil(dict:get "none")
+    local before = pool:stats().queries
+    eventually("it has expired", function() return dict:get "short" == nil end)
+    assert.same({ 1, nil, true }, { dict:get_stale "short" })
+    assert.same({ 2, nil }, { dict:get "long", dict:get "none" })
+    assert.equal(before, pool:stats().queries)
+    assert(dict:set("long", 3))
+    assert.equal(3, dict:get "long")
+  end)
+
+  it("deletes expired entries along the way", function()
+    local pool = open(server)
+    assert(pool:dict "other":set("stays", 1, 3600))
+    for i = 1, 100 do assert(pool:dict "d":set(i, i, 0.0001)) end
+    dqlite.sleep(0.01)
+    for _ = 1, 5 do assert(pool:dict "other":set("written", 1)) end
+    assert.equal(22, pool:fetchval "SELECT count(*) FROM dqlite_dict")
+    assert.equal(5, pool:dict "d":flush_expired(5))
+    assert.equal(15, pool:dict "d":flush_expired())
+    assert.equal(1, pool:dict "other":get "stays")
+  end)
+
+  it("says what is wrong with its arguments", function()
+    local pool = open(server)
+    local dict = pool:dict "d"
+    raises("name of a dictionary", function() pool:dict() end)
+    raises("unknown option 'ttl'", function() pool:dict("d", { ttl = 1 }) end)
+    raises("goes with max_age", function() pool:dict("d", { stale = 1 }) end)
+    raises("with a colon", function() dict.get "key" end)
+    raises('bad "exptime"', function() dict:set("key", 1, 0 / 0) end)
+    raises('bad "value"', function() dict:incr("key", "x") end)
+    assert.same({ nil, "bad value type" }, { dict:set("key", 0 / 0) })
+    assert.equal(0, pool:stats().queries)
+  end)
+
+  it("raises errors for a strict pool", function()
+    local dict = open(server):strict():dict "d"
+    assert.same({ nil, "not found" }, { dict:ttl "key" })
+    pools[1]:close()
+    raises("the pool is closed", function() dict:get "key" end)
+  end)
+
+  describe("whose answer is lost", function()
+    local pool, lose, other
+
+    before_each(function()
+      pool, lose = open_lossy(server)
+      other = open(server):dict "d"
+      assert(other:set("key", 1))
+    end)
+
+    local function replace()
+      assert.not_equal(1, other:get "key")
+      assert(other:set("key", "other"))
+    end
+
+    for name, statement in pairs { delete = "^DELETE", set = "^INSERT", replace = "^UPDATE" } do
+      it("repeats " .. name .. " only if it is idempotent", function()
+        local dict = pool:dict "d"
+        lose(statement, replace)
+        assert.is_true(select(2, dict[name](dict, "key", 2)).ambiguous)
+        assert.equal("other", dict:get "key")
+
+        dict = pool:dict("d", { idempotent = true })
+        assert(other:set("key", 1))
+        lose(statement, replace)
+        assert.is_true(dict[name](dict, "key", 2))
+        assert.equal(name ~= "delete" and 2 or nil, other:get "key")
+      end)
+    end
+
+    it("never repeats incr", function()
+      lose "^COMMIT"
+      assert.is_true(select(2, pool:dict("d", { idempotent = true }):incr("key", 1)).ambiguous)
+      assert.equal(2, other:get "key")
+    end)
+
+    it("repeats add, which knows its own entry from an equal one", function()
+      lose("^INSERT", function() assert.is_false(other:add("new", 1)) end)
+      assert.is_true(pool:dict "d":add("new", 1))
+      assert.equal(1, other:get "new")
+      lose("^INSERT", function() assert(other:delete "next" and other:add("next", 1)) end)
+      assert.same({ false, "exists", false }, { pool:dict "d":add("next", 1) })
+    end)
+  end)
+end)
+
+live.each("pool:lock", function(server)
+  local pool, other
+
+  before_each(function()
+    pool, other = open(server), open(server)
+    assert(pool:execute "CREATE TABLE t (a)")
+  end)
+  after_each(close_all)
+
+  local NOW = { timeout = 0 }
+
+  local function insert(conn) conn:execute "INSERT INTO t VALUES (1)" end
+  local function count() return other:fetchval "SELECT count(*) FROM t" end
+
+  it("has one holder at a time", function()
+    local lock = assert(pool:lock "a")
+    local seconds, none, err = live.timed(function() return other:lock("a", { timeout = 0.2 }) end)
+    assert.same({ nil, "timeout", true }, { none, err, seconds >= 0.2 })
+    assert.same({ nil, "timeout" }, { pool:strict():lock("a", NOW) })
+    assert(other:lock("a\0", NOW))
+    assert.same({ true, true }, { lock:unlock(), lock:unlock() })
+    assert.same({ nil, "lost" }, { lock:transaction(insert) })
+    assert(other:lock("a", NOW))
+  end)
+
+  it("goes to another one after its ttl, and the first holder can do no harm", function()
+    local lock = assert(pool:lock("a", { ttl = 0.1 }))
+    local second = assert(other:lock("a", { timeout = math.huge }))
+    assert.same({ nil, "lost" }, { lock:transaction(insert) })
+    assert.same({ nil, "lost" }, { lock:renew() })
+    assert.is_true(lock:unlock())
+    assert.equal(0, count())
+    assert.same({ 1, 2 }, { second:transaction(function(conn) return insert(conn) or 1, 2 end) })
+    assert.equal(1, count())
+  end)
+
+  it("is still held after its ttl if nobody has taken it", function()
+    local lock = assert(pool:lock("a", { ttl = 0.01 }))
+    dqlite.sleep(0.05)
+    assert.is_true(lock:transaction(insert))
+  end)
+
+  it("is renewed by renew and by a transaction", function()
+    local lock = assert(pool:lock "a")
+    for _, name in ipairs { "renew", "transaction" } do
+      assert(other:execute "UPDATE dqlite_dict SET expires = 1")
+      assert.is_true(lock[name](lock, insert))
+      assert.same({ nil, "timeout" }, { other:lock("a", NOW) })
+    end
+  end)
+
+  it("is taken although an answer is lost", function()
+    local lossy, lose = open_lossy(server)
+    assert(pool:lock "creates the table")
+    lose "^INSERT"
+    assert.is_true(assert(lossy:lock("a", NOW)):transaction(insert))
+  end)
+
+  it("does not come back by a try that reaches the leader late", function()
+    local lossy, lose = open_lossy(server)
+    local first_try
+    assert(pool:lock "creates the table")
+    lose("^INSERT", function()
+      first_try = other:fetchall "SELECT * FROM dqlite_dict WHERE key = 'a'"[1]
+    end)
+    local lock = assert(lossy:lock("a", { ttl = 0.1 }))
+    assert(assert(other:lock "a"):unlock())
+    assert(other:execute("INSERT INTO dqlite_dict VALUES (?, ?, ?, ?, ?, ?, ?)", first_try))
+    assert.same({ nil, "lost" }, { lock:transaction(insert) })
+  end)
+
+  it("says what is wrong with its arguments", function()
+    raises("name of a lock", function() pool:lock(1) end)
+    raises("'ttl' must be", function() pool:lock("a", { ttl = 0 }) end)
+    raises("runs a function", function() pool:lock "a":transaction() end)
+  end)
+
+  if _VERSION >= "Lua 5.4" then
+    it("is unlocked at the end of its block", function()
+      local run = assert(load "local lock <close> = assert((...):lock 'a') error('mine', 0)")
+      assert.has_error(function() run(pool) end, "mine")
+      assert(other:lock("a", NOW))
+    end)
+  end
+end)
+
+live.each("pool:watch", function(server)
+  local pool, other
+
+  before_each(function()
+    pool, other = open(server), open(server)
+    assert(other:script "CREATE TABLE t (a, b); INSERT INTO t VALUES (1, 1), (2, 2)")
+  end)
+  after_each(close_all)
+
+  local QUICK = { interval = 0.02 }
+
+  it("gives the rows at once, and again when they have changed", function()
+    assert(pool:fetch("SELECT b FROM t WHERE a = ?", { 1 }, { max_age = 3600 }))
+    assert(other:execute "UPDATE t SET b = 3 WHERE a = 1")
+    local next_rows = pool:watch("SELECT b FROM t WHERE a = ?", { 1 }, QUICK)
+    local first = next_rows()
+    assert.same({ { b = 3 } }, first)
+    first[1].b = 4 -- the caller's own copy
+    for _, change in ipairs { { "UPDATE t SET b = 4", { { b = 4 } } },
+      { "UPDATE t SET b = NULL", { {} } }, { "DELETE FROM t", {} } } do
+      assert(other:execute(change[1]))
+      assert.same(change[2], next_rows())
+    end
+    pool:close()
+    assert.is_nil(next_rows())
+  end)
+
+  it("raises errors that waiting does not end", function()
+    live.raises_error("sql", pool:watch "SELECT * FROM missing")
+    raises("no such table", function() pool:strict():watch "SELECT * FROM missing"() end)
+    raises("only reads", function() pool:watch "DELETE FROM t RETURNING a" end)
+    raises("in a table", function() pool:watch("SELECT ?", 1) end)
+  end)
+
+  if not live.is_concurrent then return end
+
+  it("stays silent about other changes, and shares its questions with other watches", function()
+    local between, seen = proxy.start(server.address), {}
+    pool = open(server, { translate = function() return between.address end, timeout = 0.2 },
+      between.address)
+    local tasks = {}
+    for i = 1, 10 do
+      tasks[i] = dqlite.spawn(function()
+        for rows in pool:watch("SELECT b FROM t WHERE a = 1", {}, QUICK) do
+          seen[#seen + 1] = rows[1].b
+        end
+      end)
+    end
+    eventually("all have their rows", function() return #seen == 10 end)
+    local before = pool:stats().queries
+    dqlite.sleep(0.2)
+    assert.equal(before, pool:stats().queries)
+    assert(other:execute "UPDATE t SET b = 5 WHERE a = 2")
+    eventually("the query ran again", function() return pool:stats().queries > before end)
+
+    between:refuse()
+    between:cut()
+    assert(other:execute "UPDATE t SET b = 6 WHERE a = 1")
+    dqlite.sleep(0.5) -- longer than the timeout of the pool
+    between:accept()
+    eventually("all have the change", function() return #seen == 20 end)
+    assert.same({ 1, 6, 6 }, { seen[10], seen[11], seen[20] })
+    pool:close()
+    for _, task in ipairs(tasks) do task:wait() end
+  end)
+end)

@@ -1,0 +1,188 @@
+-- Dictionaries, watches, and the storage for lua-resty-session and lua-resty-acme, under nginx.
+local cluster = require "spec.support.cluster"
+local core = require "dqlite.core"
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local nginx_cluster = require "spec.nginx.nginx_cluster"
+
+-- lua-resty-session is the real one if it is installed for LuaJIT, otherwise a stand-in.
+local SESSIONS = [[
+  local encode, session = require "ngx.base64".encode_base64url, require "resty.session"
+  local pool = assert(require "dqlite".create_pool(require "spec_where"))
+  local function conf()
+    return { secret = "secret", storage = "resty.dqlite.session", store_metadata = true,
+      ["resty.dqlite.session"] = { pool = pool }, stale_ttl = 1,
+      rolling_timeout = tonumber(ngx.var.arg_ttl) }
+  end
+  return function()
+    if ngx.var.arg_login then
+      local new = session.new(conf())
+      new:set_subject(ngx.var.arg_login)
+      return assert(new:save())
+    end
+    local current, err, exists = session.start(conf())
+    if not exists then return ngx.print "nobody" end
+    assert(not err, err)
+    local subject = current:get_subject()
+    if ngx.var.arg_everywhere then
+      local storage = current.storage
+      local all = storage:read_metadata("session", encode "default", encode(subject), ngx.time())
+      for key in pairs(all) do assert(storage:delete("session", key)) end
+    end
+    ngx.print(subject)
+  end]]
+
+describe("what programs share", function()
+  local three, server, inside, conn
+
+  setup(function()
+    three = cluster.start()
+    server = nginx_cluster.start_inside(three, {
+      http = "lua_shared_dict model 1m;",
+      lua = { spec_sessions = SESSIONS },
+      locations = { ["/session"] = "require 'spec_sessions'()" },
+    })
+    inside = nginx_cluster.inside(server)
+    conn = assert(dqlite.create_pool(three:addresses()))
+  end)
+  teardown(function()
+    conn:close(0)
+    nginx_cluster.stop_all()
+  end)
+
+  it("a dictionary has the results and errors of ngx.shared.DICT", function()
+    assert.same({}, inside [[
+      local keys = { "a", "b", 7, "a\0", "", ("k"):rep(65536), n = 7 }
+      local values = { 1, 2.5, "x", "5", "", "\0", true, false, {}, n = 10 }
+      local function any(list) return list[math.random(list.n or #list)] end
+      local function ttl() return any { 0, 1000, 5000, -1, n = 5 } end
+      local function store() return any(keys), any(values), ttl(), any { 0, 9, n = 3 } end
+      local function key() return any(keys) end
+      local calls = { set = store, add = store, replace = store, get = key, get_stale = key,
+        ttl = key, delete = key, get_keys = function() return 0 end, flush_expired = function() end,
+        expire = function() return any(keys), any { 0, 3000, n = 3 } end,
+        incr = function() return any(keys), any { 1, -0.5, "2" }, any { 10, n = 2 }, ttl() end }
+      local function shown(name, ok, first, ...)
+        if not ok then return first:match '%a+ ".*' end
+        if name == "get_keys" then table.sort(first) end
+        if name == "ttl" and first then first = math.ceil(first / 1000) end
+        return cjson.encode { first or tostring(first), ... }
+      end
+      local names, differences = {}, {}
+      for name in pairs(calls) do names[#names + 1] = name end
+      table.sort(names)
+      math.randomseed(1)
+      local ours, model = pool:dict "model", ngx.shared.model
+      local function both(name, ...)
+        return shown(name, pcall(model[name], model, ...)),
+          shown(name, pcall(ours[name], ours, ...))
+      end
+      for _ = 1, 1500 do
+        local name = any(names)
+        local expected, found = both(name, calls[name]())
+        if found ~= expected then
+          differences[("%s: %s, not %s"):format(name, found, expected)] = true
+        end
+      end
+      return differences]])
+  end)
+
+  local function login(name, query)
+    local answer = assert(server:get(("/session?login=%s&%s"):format(name, query or "")))
+    assert.equal(200, answer.status)
+    return { cookie = answer.headers["set-cookie"]:match "^[^;]*", query = query or "" }
+  end
+
+  -- Returns who the user is, and takes a new cookie as a browser does.
+  local function visit(user, query)
+    local answer = assert(server:get("/session?" .. (query or user.query),
+      { headers = { Cookie = user.cookie }, timeout = 30 }))
+    assert.equal(200, answer.status)
+    user.cookie = (answer.headers["set-cookie"] or user.cookie):match "^[^;]*"
+    return answer.body
+  end
+
+  it("a session that is read is not written", function()
+    local user = login "reader"
+    local before = conn:fetchall "SELECT * FROM dqlite_dict"
+    for _ = 1, 20 do assert.equal("reader", visit(user)) end
+    assert.same(before, conn:fetchall "SELECT * FROM dqlite_dict")
+  end)
+
+  it("sessions are renewed, expire and end everywhere while leaders are killed", function()
+    local active, idle, other = login("mei", "ttl=8"), login("idle", "ttl=2"), login "other"
+    local first, phone = { cookie = active.cookie, query = "ttl=3600" }, login "mei"
+    local next_kill = 0
+    eventually("the session was renewed", function()
+      local pending, leader = {}, core.now() > next_kill and three:settle()
+      for i = 1, 8 do pending[i] = assert(server:send { path = "/session?login=user" .. i }) end
+      if leader then leader:kill() end
+      for _, request in ipairs(pending) do assert.equal(200, assert(request:read(30)).status) end
+      if leader then
+        leader:restart()
+        next_kill = core.now() + 2
+      end
+      assert.equal("mei", visit(active))
+      dqlite.sleep(0.1)
+      return active.cookie ~= first.cookie
+    end, 60)
+    eventually("the old key has ended", function() return visit(first) == "nobody" end, 5)
+    assert.equal("nobody", visit(idle, "ttl=3600"))
+    three:settle():kill()
+    assert.equal("mei", visit(phone, "everywhere=1"))
+    assert.same({ "nobody", "nobody", "other" }, { visit(phone), visit(active), visit(other) })
+  end)
+
+  it("the storage of sessions lists those of a user that are alive", function()
+    assert.same({ a = 1060, renewed = 1005, new = 1060 }, inside [[
+      local storage = require "resty.dqlite.session".new { pool = pool }
+      local metadata = { audiences = { "x", "y" }, subjects = { "jo", "a\0b" } }
+      for key, ttl in pairs { a = 60, renewed = 60, deleted = 60, expired = 0 } do
+        assert(storage:set("c", key, "v", ttl, 0, nil, nil, metadata))
+      end
+      assert(storage:set("other cookie", "b", "v", 60, 0, nil, nil, metadata))
+      assert(storage:set("c", "new", "v", 60, 0, "renewed", 5, metadata))
+      assert(storage:delete("c", "deleted"))
+      assert(not next(storage:read_metadata("c", "x", "a\0b", 0)))
+      local found = storage:read_metadata("c", "y", "a\0b", 1000)
+      for key, time in pairs(found) do found[key] = math.ceil(time / 5) * 5 end
+      return found]])
+    assert.matches("needs { pool", inside "return raises(require 'resty.dqlite.session'.new, pool)")
+  end)
+
+  it("the storage of certificates has the interface of lua-resty-acme", function()
+    assert.equal("nil exists nil pem nil 5 domain:a 2 nil nil string", inside [[
+      local acme, list = require "resty.dqlite.acme", {}
+      local storage = assert(acme.new { pool = pool })
+      local function note(value) list[#list + 1] = tostring(value) end
+      note(storage:set("domain:a", "pem"))
+      note(storage:add("domain:a", "other"))
+      note(storage:add("lock", 1, 0.001))
+      note(storage:get "domain:a")
+      ngx.sleep(0.01)
+      note(storage:add("lock", 4))
+      note(storage:get "lock" + 1)
+      note(table.concat(storage:list "domain:", " "))
+      note(#storage:list())
+      note(storage:delete "domain:a")
+      note(storage:get "domain:a")
+      note(type(select(2, acme.new {})))
+      return table.concat(list, " ")]])
+  end)
+
+  it("a watch in a timer sees changes, and lets its worker end", function()
+    assert(conn:script "CREATE TABLE t (a); INSERT INTO t VALUES (1)")
+    inside [[ngx.timer.at(0, function()
+      for rows in pool:watch("SELECT a FROM t", {}, { interval = 0.05 }) do
+        ngx.log(ngx.WARN, "watched ", rows[1].a)
+      end
+      ngx.log(ngx.WARN, "the watch has ended")
+    end)]]
+    assert.is_number(server:await_log "watched 1")
+    assert(conn:execute "UPDATE t SET a = 2")
+    assert.is_number(server:await_log "watched 2")
+    server:quit()
+    server:await_end()
+    assert.matches("the watch has ended", server:log())
+  end)
+end)
