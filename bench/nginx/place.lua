@@ -1,6 +1,7 @@
 -- The environment of make bench-nginx: an nginx with two workers, a dqlite node, and other servers
 -- with the same values for the same keys. Their data is on tmpfs. Everything listens on 127.0.0.1.
 local core = require "dqlite.core"
+local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local leashed = require "spec.support.leashed"
 local machine = require "bench.machine"
@@ -61,6 +62,15 @@ end
 
 -- ---- the locations ----
 
+-- A request with `login` gets the cookie that all others send.
+local SESSION = [[
+  package.loaded["resty.redis"] = require "nginx.redis" -- Debian's name
+  local session, conf = require "resty.session", { secret = "secret", %s }
+  if not ngx.var.arg_login then return ngx.say(session.start(conf):get_subject()) end
+  local new = session.new(conf)
+  new:set_subject "user"
+  assert(new:save())]]
+
 -- Each has the code that answers for a key. `ok` answers without looking up the value. `driver` is
 -- a module that is not in Debian.
 local LOCATIONS = {
@@ -99,6 +109,15 @@ local LOCATIONS = {
     local value, err = pool:fetchval("SELECT name FROM point WHERE id = ?", { ngx.var.arg_id },
       require "bench_aged")
     ngx.say(value or error(tostring(err)))]] },
+  { name = "dict", what = "the same pool: dict:get", source = [[
+    ngx.say(assert(require "bench_dict":get(ngx.var.arg_id)))]] },
+  { name = "session", what = "lua-resty-session with resty.dqlite.session: start",
+    driver = "resty.session", answer = "user", source = SESSION:format [[
+    storage = "resty.dqlite.session",
+    ["resty.dqlite.session"] = { pool = require "bench_pool" }]] },
+  { name = "session_redis", what = "lua-resty-session with its own storage for Redis: start",
+    server = REDIS, driver = "resty.session", answer = "user",
+    source = SESSION:format 'storage = "redis", redis = { port = PORT, pool_size = 64 }' },
   { name = "connect", what = "dqlite: connect, fetchval, set_keepalive", source = [[
     local conn = assert(require "dqlite".connect("NODE", { database = "bench" }))
     local value = assert(conn:fetchval("SELECT name FROM point WHERE id = ?", ngx.var.arg_id))
@@ -148,11 +167,18 @@ local function start_nginx(self, locations)
     locations = sources,
     lua = {
       bench_pool = POOL:gsub("%u+", words),
+      bench_dict = "return require 'bench_pool':dict 'bench'",
       bench_aged = "return { max_age = 1 }",
     },
     http = "keepalive_requests 1000000000;",
     error_log_level = "error",
   }
+end
+
+local function fill_dict(address)
+  local pool = assert(dqlite.create_pool(address, { database = "bench" }))
+  for key = 1, place.KEYS do assert(pool:dict "bench":set(key, VALUE:format(key))) end
+  pool:close()
 end
 
 --- Starts everything. Even after a failure, what was started can be stopped.
@@ -162,6 +188,7 @@ function place.start(self, locations)
   self.dir, self.servers = machine.new_dir(), {}
   self.node = nodes.start(self.dir .. "/node", "")
   tables.make(self.node.address, 1)
+  fill_dict(self.node.address)
   start_nginx(self, locations)
 end
 
@@ -173,14 +200,19 @@ function place.stop(self)
 end
 
 --- Requests some of the keys from a location; raises for a wrong answer.
+-- @treturn string the cookie that requests have to send
 function place.check(self, location)
+  local login = assert(self.nginx:get(("/%s?id=1&login=1"):format(location.name)))
+  local cookie = (login.headers["set-cookie"] or ""):match "^[^;]*"
   for key = 1, place.KEYS, math.floor(place.KEYS / 20) do
-    local answer = assert(self.nginx:get(("/%s?id=%d"):format(location.name, key)))
+    local answer = assert(self.nginx:get(("/%s?id=%d"):format(location.name, key),
+      { headers = { Cookie = cookie } }))
     local expected = location.answer or VALUE:format(key)
     if answer.status ~= 200 or answer.body ~= expected .. "\n" then
       error(("%s answered %d: %s"):format(location.name, answer.status, answer.body), 0)
     end
   end
+  return cookie
 end
 
 return place

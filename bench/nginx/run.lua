@@ -45,13 +45,14 @@ local function time_of(server)
   return ticks / TICKS
 end
 
-local WRK = "BENCH_PATH=/%s BENCH_KEYS=%d wrk -t 1 -c %d -d %ds -s bench/nginx/wrk.lua http://%s/"
+local WRK = "BENCH_COOKIE=%s BENCH_PATH=/%s BENCH_KEYS=%d"
+  .. " wrk -t 1 -c %d -d %ds -s bench/nginx/wrk.lua http://%s/"
 
 local function measure(here, location, connections, seconds)
-  place.check(here, location)
+  local cookie = place.check(here, location)
   local before = time_of(here.nginx)
-  local output = machine.output_of(WRK:format(location.name, place.KEYS, connections, seconds,
-    here.nginx.address))
+  local output = machine.output_of(WRK:format(cookie, location.name, place.KEYS, connections,
+    seconds, here.nginx.address))
   local time = time_of(here.nginx) - before
   local words = {}
   for word in output:match "measured (.+)$":gmatch "%S+" do words[#words + 1] = tonumber(word) end

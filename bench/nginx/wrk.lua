@@ -5,7 +5,9 @@ local path, keys = os.getenv "BENCH_PATH", tonumber(os.getenv "BENCH_KEYS")
 local requests, at = {}, 0
 
 function init()
-  for key = 1, keys do requests[key] = wrk.format("GET", path .. "?id=" .. key) end
+  local cookie = os.getenv "BENCH_COOKIE"
+  local headers = { Cookie = cookie ~= "" and cookie or nil }
+  for key = 1, keys do requests[key] = wrk.format("GET", path .. "?id=" .. key, headers) end
 end
 
 function request()
