@@ -208,7 +208,7 @@ build = {
         "src/lua/keys.c",
         "src/lua/list.c",
         "src/lua/luv.c",
-        "src/lua/meter.c",
+        "src/lua/latency.c",
         "src/lua/number.c",
         "src/lua/numbering.c",
         "src/lua/options.c",

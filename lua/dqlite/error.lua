@@ -238,24 +238,20 @@ function errors.from_failure(code, text, about)
   }
 end
 
--- Added to the message of a read that is not repeated, since it might crash the next node, too.
-local RISKY = "; reading its rows may have been the reason (see `luadqlite check`), so a pool"
-  .. " repeats it only with `idempotent = true`"
--- Added to that of a connection without a pool, which does not know what crashed a node before.
-local AGAIN = "; if the same statement does it again, see `luadqlite check`"
+-- Added to the message of a read that is not repeated, since it might stall the next node, too.
+local STALLING = "; a slow read costs a node that is not guarded its place as leader, so a pool"
+  .. " repeats this one only with `idempotent = true`"
 
 --- Makes the error for a request whose answer will never come.
 -- @tparam string kind "timeout", "closed" or "protocol"
 -- @tparam string message what happened
--- @tparam table about as in from_failure; also `leader` (the new leader) and `risky` (may its rows
--- have crashed the server? nil: unknown) and `yields_rows`
+-- @tparam table about as in from_failure; also `leader` (the new leader) and `is_stalling` (may the
+-- request have been the reason?)
 -- @treturn table the error
 -- @local
 function errors.lost(kind, message, about)
-  local is_risky = about.risky and not about.write
-  local is_unknown = about.risky == nil and about.yields_rows and not about.write
-  if is_risky then message = message .. RISKY end
-  if is_unknown and kind == "closed" then message = message .. AGAIN end
+  local is_stalling = about.is_stalling and not about.write
+  if is_stalling then message = message .. STALLING end
   return errors.new {
     kind = kind,
     message = message,
@@ -263,7 +259,7 @@ function errors.lost(kind, message, about)
     sql = about.sql,
     leader = about.leader,
     fatal = true,
-    retryable = not (about.write or is_risky),
+    retryable = not (about.write or is_stalling),
     ambiguous = about.write,
   }
 end

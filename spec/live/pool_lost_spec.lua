@@ -161,13 +161,6 @@ live.each("a pool that loses a connection", function(server)
     return pool:stats().retries - before, answer, err
   end
 
-  local function is_refused(expected, retries, answer, err)
-    assert.equal(expected, retries)
-    assert.is_nil(answer)
-    assert.same({ true, false, false }, { err.fatal, err.retryable, err.ambiguous })
-    assert.matches("only with `idempotent = true`", tostring(err), 1, true)
-  end
-
   -- Starts a node of its own for the tests of a block.
   local function on_node(guarded)
     local node
@@ -180,68 +173,35 @@ live.each("a pool that loses a connection", function(server)
     end)
   end
 
-  describe("to a guarded node", function()
-    on_node(true)
+  for kind, guarded in pairs { ["a guarded node"] = true, ["another node"] = false } do
+    describe("to " .. kind, function()
+      on_node(guarded)
 
-    for name, read in pairs(READS) do
-      it("repeats any read: " .. name, function()
+      for name, read in pairs(READS) do
+        it("repeats any read: " .. name, function()
+          make_table()
+          for _, text in ipairs { "SELECT a, at FROM t", "SELECT a FROM t WHERE a = 0" } do
+            cut(text, 2)
+            local retries, _, err = retries_of(read, text)
+            assert.same({ 2, nil }, { retries, err })
+          end
+        end)
+      end
+
+      it("repeats a slow read only if it cannot have stalled the node", function()
         make_table()
-        for _, text in ipairs { "SELECT a, at FROM t", "SELECT a FROM t WHERE a = 0" } do
-          cut(text, 2)
-          local retries, _, err = retries_of(read, text)
-          assert.same({ 2, nil }, { retries, err })
+        function on_event(event)
+          if event.name ~= "query_start" or event.sql ~= "SELECT a FROM t" then return end
+          on_event = function() end
+          between:delay(0.6)
+          between:lose_answer()
         end
+        local value, err = pool:fetchval("SELECT a FROM t", {}, { timeout = 30 })
+        assert.equal(guarded and 5 or nil, value)
+        assert.equal(guarded, not tostring(err):find "only with `idempotent = true`")
       end)
-    end
-  end)
-
-  describe("to a node that is not guarded", function()
-    on_node(false)
-
-    for name, read in pairs(READS) do
-      it("repeats a read once if it is known to be harmless: " .. name, function()
-        make_table()
-        local text = "SELECT a FROM t"
-        cut(text, 1)
-        is_refused(0, retries_of(read, text))
-        assert(read(text))
-        cut(text, 1)
-        local retries, answer = retries_of(read, text)
-        assert.is_not_nil(answer)
-        assert.equal(1, retries)
-        cut(text, 2)
-        is_refused(1, retries_of(read, text))
-      end)
-
-      -- A server that ends closes all connections, one after the other. The second one is asked
-      -- first whether it still works.
-      it("repeats it once if other connections end with the first one: " .. name, function()
-        make_table()
-        local text = "SELECT a FROM t"
-        assert(pool:with(function() return pool:fetchval(text) end)) -- on two connections
-        assert.equal(2, pool:stats().idle)
-        cut(text, 1)
-        local retries, answer, err = retries_of(read, text)
-        assert.is_not_nil(answer, tostring(err))
-        assert.equal(1, retries)
-      end)
-
-      it("does not consider dates harmless, nor results without a row: " .. name, function()
-        make_table()
-        for _, text in ipairs { "SELECT a, at FROM t", "SELECT a FROM t WHERE a = 0" } do
-          read(text)
-          cut(text, 1)
-          is_refused(0, retries_of(read, text))
-        end
-      end)
-    end
-
-    it("repeats an idempotent read of dates, after a look at its values", function()
-      make_table()
-      cut("SELECT at FROM t", 1)
-      assert.equal("2026-01-01", pool:fetchval("SELECT at FROM t", {}, { idempotent = true }))
     end)
-  end)
+  end
 
   it("repeats once what the program declares idempotent", function()
     make_table()

@@ -1,6 +1,7 @@
 -- Reading a wrong value from a column that is declared as a date or a boolean ends the node. The
 -- same read must not end the next one. This spec has its own node, which is started again.
 local cluster = require "spec.support.cluster"
+local dqlite = require "dqlite"
 local live = require "spec.support.live"
 
 local COUNT = [[WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < ?)
@@ -46,6 +47,22 @@ describe("a read during which the node has ended", function()
       assert(connect():execute "UPDATE bills SET due = 5, paid = 1, amount = NULL")
       assert(connect():fetch(case.text, case.params))
     end
+  end)
+
+  it("is not sent to the next node by a pool, among reads of other rows", function()
+    local three = cluster.start { guarded = false }
+    local pool = assert(dqlite.create_pool(three:addresses(), { timeout = 30 }))
+    finally(function()
+      pool:close(0)
+      three:stop()
+    end)
+    local text = "SELECT at FROM hits WHERE rowid = ? -- " .. ("long "):rep(1000)
+    assert(pool:script "CREATE TABLE hits (at DATE); INSERT INTO hits VALUES (1), (0.5)")
+    for _ = 1, 3 do
+      assert.equal(1, pool:fetchval(text, 1))
+      live.fails("unsupported", pool:fetchval(text, 2))
+    end
+    assert.equal(1, #three:followers())
   end)
 
   it("runs again if the node has ended for another reason", function()

@@ -24,8 +24,8 @@ local EXCEPTIONS = {
   { "lua/dqlite/pool/", "conn.lease.slot", "likewise" },
   { "lua/dqlite/pool/", "conn.lease", "the lease is the pool's" },
   { "lua/dqlite/pool/", "conn", "likewise" },
-  { "lua/dqlite/pool/", "pool.meter", "counters" },
-  { "lua/dqlite/pool/", "meter", "counters" },
+  { "lua/dqlite/pool/", "pool.counters", "counters" },
+  { "lua/dqlite/pool/", "counters", "counters" },
   { "lua/dqlite/pool/", "stats", "each part of a pool adds its own" },
 }
 

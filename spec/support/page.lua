@@ -66,11 +66,11 @@ end
 -- Notes all statements that fail, as examples often do not check a call.
 local new = connection.new
 function connection.new(channel, settings, observer)
-  local hook, meter = observer and observer.hook, observer and observer.meter
+  local hook, counters = observer and observer.hook, observer and observer.counters
   return new(channel, settings, events.new(function(event)
     failures[#failures + 1] = event.error
     if hook then hook(event) end
-  end, settings.slow_query, meter))
+  end, settings.slow_query, counters))
 end
 
 -- ---- the program: its lines have the numbers of those in the page ----

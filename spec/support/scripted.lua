@@ -175,7 +175,7 @@ end
 --- Forgets which reads were lost with an earlier server: their values would be looked at first.
 function scripted.forget_suspects()
   for _, info in pairs(sql.examined) do
-    if info.suspected then sql.suspect(info, false) end
+    if info.suspected then sql.acquit(info) end
   end
 end
 

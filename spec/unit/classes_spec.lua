@@ -9,7 +9,7 @@ local function objects()
     session = core.session(1024),
     socket = core.socket(),
     statement = core.session(1024):own(sql.examine "SELECT 1"),
-    meter = core.meter(),
+    latency = core.latency(),
     decoder = wire.decoder "request",
     blob = dqlite.blob(("x"):rep(100)),
   }
@@ -26,7 +26,7 @@ end
 local METHODS = {
   session = core.session(1024).pending,
   socket = core.socket().fd,
-  meter = core.meter().read,
+  latency = core.latency().read,
   blob = debug.getmetatable(dqlite.blob "x").__tostring,
 }
 
@@ -63,9 +63,9 @@ describe("a method of a C object", function()
 end)
 
 describe("a session", function()
-  it("accepts statements, sockets and meters only where they belong", function()
+  it("accepts statements, sockets and histograms only where they belong", function()
     local session = core.session(1024)
-    for method, class in pairs { disown = "statement", attach = "socket", count = "meter" } do
+    for method, class in pairs { disown = "statement", attach = "socket", count = "latency" } do
       session[method](session, objects()[class])
       for name, other in pairs(others()) do
         if name ~= class then

@@ -3,25 +3,25 @@ local core = require "dqlite.core"
 local metrics = require "dqlite.pool.metrics"
 
 describe("the metrics of a pool", function()
-  local function stats_of(meter)
-    local stats = meter:snapshot()
+  local function stats_of(counters)
+    local stats = counters:snapshot()
     stats.idle, stats.in_use, stats.connecting, stats.waiting, stats.max_size = 3, 2, 1, 4, 10
     return stats
   end
 
   -- Records a call that began so long ago.
-  local function observe(meter, seconds, failed)
+  local function observe(counters, seconds, failed)
     local session, now = core.session(8), core.now()
-    session:count(meter.calls)
+    session:count(counters.calls)
     session:enter(now - seconds, now)
     session:leave(failed)
   end
 
   it("add each call to its bucket and to all higher ones", function()
     for _, seconds in ipairs { -1, 0, 0.0004, 0.0006, 0.3, 9.9, 10, 11 } do
-      local meter = metrics.new()
-      observe(meter, seconds)
-      local latency = meter:snapshot().latency
+      local counters = metrics.new()
+      observe(counters, seconds)
+      local latency = counters:snapshot().latency
       assert.near(seconds, latency.sum, 0.05)
       for _, bucket in ipairs(latency.buckets) do
         assert.equal(latency.sum <= bucket.le and 1 or 0, bucket.count, seconds)
@@ -30,9 +30,9 @@ describe("the metrics of a pool", function()
   end)
 
   it("count all calls, and those that failed", function()
-    local meter = metrics.new()
-    for i, seconds in ipairs { 0.2, 0.3, 3, 4, 11 } do observe(meter, seconds, i % 2 == 0) end
-    local stats = meter:snapshot()
+    local counters = metrics.new()
+    for i, seconds in ipairs { 0.2, 0.3, 3, 4, 11 } do observe(counters, seconds, i % 2 == 0) end
+    local stats = counters:snapshot()
     assert.same({ 5, 2, 5 }, { stats.queries, stats.query_errors, stats.latency.count })
     assert.near(18.5, stats.latency.sum, 0.1)
     local counts = {}
@@ -54,18 +54,18 @@ describe("the metrics of a pool", function()
   end
 
   it("can be encoded as JSON", function()
-    local meter = metrics.new()
-    observe(meter, 11)
-    check_json(meter:snapshot(), "stats")
+    local counters = metrics.new()
+    observe(counters, 11)
+    check_json(counters:snapshot(), "stats")
   end)
 
   -- As in the locale de_DE, which may not be installed here.
   it("have a decimal point in every locale", function()
     local usual = string.format
     finally(function() string.format = usual end) -- luacheck: ignore 122
-    local meter = metrics.new()
-    observe(meter, 0.3)
-    local stats = stats_of(meter)
+    local counters = metrics.new()
+    observe(counters, 0.3)
+    local stats = stats_of(counters)
     string.format = function(...) -- luacheck: ignore 122
       return (usual(...):gsub("^(%d+)%.(%d+)$", "%1,%2"))
     end
@@ -75,9 +75,9 @@ describe("the metrics of a pool", function()
   end)
 
   it("have one line each in Prometheus' format, below HELP and TYPE", function()
-    local meter = metrics.new()
-    observe(meter, 0.3, true)
-    local stats = stats_of(meter)
+    local counters = metrics.new()
+    observe(counters, 0.3, true)
+    local stats = stats_of(counters)
     assert.near(0.3, stats.latency.sum, 0.1)
     stats.latency.sum = 0.302
     local text = metrics.text(stats, { database = 'a"b\\c\nd', zone = 1 })

@@ -3,7 +3,6 @@
 #include "core/status.h"
 #include "lua/bytes.h"
 #include "lua/call.h"
-#include "lua/meter.h"
 #include "lua/number.h"
 #include "lua/put.h"
 #include "lua/rows.h"
@@ -252,7 +251,7 @@ static int take_answer(lua_State *L, struct dql_session *s, int kept,
   struct dql_call *c = &s->call;
   c->bytes += s->core.current;
   /* The limits are for the user's results, not for the library's own. */
-  if (c->bytes > c->max_bytes && !c->harmless) {
+  if (c->bytes > c->max_bytes && !c->is_internal) {
     c->exceeded = DQL_TOO_MANY_BYTES;
   }
   if (c->exceeded) return DQC_DONE;
@@ -309,38 +308,6 @@ static void conclude(struct dql_call *c, uint32_t flags)
   if (flags & DQL_RELEASES) c->surely_open = 0;
 }
 
-/* A harmless statement gets its reply within this many seconds. A server that
- * takes longer may lose the leadership meanwhile. */
-#define SOON 1
-
-/* Does the first row show that no column is of a date or boolean type? Other
- * values in such a column can stop the server that reads them. A NULL does not
- * show the type of its column. */
-static int has_plain_row(const struct dqc_message *m)
-{
-  struct dqc_tuple tuple;
-  struct dqc_value value;
-  if (m->layout->number != DQC_RESPONSE_ROWS) return 0;
-  const struct dqc_rows *rows = &m->fields[0].rows;
-  if (!rows->rows.len || dqc_row_begin(&tuple, rows->rows, rows->columns)) {
-    return 0;
-  }
-  for (size_t i = 0; i < rows->columns; i++) {
-    if (dqc_tuple_next(&tuple, &value)) return 0;
-    if (value.type < DQC_INTEGER || value.type > DQC_BLOB) return 0;
-  }
-  return 1;
-}
-
-/* Decides whether a text is harmless, once its reply or a part of it has
- * arrived. */
-static void judge(const struct dql_session *s)
-{
-  int is_soon = dql_now() - s->call.begun < SOON;
-  if (is_soon && !has_plain_row(&s->reply.message)) return;
-  dql_set_harmless(s->call.meter, DQL_HASH_OF(s->reply.tag), is_soon);
-}
-
 int dql_take_reply(lua_State *L, struct dql_session *s, int kept)
 {
   struct dql_call *c = &s->call;
@@ -364,7 +331,6 @@ int dql_take_reply(lua_State *L, struct dql_session *s, int kept)
     }
     take_failure(L, s);
   } else if (is_statement && !c->failed) {
-    if (flags & DQL_RISKY) judge(s);
     rc = take_answer(L, s, kept, DQL_SHAPE_OF(tag), flags);
     if (!rc && s->reply.last) conclude(c, flags);
   }

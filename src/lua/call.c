@@ -8,7 +8,6 @@
 #include "core/status.h"
 #include "lua/bytes.h"
 #include "lua/exchange.h"
-#include "lua/meter.h"
 #include "lua/place.h"
 #include "lua/put.h"
 #include "lua/statement.h"

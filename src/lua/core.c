@@ -4,7 +4,7 @@
 #include "core/fork.h"
 #include "lua/alloc.h"
 #include "lua/call.h"
-#include "lua/meter.h"
+#include "lua/latency.h"
 #include "lua/params.h"
 #include "lua/place.h"
 #include "lua/session.h"
@@ -118,7 +118,7 @@ int luaopen_dqlite_core(lua_State *L)
   dql_register_wire(L);
   dql_register_session(L);
   dql_register_statement(L);
-  dql_register_meter(L);
+  dql_register_latency(L);
   dql_register_place(L);
   dql_register_wants(L);
   dql_register_call(L);

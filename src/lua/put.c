@@ -3,7 +3,6 @@
 #include <string.h>
 
 #include "core/status.h"
-#include "lua/meter.h"
 #include "lua/statement.h"
 
 /* These go around a statement whose column names depend on the schema. Servers
@@ -37,7 +36,7 @@ static int put_text(struct dql_session *s, uint8_t request, uint64_t tag,
  * for replies has 4096 bytes at first. A row of DQC_SQL_WIDE or more columns
  * can begin so near to its end that the heap is overwritten and the server
  * dies. This query has a larger result, which makes the buffer grow for as
- * long as the connection lives. */
+ * long as the connection lives. Guarded nodes need neither this nor KEEP. */
 static const char ROOM[] = "SELECT zeroblob(4096)";
 
 /* When a transaction changes more pages than the cache holds, some 2 MB,
@@ -48,7 +47,7 @@ static const char KEEP[] = "PRAGMA cache_spill = 2147483647";
 
 static int changes_pages(const struct dql_call *c, uint32_t flags)
 {
-  return flags & DQL_WRITES && !(flags & DQL_COMMITS) && !c->harmless;
+  return flags & DQL_WRITES && !(flags & DQL_COMMITS) && !c->is_internal;
 }
 
 static int put_ahead(struct dql_session *s, uint32_t flags, int looks)
@@ -56,6 +55,7 @@ static int put_ahead(struct dql_session *s, uint32_t flags, int looks)
   struct dql_call *c = &s->call;
   uint64_t tag = DQL_TAG(DQL_AHEAD, 0, flags);
   int rc = DQC_DONE;
+  if (dqc_session_is_guarded(&s->core)) c->keeps_pages = c->has_room = 1;
   if (!c->keeps_pages && changes_pages(c, flags)) {
     rc = put_text(s, DQC_REQUEST_EXEC_SQL, tag, TEXT(KEEP), 0);
     c->keeps_pages = 1;
@@ -140,18 +140,17 @@ static int put_behind(lua_State *L, struct dql_session *s, int kept,
  * ends. */
 static uint32_t doubt(const struct dql_call *c, uint32_t flags)
 {
-  if (c->harmless) return 0;
+  if (c->is_internal) return 0;
   return !c->surely_open || flags & DQL_COMMITS ? flags & DQL_WRITES : 0;
 }
 
-/* Returns the part of the tag that is for statements with rows, which may stop
- * the server: the hash of the text, and DQL_RISKY or DQL_QUICK. */
-static uint64_t risk(const struct dql_call *c, const struct dql_statement *st)
+/* Returns the flags that say how long a query is expected to take. */
+static uint32_t expectation(const struct dql_call *c,
+                            const struct dql_statement *st)
 {
-  if (!c->meter || c->harmless) return 0;
-  uint32_t flags = st->params ? 0 : DQL_QUICK;
-  if (!dql_is_harmless(c->meter, st->hash)) flags = DQL_RISKY;
-  return DQL_TAG(0, 0, flags) | (uint64_t)st->hash << 32;
+  if (!c->latency) return 0;
+  if (!st->used || c->was_slow) return DQL_MAY_BE_SLOW;
+  return st->params ? 0 : DQL_QUICK;
 }
 
 static int put_statement(struct dql_session *s, enum dql_shape_of_call shape,
@@ -178,7 +177,7 @@ static int put_statement(struct dql_session *s, enum dql_shape_of_call shape,
   s->call.in_doubt = in_doubt != 0;
   s->core.tag = DQL_TAG(DQL_STATEMENT, shape,
                         (st->flags & ~(uint32_t)DQL_WRITES) | in_doubt);
-  if (as_query) s->core.tag |= risk(&s->call, st);
+  if (as_query) s->core.tag |= DQL_TAG(0, 0, expectation(&s->call, st));
   return dqc_session_send(&s->core, &message);
 }
 
@@ -205,7 +204,7 @@ int dql_put(lua_State *L, struct dql_session *s, int kept,
     s->call.has_room = s->call.keeps_pages = 0;
     return rc;
   }
-  if (st->flags & DQL_ALTERS && !s->call.harmless) s->call.is_altered = 1;
+  if (st->flags & DQL_ALTERS && !s->call.is_internal) s->call.is_altered = 1;
   if (st->flags & DQL_WRITES) s->call.has_written = 1;
   dqc_buf_consume(&s->call.doomed, dqc_buf_len(&s->call.doomed));
   st->used = ++s->call.clock;

@@ -10,16 +10,14 @@
 #pragma GCC visibility push(hidden)
 
 /* What a request is for. Each request has a tag with this, the kind of the
- * call, the flags of the statement, and a hash of its text if its rows may
- * stop the server. The reply is handled by its tag alone, so that many
- * requests can be on their way. */
+ * call and the flags of the statement. The reply is handled by its tag alone,
+ * so that many requests can be on their way. */
 enum dql_part { DQL_NOT_OURS, DQL_STATEMENT, DQL_AHEAD, DQL_BEHIND };
 #define DQL_TAG(part, shape, flags)                                           \
   ((uint64_t)((part) | (uint32_t)(shape) << 2 | (uint32_t)(flags) << 7))
 #define DQL_PART_OF(tag) ((enum dql_part)((tag)&3))
 #define DQL_SHAPE_OF(tag) ((enum dql_shape_of_call)((tag) >> 2 & 15))
 #define DQL_FLAGS_OF(tag) ((uint32_t)(tag) >> 7)
-#define DQL_HASH_OF(tag) ((uint32_t)((tag) >> 32))
 
 /* Queues the statement at kept + 1 with its parameters, and everything that is
  * sent with it. On an error nothing is queued. `text` is sent as long as the

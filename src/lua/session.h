@@ -16,8 +16,8 @@
  * seconds of dql_now, or of the event loop's clock if there is no socket. */
 struct dql_call {
   struct dqc_sock *sock; /* NULL: Lua sends and receives the bytes */
-  struct dql_meter *meter; /* or NULL */
-  uint32_t number; /* of the connection, in the meter */
+  struct dql_latency *latency; /* or NULL */
+  uint8_t was_slow; /* a call of a pool has taken more than a second */
   uint8_t blocks; /* the socket may block in a system call */
   uint8_t asks; /* Lua decides before each call whether it may begin */
   uint8_t prepares; /* texts that are used again are prepared */
@@ -35,8 +35,8 @@ struct dql_call {
    * transaction may be sent (docs/internals/server-hazards.md, Transactions
    * and writes). */
   uint8_t maybe_open, surely_open;
-  /* The statements change nothing, whatever they look like. */
-  uint8_t harmless;
+  /* The statements are the library's own, and change nothing for the program. */
+  uint8_t is_internal;
   uint8_t has_written; /* for has_written() in state.c */
   uint8_t is_altered; /* the user has changed a setting of the connection */
   uint8_t scope; /* enum dql_scope */

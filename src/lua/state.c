@@ -1,7 +1,7 @@
 /* The state of a connection, as Lua reads and changes it. */
 #include "core/status.h"
 #include "lua/call.h"
-#include "lua/meter.h"
+#include "lua/latency.h"
 #include "lua/put.h"
 #include "lua/sock.h"
 #include "lua/statement.h"
@@ -42,17 +42,16 @@ static int session_ask(lua_State *L)
   return 0;
 }
 
-/* count(meter): counts the calls of this connection in the meter */
+/* count(latency): counts the calls of this connection in that histogram */
 static int session_count(lua_State *L)
 {
   struct dql_session *s = dql_session_of(L);
-  struct dql_meter *meter = dql_check_meter(L, 2);
+  struct dql_latency *latency = dql_check_latency(L, 2);
   lua_settop(L, 2);
   dql_getuservalue(L, 1);
   lua_pushvalue(L, 2);
-  lua_rawseti(L, 3, DQL_METER);
-  s->call.meter = meter;
-  s->call.number = dql_number_connection(meter);
+  lua_rawseti(L, 3, DQL_LATENCY);
+  s->call.latency = latency;
   return 0;
 }
 
@@ -70,10 +69,15 @@ void dql_enter(struct dql_session *s, lua_Number now)
   c->first = s->core.encoded - dqc_session_pending(&s->core).len;
 }
 
-static void dql_count(const struct dql_session *s, int failed)
+#define SLOW 1 /* seconds */
+
+static void dql_count(struct dql_session *s, int failed)
 {
-  const struct dql_call *c = &s->call;
-  if (c->meter) dql_count_call(c->meter, dql_now() - c->begun, failed);
+  struct dql_call *c = &s->call;
+  if (!c->latency) return;
+  lua_Number seconds = dql_now() - c->begun;
+  if (seconds > SLOW) c->was_slow = 1;
+  dql_count_call(c->latency, seconds, failed);
 }
 
 void dql_leave(struct dql_session *s, int failed)
@@ -177,8 +181,7 @@ static int session_times(lua_State *L)
   return 3;
 }
 
-/* Seconds. A text without parameters that is known to be harmless took less
- * than a second before. */
+/* Seconds: for what takes a server no time, and for DQL_QUICK. */
 #define AT_ONCE 1
 #define SOON 3
 
@@ -237,18 +240,15 @@ static int session_in_doubt(lua_State *L)
   return push_bool(L, s->call.in_doubt);
 }
 
-/* blame() -> the connection is lost: may the rows of the current statement have
- * stopped the server? */
-static int session_blame(lua_State *L)
+/* may_stall() -> may the current query keep its node from answering the other
+ * nodes? One that is not guarded does nothing else meanwhile. */
+static int session_may_stall(lua_State *L)
 {
   const struct dql_session *s = dql_session_of(L);
   uint64_t tag;
-  if (dqc_session_is_guarded(&s->core) || !s->call.meter ||
-      !dqc_session_awaits(&s->core, &tag))
-    return 0;
-  return push_bool(L, dql_note_loss(s->call.meter, s->call.number,
-                                    DQL_HASH_OF(tag),
-                                    !(DQL_FLAGS_OF(tag) & DQL_RISKY)));
+  return push_bool(L, !dqc_session_is_guarded(&s->core) &&
+                          dqc_session_awaits(&s->core, &tag) &&
+                          DQL_FLAGS_OF(tag) & DQL_MAY_BE_SLOW);
 }
 
 /* is_unsent() -> has no byte of the current call been sent? */
@@ -331,10 +331,11 @@ static int session_conclude(lua_State *L)
   return 0;
 }
 
-/* harmless(on): the next statements change nothing, whatever they look like */
-static int session_harmless(lua_State *L)
+/* internal(on): the next statements are the library's own, and change nothing
+ * for the program, whatever they look like */
+static int session_internal(lua_State *L)
 {
-  dql_session_of(L)->call.harmless = (uint8_t)lua_toboolean(L, 2);
+  dql_session_of(L)->call.is_internal = (uint8_t)lua_toboolean(L, 2);
   return 0;
 }
 
@@ -419,7 +420,7 @@ const luaL_Reg dql_state_methods[] = {{"attach", session_attach},
                                       {"next_call", session_next_call},
                                       {"ahead", session_ahead},
                                       {"in_doubt", session_in_doubt},
-                                      {"blame", session_blame},
+                                      {"may_stall", session_may_stall},
                                       {"is_unsent", session_is_unsent},
                                       {"old_schema", session_old_schema},
                                       {"server", session_server},
@@ -427,7 +428,7 @@ const luaL_Reg dql_state_methods[] = {{"attach", session_attach},
                                       {"live", session_live},
                                       {"transaction", session_transaction},
                                       {"conclude", session_conclude},
-                                      {"harmless", session_harmless},
+                                      {"internal", session_internal},
                                       {"scope", session_scope},
                                       {"interrupt", session_interrupt},
                                       {"abandon", session_abandon},

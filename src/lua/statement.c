@@ -4,7 +4,6 @@
 
 #include "core/status.h"
 #include "lua/bytes.h"
-#include "lua/meter.h"
 #include "lua/numbering.h"
 
 static const char CLASS[] = "dqlite.core_statement";
@@ -161,7 +160,6 @@ static struct dql_statement *new_statement(lua_State *L, int info)
   lua_createtable(L, 2, 0);
   lua_getfield(L, info, "text");
   if (lua_type(L, -1) != LUA_TSTRING) luaL_error(L, "a statement has a text");
-  st->hash = dql_hash_text(dql_check_bytes(L, -1));
   lua_rawseti(L, -2, TEXT);
   lua_getfield(L, info, "numbering");
   if (lua_type(L, -1) == LUA_TNUMBER) {

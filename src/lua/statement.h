@@ -34,10 +34,10 @@ enum {
   /* Changes the connection itself: a PRAGMA, a temporary table. */
   DQL_ALTERS = 1 << 15,
   DQL_WIDE = 1 << 16, /* may yield rows of DQC_SQL_WIDE columns or more */
-  /* Only in tags: its rows were not known to be harmless when it was sent. */
-  DQL_RISKY = 1 << 17,
-  /* Only in tags: they were, and it has no parameters that could make it take
-   * longer than before. */
+  /* Only in tags, for queries of a pool. The first: it is new to its
+   * connection, or a call on that has been slow. The second: neither, and it
+   * has no parameters that could make it take longer than before. */
+  DQL_MAY_BE_SLOW = 1 << 17,
   DQL_QUICK = 1 << 18
 };
 #define DQL_CONTROLS (DQL_BEGINS | DQL_ENDS | DQL_RELEASES)
@@ -58,7 +58,6 @@ struct dql_statement {
   uint8_t has_names;
   size_t params;
   uint64_t used;
-  uint32_t hash; /* of its text (lua/meter.h) */
 };
 
 /* The session's table has the statement of each text, and these positions. */
@@ -75,8 +74,8 @@ enum {
   DQL_WAITING,
   DQL_SOCKET,
   DQL_LAYER, /* the filter of TLS */
-  DQL_METER,
-  DQL_KEPT = DQL_METER
+  DQL_LATENCY,
+  DQL_KEPT = DQL_LATENCY
 };
 
 /* Finds and pushes the statement that the value at `index` stands for: a text,

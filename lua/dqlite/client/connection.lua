@@ -86,7 +86,7 @@ function connection.new(channel, settings, observer)
   channel.observer = observer or false
   session:remember(settings.statement_cache or STATEMENT_CACHE)
   session:configure(settings)
-  if observer and observer.meter then session:count(observer.meter.calls) end
+  if observer and observer.counters then session:count(observer.counters.calls) end
   if observer and observer.hook then session:ask() end
   return new(channel, settings, observer, {})
 end

@@ -223,7 +223,7 @@ local function outline(conn, info)
   local insert = core.insert(info.text)
   if not insert.params or insert.params > sql.COUNTED_IN_A_BYTE / 2 then return nil end
   local changes_rows = insert.replaces or insert.updates
-  local found, err = request.run_harmless(conn, "fetchall", may_differ(conn), insert.table,
+  local found, err = request.run_internal(conn, "fetchall", may_differ(conn), insert.table,
     changes_rows)
   if err then return nil, err end
   return not found[1] and insert or nil

@@ -40,7 +40,7 @@ local rolls_back = flow.about_schema
 -- @treturn boolean|nil
 -- @treturn table|nil the error
 function flow.is_safe(conn)
-  local found, err = request.run_harmless(conn, "fetchall", rolls_back(conn))
+  local found, err = request.run_internal(conn, "fetchall", rolls_back(conn))
   if not found then return nil, err end
   return found[1] == nil
 end

@@ -99,13 +99,13 @@ local DEFAULT, MEMORY = 0, 2 -- of PRAGMA temp_store
 function prelude.check_temporary(conn, info)
   if not info.temporary then return true end
   conn.found.temporary = true
-  local store, err = request.run_harmless(conn, "fetchval", "PRAGMA temp_store")
+  local store, err = request.run_internal(conn, "fetchval", "PRAGMA temp_store")
   if err then return nil, err end
   store = tonumber(store)
   -- fails in a transaction that has used temporary tables
   local is_set = store == MEMORY
   if store == DEFAULT then
-    is_set = request.run_harmless(conn, "execute", "PRAGMA temp_store = MEMORY")
+    is_set = request.run_internal(conn, "execute", "PRAGMA temp_store = MEMORY")
   end
   if is_set then return true end
   local is_newer, failed = server_features.returning(conn)
@@ -130,7 +130,7 @@ function prelude.check_keys(conn, info)
   if not conn.core:transaction() then return true end
   conn.found.needs_no_keys = true
   if info.drops_table then return true end
-  local value, err = request.run_harmless(conn, "fetchval", "PRAGMA foreign_keys")
+  local value, err = request.run_internal(conn, "fetchval", "PRAGMA foreign_keys")
   if err then return nil, err end
   if tonumber(value) == 0 then return true end
   return nil, errors.new {
@@ -171,10 +171,10 @@ local function pass_barrier(conn)
   if conn.core:transaction() then return nil, refuse_barrier(conn) end
   local scope, refused = savepoints.open(conn, "BEGIN IMMEDIATE", "refuse")
   if not scope then return nil, refused end
-  conn.core:harmless(true)
+  conn.core:internal(true)
   local done, err = touch(conn)
   if not done then savepoints.undo(conn, scope) end
-  conn.core:harmless(false)
+  conn.core:internal(false)
   if not done then return nil, err end
   return true
 end

@@ -56,6 +56,15 @@ function request.disown(conn, what)
   conn.core:disown(what)
 end
 
+--- Records that the node has closed the connection during a statement. If that is a read, and the
+-- node is not guarded, the read may have crashed it: see dqlite.client.wrong_values.
+function request.suspect(conn, what)
+  local info = request.info(conn, what)
+  if info and info.kind == "read" and not conn.core:guard() then
+    sql.suspect(type(what) == "string" and what or info.text, info)
+  end
+end
+
 local function text_of(conn, what)
   if type(what) ~= "userdata" then return type(what) == "string" and what or nil end
   local info = conn.statements[what]
@@ -69,7 +78,6 @@ local function about(conn, what)
     address = conn.address,
     sql = text_of(conn, what),
     write = conn.core:in_doubt(),
-    yields_rows = info and info.yields_rows,
     one_statement = true, -- never two in one text
     pragma = info and info.kind == "pragma",
   }
@@ -317,17 +325,12 @@ decide[wants.REFUSAL] = function(conn, _, kind, reason, what)
   }
 end
 
--- Returns the error of a statement whose answer will not come. A read that its pool does not know
--- to be harmless may have ended the node.
+-- Returns the error of a statement whose answer will not come.
 local function lose(conn, kind, reason, what)
-  local channel, info = conn.channel, what and request.info(conn, what)
+  local channel = conn.channel
   local is_ours = not channel.stream or channel.silent or conn.core:is_unsent()
-  local err = channel:fail(kind, reason, about(conn, what))
-  local is_harmless = is_ours or conn.core:guard() or conn.lease and err.retryable
-  if info and info.kind == "read" and err.kind == "closed" and not is_harmless then
-    sql.suspect(info, true)
-  end
-  return err
+  if what and kind == "closed" and not is_ours then request.suspect(conn, what) end
+  return channel:fail(kind, reason, about(conn, what))
 end
 
 decide[LOST] = function(conn, _, kind, reason, what)
@@ -420,13 +423,13 @@ function request.run(conn, name, ...)
   return request.go_on(conn, again, want, first, second, ...)
 end
 
---- Runs a statement of the library's own that changes nothing for the program and cannot harm a
--- server. So it may run again even if its answer was lost.
+--- Runs a statement of the library's own that changes nothing for the program. So it may run
+-- again even if its answer was lost.
 -- @return as run
-function request.run_harmless(conn, ...)
-  conn.core:harmless(true)
+function request.run_internal(conn, ...)
+  conn.core:internal(true)
   local answer, err = request.run(conn, ...)
-  conn.core:harmless(false)
+  conn.core:internal(false)
   return answer, err
 end
 

@@ -58,7 +58,7 @@ end
 
 -- Releases a savepoint. This writes nothing, since the transaction around it stays open.
 local function release(conn, name)
-  local released, err = request.run_harmless(conn, "execute", "RELEASE " .. name)
+  local released, err = request.run_internal(conn, "execute", "RELEASE " .. name)
   if not released then return nil, err end
   conn.core:conclude(true, true)
   conn:set_savepoints(conn.savepoints - 1)

@@ -62,7 +62,7 @@ function server_features.returning(conn)
   if guard then return age == SINCE_1_18_2 end
   if found.returning == nil then
     local done, refused -- `execute` has no limit for the number of rows
-    if found.statement_tail then done, refused = request.run_harmless(conn, "execute", EXPLAIN) end
+    if found.statement_tail then done, refused = request.run_internal(conn, "execute", EXPLAIN) end
     if refused and refused.code ~= NO_ROWS then return nil, refused end
     found.returning = done ~= nil
   end
@@ -99,9 +99,9 @@ function server_features.typed_null(conn)
   local found = conn.found
   if found.typed_null ~= nil then return found.typed_null end
   conn:configure(setmetatable({ busy_timeout = 0 }, { __index = conn.settings }))
-  conn.core:harmless(true) -- its table is temporary
+  conn.core:internal(true) -- its table is temporary
   local known, err = typed_null(conn)
-  conn.core:harmless(false)
+  conn.core:internal(false)
   found.typed_null = known
   return known, err
 end

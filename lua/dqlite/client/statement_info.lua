@@ -80,13 +80,13 @@ local function yields_rows(found)
 end
 
 -- Kinds of statements that change nothing, even if their answer is lost.
-local HARMLESS = {
+local READ_ONLY = {
   read = true, begin = true, rollback = true, rollback_to = true,
   savepoint = true, detach = true, empty = true,
 }
 
 local function may_write(found)
-  if found.explain or HARMLESS[found.kind] then return false end
+  if found.explain or READ_ONLY[found.kind] then return false end
   if found.kind ~= "pragma" then return true end
   return found.setter and not pragma_yields_rows(found)
 end
@@ -183,19 +183,28 @@ local function examine(text, found)
     drops_table = drops_table(found), -- likewise
     shares = false, -- a pool may send it over a connection that others use (dqlite.pool.sharing)
     plain = false, -- see is_plain
-    suspected = false, -- may it have ended a node (dqlite.client.wrong_values)?
+    suspected = false, -- when it may have crashed a node (dqlite.client.wrong_values)?
   }
   info.problem, info.reason = problem(text, found)
   classify(info)
   return info
 end
 
---- Records that a read was under way when its node closed the connection, or that it has turned out
--- to be harmless. One without FROM always is.
+--- Records that a read was under way when its node closed the connection. The info is then kept,
+-- however long the text is.
+-- @tparam string text
 -- @tparam table info
--- @tparam boolean is_suspected
-function sql.suspect(info, is_suspected)
-  info.suspected = is_suspected and info.text:lower():find("from", 1, true) ~= nil
+function sql.suspect(text, info)
+  if not text:lower():find("from", 1, true) then return end
+  info.suspected = core.now()
+  classify(info)
+  rawset(sql.examined, text, info)
+end
+
+--- Ends that suspicion.
+-- @tparam table info
+function sql.acquit(info)
+  info.suspected = false
   classify(info)
 end
 

@@ -98,10 +98,10 @@ local function roll_back(conn, level)
   return perform(conn, "ROLLBACK", savepoints.undo, level.scope)
 end
 
-local function keep_harmless(conn, scope)
-  conn.core:harmless(true)
+local function keep_internal(conn, scope)
+  conn.core:internal(true)
   local done, err = savepoints.keep(conn, scope)
-  conn.core:harmless(false)
+  conn.core:internal(false)
   return done, err
 end
 
@@ -120,7 +120,7 @@ end
 local function commit(conn, level)
   if not conn.channel.stream then return nil, conn.channel:ended() end
   if conn.limit and conn.channel.loop.now() >= conn.limit then return nil, late_error(conn) end
-  local keep = level.read_only and keep_harmless or savepoints.keep
+  local keep = level.read_only and keep_internal or savepoints.keep
   local done, err = perform(conn, "COMMIT", keep, level.scope)
   if done or level.gone then conn:set_level(level.parent) end
   return done, err

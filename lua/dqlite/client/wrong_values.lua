@@ -5,6 +5,7 @@
 -- Guarded nodes read any value.
 -- @module dqlite.client.wrong_values
 
+local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local request = require "dqlite.client.request"
 local sql = require "dqlite.client.statement_info"
@@ -17,6 +18,10 @@ local wrong_values = {}
 -- for a date.
 wrong_values.RIGHT = { UNIXTIME = "'integer', 'text', 'null'", BOOLEAN = "'integer', 'null'" }
 local RIGHT = wrong_values.RIGHT
+
+-- Seconds for which a text with date or boolean columns stays suspected although its values were
+-- right: other parameters may select the wrong one.
+local SUSPICION = 60
 
 local NAMES = "SELECT * FROM (%s\n) LIMIT 0"
 local TYPES = "SELECT * FROM (%s\n) WHERE 0 UNION ALL SELECT 0%s" -- one row of integers
@@ -38,10 +43,11 @@ end
 
 -- Runs a query that reads no value of the program's tables, and so needs no parameters.
 local function look(conn, text)
-  return request.run_harmless(conn, "query", text, { n = sql.examined[text].params })
+  return request.run_internal(conn, "query", text, { n = sql.examined[text].params })
 end
 
--- Returns the name of a column with a wrong value; nil if there is none.
+-- Returns the name of a column with a wrong value; false if there is none, and nil if there can be
+-- none.
 local function find(conn, text, ...)
   local result, err = look(conn, NAMES:format(text))
   if err then return nil, err end
@@ -56,8 +62,8 @@ local function find(conn, text, ...)
   end
   if not cases[1] then return nil end
   local wrong = FIND:format(table.concat(columns, ", "), text, table.concat(cases, " "))
-  local found, failed = request.run_harmless(conn, "fetchval", wrong, ...)
-  return found and names[found], failed
+  local found, failed = request.run_internal(conn, "fetchval", wrong, ...)
+  return found and names[found] or false, failed
 end
 
 --- Refuses a suspected read if it would stop the node.
@@ -71,10 +77,9 @@ function wrong_values.check(conn, info, ...)
   if info.params > 0 and select("#", ...) == 0 then return true end
   local column, err = find(conn, info.text, ...)
   if err and err.fatal then return nil, err end
-  if not column then
-    sql.suspect(info, false)
-    return true
-  end
+  local has_expired = info.suspected and core.now() > info.suspected + SUSPICION
+  if column == nil or not column and has_expired then sql.acquit(info) end
+  if not column then return true end
   return nil, errors.new {
     kind = "unsupported",
     message = ("the column '%s' has a value that would stop the node that reads it (see `luadqlite"

@@ -35,10 +35,10 @@ end
 --- Makes an observer.
 -- @tparam[opt] function hook the program's function
 -- @tparam number slow seconds from which on a query counts as slow
--- @tparam[opt] table meter of dqlite.pool.metrics
+-- @tparam[opt] table counters of dqlite.pool.metrics
 -- @treturn table
-function events.new(hook, slow, meter)
-  return setmetatable({ hook = hook, slow = slow, meter = meter }, Observer)
+function events.new(hook, slow, counters)
+  return setmetatable({ hook = hook, slow = slow, counters = counters }, Observer)
 end
 
 --- Returns the observer for connections with these settings; nil without `on_event`.
@@ -47,8 +47,8 @@ function events.of(settings)
 end
 
 local function count(self, counter)
-  local meter = self.meter
-  if meter then meter[counter] = meter[counter] + 1 end
+  local counters = self.counters
+  if counters then counters[counter] = counters[counter] + 1 end
 end
 
 --- A connection was made.

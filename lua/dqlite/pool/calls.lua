@@ -153,7 +153,7 @@ end
 -- May the call share a connection, and is that worthwhile?
 local function shares(pool, info, params, opts)
   return pool.sharing:is_worthwhile(info) and (opts == nil or type(params) ~= "table")
-    and pool.meter.calls:is_harmless(info.text) and loops.can_wait(pool.loop)
+    and loops.can_wait(pool.loop)
 end
 
 local function run_shared(pool, deadline, name, ...)

@@ -81,7 +81,7 @@ function checkout.lease(pool, slot, is_own, limit)
   conn.lease.slot, conn.lease.turn = slot, slot.turn
   slot.conn = false
   pool.slots:use(slot)
-  pool.meter.acquires = pool.meter.acquires + 1
+  pool.counters.acquires = pool.counters.acquires + 1
   return conn
 end
 
@@ -94,9 +94,9 @@ function checkout.take_ready(pool)
   local slot = pool.slots:lend(pool.loop.now(), IDLE)
   if not slot then return nil end
   local conn = slot.conn
-  local lease, meter = conn.lease, pool.meter
+  local lease, counters = conn.lease, pool.counters
   slot.conn, lease.slot, lease.turn = false, slot, slot.turn
-  meter.acquires = meter.acquires + 1
+  counters.acquires = counters.acquires + 1
   return conn
 end
 

@@ -65,12 +65,6 @@ local function apply(conn, id, fn)
   return answer(row, false)
 end
 
--- Was a statement of this module lost? It can run again: it cannot stop a server, though the pool
--- does not know that.
-local function is_own_read(err)
-  return err.fatal and err.sql == FIND
-end
-
 -- The table is created by the first call that misses it.
 local function is_missing(err)
   return err.code == 1 and err.message == "no such table: dqlite_once"
@@ -134,7 +128,7 @@ function exactly_once.run(pool, id, fn, opts)
   end
   return exactly_once.settle(pool, try, seconds, function(problem)
     is_new = is_new or is_missing(problem)
-    return is_missing(problem) or is_own_read(problem)
+    return is_missing(problem)
   end)
 end
 

@@ -37,15 +37,15 @@ local pools = {}
 -- @treturn dqlite.error|nil the error of the first connections
 -- @local
 function pools.new(cluster, settings, own)
-  local meter = metrics.new()
+  local counters = metrics.new()
   local self = setmetatable({
     cluster = cluster,
     process = fork.current(), -- the only one that may use it
     loop = nil, -- set at the first use
     settings = settings,
     own = own,
-    meter = meter,
-    observer = events.new(settings.on_event, settings.slow_query, meter),
+    counters = counters,
+    observer = events.new(settings.on_event, settings.slow_query, counters),
     sharing = false, -- of dqlite.pool.sharing, if the loop allows that
     shares_from = math.huge, -- connections in use from which on reads may share one
     cache = false, -- of dqlite.pool.cache, once it is needed
@@ -311,7 +311,7 @@ end
 -- that took up to that. The last bucket is for 10 seconds: longer calls are only in the total
 -- `count`. Every number is finite, so that JSON can hold them
 function Pool:stats()
-  local stats = self.meter:snapshot()
+  local stats = self.counters:snapshot()
   lifetime.add_stats(self, stats)
   return stats
 end

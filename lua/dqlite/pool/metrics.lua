@@ -7,8 +7,8 @@ local table, ipairs, pairs, setmetatable, tostring = table, ipairs, pairs, setme
 
 local metrics = {}
 
-local Meter = {}
-Meter.__index = Meter
+local Counters = {}
+Counters.__index = Counters
 
 -- In the order of the output.
 local COUNTERS = {
@@ -27,14 +27,14 @@ local COUNTERS = {
 
 --- Makes counters, all of them 0.
 function metrics.new()
-  local meter = { calls = core.meter() } -- which the connections count themselves
-  for _, counter in ipairs(COUNTERS) do meter[counter[1]] = 0 end
-  return setmetatable(meter, Meter)
+  local counters = { calls = core.latency() } -- which the connections count themselves
+  for _, counter in ipairs(COUNTERS) do counters[counter[1]] = 0 end
+  return setmetatable(counters, Counters)
 end
 
 --- A copy of the counters, and of the histogram.
 -- @treturn table the counters, and `latency`, as in Pool:stats
-function Meter:snapshot()
+function Counters:snapshot()
   local copy = {}
   for _, counter in ipairs(COUNTERS) do copy[counter[1]] = self[counter[1]] end
   copy.queries, copy.query_errors, copy.latency = self.calls:read()

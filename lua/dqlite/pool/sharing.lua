@@ -1,7 +1,6 @@
 --- Reads that share a connection. While several coroutines call a pool, their reads are sent one
 -- after the other, without waiting for the answers. This is less work for client and server than a
--- connection for each. Only statements that are known to be harmless are sent this way, since one
--- that stops its server takes the others along.
+-- connection for each.
 --
 -- A ticket is a call that waits for its answer. A lane is a coroutine with a connection, which
 -- takes tickets from the queue. If it gets no answer for a while, another lane takes over, and the
@@ -74,6 +73,7 @@ end
 -- The connection was lost while an earlier answer was read.
 local function lose(ticket, conn)
   local cause = conn.channel.cause
+  request.suspect(conn, ticket.text) -- a crash may lose the answers ahead of the read that caused it
   conclude(ticket, "again", nil, errors.lost(cause and cause.kind or "closed",
     "the connection was lost before the answer", { address = conn.address, sql = ticket.text }))
 end
@@ -296,7 +296,7 @@ end
 --- Runs a read on a connection that others use, too.
 -- @tparam string name of a call: "fetch", "fetchval", ...
 -- @tparam number deadline of the loop's now()
--- @tparam string text that is known to be harmless
+-- @tparam string text of a read
 -- @param ... its parameters
 -- @treturn boolean is the call done? Otherwise it must run again, on a connection of its own
 -- @return the result

@@ -135,12 +135,19 @@ local function close_stream(self, stream)
   if stream.close_inherited then stream:close_inherited() end
 end
 
+local SLOW = 1 -- seconds
+
+-- May the query under way be why the node has lost its place as leader?
+local function is_stalling(self)
+  return not self.silent and self.core:may_stall() and self.loop.now() - self.core:times() > SLOW
+end
+
 --- Ends the channel for good. The rest of an unfinished result is read before the stream is
 -- closed: in the background if the loop can do that; otherwise, after a timeout, by the next call
 -- or by `quit`.
 -- @tparam string kind of the error
 -- @tparam string reason in words
--- @tparam[opt] table about the request that got no answer: sql, write, yields_rows
+-- @tparam[opt] table about the request that got no answer: sql, write
 -- @treturn table the error
 function Channel:fail(kind, reason, about)
   self.unsent = self.core:is_unsent()
@@ -153,8 +160,7 @@ function Channel:fail(kind, reason, about)
     address = self.address,
     sql = about and about.sql,
     write = write,
-    risky = about and not self.silent and self.core:blame(),
-    yields_rows = about and about.yields_rows and not self.core:guard(),
+    is_stalling = about and kind ~= "timeout" and is_stalling(self),
     leader = self.overtaken,
   })
   if is_inherited(self) then
@@ -469,7 +475,7 @@ function Channel:ended()
     message = message,
     address = self.address,
     fatal = true,
-    -- not after a read that may have crashed the server: a retried transaction would repeat it
+    -- not after a read that may have stalled the server: a retried transaction would repeat it
     retryable = not cause or cause.retryable or cause.ambiguous,
   }
 end

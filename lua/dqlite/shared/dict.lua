@@ -91,12 +91,7 @@ local function params_of(self, key)
   return params
 end
 
--- Reads an entry again after an error. A pool does not repeat a read that may have stopped a node,
--- which this one cannot.
 local function read_again(self, params, err)
-  if err.fatal and not err.retryable then
-    return entries.call(self.pool, "fetchone", self.select, params, entries.IDEMPOTENT)
-  end
   local created, failed = entries.create_after(self.pool, err)
   if not created then return nil, failed end
   return self.pool:fetchone(self.select, params)
@@ -171,14 +166,14 @@ end
 function Dict:get_keys(max_count)
   errors.check_self(self)
   local keys, err = entries.call(self.pool, "fetchcol", KEYS,
-    { self.name, limit_of(max_count or 1024) }, { idempotent = true, blobs = "string" })
+    { self.name, limit_of(max_count or 1024) }, { blobs = "string" })
   if not keys then return nil, err end
   return keys
 end
 
 -- ---- writes ----
 
-local LINEARIZABLE = { consistency = "linearizable", idempotent = true }
+local LINEARIZABLE = { consistency = "linearizable" }
 
 -- A statement that finds nothing to delete needs no quorum, so a leader that was cut off would
 -- confirm it without knowing the newest entries. It therefore runs again behind a read that does.

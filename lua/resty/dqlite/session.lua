@@ -103,8 +103,7 @@ end
 -- @treturn string|nil the error
 function Storage:read_metadata(name, audience, subject, current_time)
   local rows, err = entries.call(self.pool, "fetchall", OF_USER,
-    { dict_of_user(name, audience, subject), DICT, name .. ":" },
-    { consistency = "linearizable", idempotent = true })
+    { dict_of_user(name, audience, subject), DICT, name .. ":" }, { consistency = "linearizable" })
   if not rows then return nil, tostring(err) end
   local sessions = {}
   for _, row in ipairs(rows) do sessions[row[1]] = current_time + math.floor(row[2] + 0.5) end

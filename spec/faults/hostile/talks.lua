@@ -86,7 +86,7 @@ add("a bare star", function(conn) return conn:fetch "SELECT * FROM t" end,
 -- The first two answers are looked at for the names and the types of the columns. No column is a
 -- date or a boolean, so the read follows.
 add("a suspected read", function(conn)
-  sql.suspect(sql.examined[SELECT], true)
+  sql.suspect(SELECT, sql.examined[SELECT])
   return conn:fetch(SELECT)
 end, {
   { 4, { RESULT, AGAIN }, { NO_ROWS, AGAIN }, { NO_ROWS, AGAIN }, { RESULT, AGAIN, LATER } },
