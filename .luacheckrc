@@ -21,5 +21,5 @@ files["config.ld"] = { std = "ldoc" }
 -- wrk calls these globals, and defines `wrk`.
 files["**/wrk*.lua"] = { globals = { "init", "request", "response", "setup", "done", "delay" },
   read_globals = { "wrk" } }
--- Definitions for editors have functions without a body, and long types on one line.
-files["library"] = { unused_args = false, max_comment_line_length = false, ignore = { "241" } }
+-- A type for editors has to be on one line.
+files["library/types.lua"] = { max_comment_line_length = false }

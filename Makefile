@@ -224,7 +224,7 @@ include spec/programs.mk bench/bench.mk
 
 # Installing ------------------------------------------------------------------
 
-.PHONY: install uninstall dist release check-install doc clean help
+.PHONY: install uninstall dist release check-install doc library clean help
 $(if $(quiet),.SILENT: install uninstall)
 modules := $(shell find lua -name '*.lua')
 lua_dir := $(DESTDIR)$(LUA_LMOD)
@@ -297,6 +297,11 @@ doc:
 	ldoc -q --fatalwarnings .
 	sphinx-build -qnW --keep-going -c docs . $(BUILD)/doc
 	@cp $(BUILD)/doc/README.html $(BUILD)/doc/index.html
+
+## make library            make definitions for editors of the doc comments: build/library
+library: client
+	@rm -rf build/library
+	@eval "$$($(MAKE) -s env)" && $(LUA) library/generate.lua build/library
 
 ## make clean              remove the build directory
 clean:

@@ -1,4 +1,4 @@
--- The configuration of LDoc, for `make doc`. It lists the public modules.
+-- The configuration of LDoc, for `make doc`. It lists the public modules, also for library/.
 project = "lua-dqlite"
 title = "lua-dqlite reference"
 description = "A dqlite client for Lua"
@@ -33,6 +33,7 @@ file = {
   "lua/resty/dqlite/session.lua",
   "lua/resty/dqlite/acme.lua",
 }
+custom_tags = { { "extends" }, { "is" } }
 format = "plain"
 template = "docs"
 template_escape = ">"

@@ -231,10 +231,10 @@ build = {
       incdirs = { "src" },
     },
   },
-  -- the handbook, and the definitions for editors
+  -- the handbook, and what makes the definitions for editors, which reads config.ld
   copy_directories = { "docs", "library" },
   -- Where copy_directories is set, LuaRocks does not install these by itself.
-  install = { conf = { "LICENSE", "README.md" } },
+  install = { conf = { "LICENSE", "README.md", "config.ld" } },
 }
 test = {
   type = "command",

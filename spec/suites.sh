@@ -187,8 +187,10 @@ lint() {
     $(find src bench spec examples -name '*.[ch]' -printf '%p ') && $passed"
   suite 'clang, luajit' "make -k CC=clang BUILD=$build/clang LUA=luajit all && $passed"
   if command -v lua-language-server >/dev/null; then
-    suite 'definitions for editors' "lua-language-server --check=examples && $passed"
+    suite 'definitions for editors' "make library && lua-language-server --check=build/library &&
+      lua-language-server --check=examples && $passed"
   else
+    suite 'definitions for editors' "make library && $passed"
     echo 'lint: no lua-language-server: the definitions for editors are not checked' >&2
   fi
   suite spelling "codespell -L iif --ignore-regex '\\\\n' *.md docs lua src library bin examples && $passed"

@@ -32,25 +32,25 @@ adapter.now = core.now
 --- A wait, made by this library. The scheduler can store fields of its own in it.
 -- @table Wait
 -- @tfield[opt] int fd a descriptor
--- @tfield[opt] string wanted "r", "w" or "rw": the wait also ends when the descriptor is readable,
--- writable or either. nil: the descriptor is not watched
+-- @tfield[opt] "r"|"w"|"rw" wanted the wait also ends when the descriptor is readable, writable or
+-- either. nil: the descriptor is not watched
 
 --- The functions of a scheduler.
 -- @table Scheduler
 -- @tfield[opt="a loop of one's own"] string name
--- @tfield function park `(wait, deadline)`: suspends the calling coroutine until `wake` is called
--- with the wait, its descriptor is ready, or the deadline (by `now`; nil: none) has passed, and
--- returns true. If something else has resumed the coroutine, returns nil, "misuse" and a reason
--- @tfield function wake `(wait)`: resumes the coroutine that waits there, soon. Before that,
+-- @tfield fun(wait:Wait,deadline?:number):... park suspends the calling coroutine until `wake` is
+-- called with the wait, its descriptor is ready, or the deadline (by `now`; nil: none) has passed,
+-- and returns true. If something else has resumed the coroutine, returns nil, "misuse" and a reason
+-- @tfield fun(wait:Wait) wake resumes the coroutine that waits there, soon. Before that,
 -- another coroutine may begin to wait there
--- @tfield function later `(fn, arg)`: calls the function with the argument, soon
--- @tfield function start `(fn)`: runs a function in a new coroutine, soon; the function raises
+-- @tfield fun(fn:function,arg:any) later calls the function with the argument, soon
+-- @tfield fun(fn:function) start runs a function in a new coroutine, soon; the function raises
 -- nothing
--- @tfield[opt] function forget `(wait)`: its descriptor is about to be closed
--- @tfield[opt] function refusal returns why the caller cannot wait, or nil if it can. Default:
+-- @tfield[opt] fun(wait:Wait) forget its descriptor is about to be closed
+-- @tfield[opt] fun():string? refusal returns why the caller cannot wait, or nil if it can. Default:
 -- refuses outside of coroutines, and where Lua cannot yield
--- @tfield[opt] function lookup `(host, deadline)`: returns a list of numeric addresses, or nil,
--- "connect" or "timeout", and a reason. Default: a call that blocks
+-- @tfield[opt] fun(host:string,deadline:number):... lookup returns a list of numeric addresses, or
+-- nil, "connect" or "timeout", and a reason. Default: a call that blocks
 
 local function check(scheduler)
   if type(scheduler) ~= "table" then errors.misuse "an adapter is made of a table of functions" end
@@ -71,7 +71,7 @@ end
 
 --- Makes a loop, to be given as the option `loop`.
 -- @tparam Scheduler scheduler
--- @treturn table of functions
+-- @treturn CustomLoop|table programs can add fields to it
 function adapter.new(scheduler)
   check(scheduler)
   local loop = { name = scheduler.name or "a loop of one's own" }

@@ -124,8 +124,17 @@ end
 
 -- ---- the app ----
 
---- An app, by @{new}. Its fields: `address`, `dir`.
+--- The state of an app.
+-- @table Status
+-- @tfield "waiting"|"ready"|"released"|"failed"|"elsewhere" state the last in nginx' other workers
+-- @tfield string text for whom it waits, or why it has failed
+-- @tfield[opt] int pid of the node's process; nil between two runs
+-- @tfield int restarts how often the node was restarted
+
+--- An app, by @{new}.
 -- @type App
+-- @tfield string address
+-- @tfield string dir
 local App = {}
 
 local function check(self)
@@ -183,7 +192,7 @@ local function tls_of_clients(given)
 end
 
 --- Returns the cluster, to administer it (see dqlite.cluster).
--- @treturn table
+-- @treturn dqlite.cluster
 function App:cluster()
   if not self.members then
     local file, own = stores.yaml(self.dir .. "/cluster.yaml"), { self.address }
@@ -205,7 +214,7 @@ end
 --- Makes a pool of connections to a database, which is created if there is none. Waits until the
 -- app is ready.
 -- @tparam[opt="default"] string database
--- @tparam[opt] table opts as of dqlite.create_pool
+-- @tparam[opt] PoolOptions opts as of dqlite.create_pool
 -- @treturn dqlite.pool|nil
 -- @treturn dqlite.error|nil as of `app:ready` and dqlite.create_pool
 function App:pool(database, opts)
@@ -219,15 +228,14 @@ function App:pool(database, opts)
 end
 
 --- Returns who leads.
--- @return as Cluster:leader
+-- @treturn Leader|nil
+-- @treturn dqlite.error|nil the error
 function App:leader()
   return self:cluster():leader()
 end
 
 --- Tells how the app is.
--- @treturn table `state` ("waiting", "ready", "released", "failed", or in nginx' other workers
--- "elsewhere"), `text` (for whom it waits, or why it has failed), `pid` of the node's process, and
--- `restarts` of it
+-- @treturn Status
 function App:status()
   local word, text = state_of(self)
   return { state = word, text = text, pid = self.child:pid(), restarts = self.child:restarts() }
@@ -266,7 +274,7 @@ App.__close = App.close
 -- first address of the sorted list begins the cluster once all others wait, and everybody else
 -- joins, also machines that are not in the list. Left out at the first start, the machine begins a
 -- cluster of one, which others can join later.
--- @tparam table opts
+-- @tparam Options opts
 -- @string opts.dir data of this machine; it is created if it is missing
 -- @string opts.address of this machine, where the others reach it: a host name or a number, and a
 --   fixed port
@@ -281,9 +289,9 @@ App.__close = App.close
 -- @int[opt] opts.transaction_size
 -- @number[opt=0] opts.idle_in_transaction_timeout
 -- @string[opt] opts.interpreter the program that runs Lua
--- @tparam[opt] function opts.on_event as of dqlite.connect, for the app's pools
--- @tparam[opt] table opts.tls as of dqlite.node.new, for all connections
--- @treturn App|nil
+-- @tparam[opt] fun(event:Event) opts.on_event as of dqlite.connect, for the app's pools
+-- @tparam[opt] TlsOptions opts.tls as of dqlite.node.new, for all connections
+-- @treturn[nodiscard] App|nil
 -- @treturn dqlite.error|nil of kind "value" for an address, "unsupported" without an interpreter
 function apps.new(opts)
   options.check(opts, OPTIONS)

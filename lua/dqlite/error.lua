@@ -1,17 +1,7 @@
 --- Error values, which calls return after nil and iterators raise. `tostring(err)` is one line, and
 -- `"text: " .. err` works.
---
--- Kinds: "connect" (a node was not reached), "timeout", "closed" (the connection has ended),
--- "protocol" (an answer that is malformed or too large), "sql", "busy" (another connection is
--- writing), "constraint", "not_leader", "no_leader", "policy" (refused by an option, such as
--- `redirect`), "pool" (no connection became free, or the pool is closed), "value" (a value or an
--- address that cannot be sent), "unsupported" (by this server), "exists" (the node to be added is
--- already a member).
 -- @classmod dqlite.error
-
---- The fields.
--- @table fields
--- @tfield string kind
+-- @tfield ErrorKind kind
 -- @tfield string message what has happened; safe to print
 -- @tfield bool fatal the connection is gone
 -- @tfield bool retryable the statement was certainly not applied; in a transaction: nothing of it
@@ -24,6 +14,24 @@
 -- @tfield[opt] string sql the statement, capped and without parameters
 -- @tfield[opt] string leader the new leader, if a change of leader has ended the call
 -- @tfield[opt] int index which of several statements or sets of parameters has failed
+
+--- The kinds of errors.
+--
+-- * "connect": a node was not reached
+-- * "timeout": the call has exceeded its time limit
+-- * "closed": the connection has ended
+-- * "protocol": an answer is malformed or too large
+-- * "sql": SQLite has refused the statement
+-- * "busy": another connection is writing
+-- * "constraint": the statement violates a constraint
+-- * "not_leader": the node no longer leads
+-- * "no_leader": no leader was found
+-- * "policy": refused by an option, such as `redirect`
+-- * "pool": no connection became free, or the pool is closed
+-- * "value": a value or an address cannot be sent
+-- * "unsupported": the server or libdqlite does not support it
+-- * "exists": the node to be added is already a member
+-- @table ErrorKind
 
 local codes = require "dqlite.error.codes"
 

@@ -39,26 +39,27 @@ end
 
 --- A loop, made by @{new}.
 -- @type Host
+-- @extends CustomLoop
 
 --- Runs a function in a new coroutine, which the next step begins. If it raises an error and nobody
 -- waits for the task by then, the error is written to standard error.
--- @tparam function fn
+-- @tparam fun(...):... fn
 -- @param ... its arguments
--- @treturn dqlite.loop.task
+-- @treturn dqlite.task
 function Host:spawn(fn, ...)
   return tasks.start(self, fn, ...)
 end
 
 --- Returns the descriptors to watch. The list and its tables are valid until the next step.
--- @treturn table a list of tables: `fd`, and `events`, which is "r", "w" or "rw"
+-- @treturn {{fd=int,events="r"|"w"|"rw"},...}
 function Host:pollfds()
   return self.scheduler.watched:entries()
 end
 
 --- Returns the same as `pollfds`, but faster, as two lists.
--- @treturn table list of descriptors
--- @treturn table for each of them POLLIN, POLLOUT or both, as a number
--- @treturn number how many there are
+-- @treturn {int,...} the descriptors
+-- @treturn {int,...} for each of them POLLIN, POLLOUT or both, as a number
+-- @treturn int how many there are
 function Host:descriptors()
   local watched = self.scheduler.watched
   return watched.fds, watched.events, watched.n
@@ -72,9 +73,9 @@ end
 
 --- Resumes every coroutine that can go on. Does not wait, and does not raise the errors of
 -- coroutines.
--- @tparam[opt] table ready a list of descriptors that are, or may be, ready; the coroutines that
--- wait for them check. Default: polls all descriptors
--- @tparam[opt] number n how many entries of it count
+-- @tparam[opt] {int,...} ready descriptors that are, or may be, ready; the coroutines that wait for
+-- them check. Default: polls all descriptors
+-- @tparam[opt] int n how many entries of it count
 -- @treturn boolean is there anything left to wait for? Coroutines that wait for another one without
 -- a deadline do not count
 function Host:step(ready, n)
@@ -93,8 +94,8 @@ end
 --- Waits until a step is due, for programs that have nothing else to watch. `while
 -- host:step(host:wait()) do end` runs everything to its end.
 -- @tparam[opt] number limit seconds at most
--- @treturn table the descriptors that are ready, for `step`
--- @treturn number how many
+-- @treturn {int,...} the descriptors that are ready, for `step`
+-- @treturn int how many
 function Host:wait(limit)
   if limit ~= nil and (type(limit) ~= "number" or not (limit >= 0)) then
     errors.misuse("wait takes a number of seconds")

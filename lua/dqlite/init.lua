@@ -7,8 +7,9 @@
 -- Runtime failures return nil and an error (@{dqlite.error}); programming mistakes raise at the
 -- caller's line. Times are in seconds, and a timeout is for a whole call. The modules
 -- @{dqlite.store}, @{dqlite.policy}, @{dqlite.session}, @{dqlite.wire}, @{dqlite.host} and, from
--- the second rock, @{dqlite.node} are also fields of this one; `dqlite._VERSION` is the version.
+-- the second rock, @{dqlite.node} are also fields of this one.
 -- @module dqlite
+-- @tfield string _VERSION the version of the library
 
 local native = require "dqlite.util.native"
 local core = native.load "dqlite.core" -- first, for its error messages
@@ -40,17 +41,19 @@ local dqlite = {
 --- Connecting
 -- @section connecting
 
+--- The nodes to connect to: an address ("host:port", "[::1]:9001", "/path/to/socket" or
+-- "@abstract"), a list of addresses, a store (see @{dqlite.store}), or a cluster.
+-- @table Where
+-- @is string|{string,...}|Store|dqlite.cluster
+
 --- Connects to the leader of a cluster and opens a database. Any nodes can be given: the leader is
 -- searched for until the deadline. If the given node is the leader, this takes one round trip.
 -- Connections to the same addresses share a search and its result (dqlite.cluster does the same for
 -- any other argument).
 -- @function connect
--- @tparam string|table|dqlite.cluster where "host:port", "[::1]:9001", "/path/to/socket" or
--- "@abstract"; a list of those; a store (see @{dqlite.store}); a cluster. A single address that
--- cannot be reached is an error at once
--- @tparam[opt] ConnectOptions opts also `refresh` (false): write the nodes that the leader names to
--- the store
--- @treturn dqlite.connection|nil
+-- @tparam Where where a single address that cannot be reached is an error at once
+-- @tparam[opt] ClusterOptions opts
+-- @treturn[nodiscard] dqlite.connection|nil
 -- @treturn dqlite.error|nil "no_leader" (the message has each node's answer, and whether a quorum
 -- is missing); "policy"; "connect" or "timeout", for a single address; "value", for a malformed
 -- address or a database name that would crash the server; with `direct`, "not_leader" from the
@@ -60,19 +63,23 @@ dqlite.connect = clusters.connect
 --- Makes a cluster, which finds the leader and administers the nodes. Nothing is read or sent until
 -- it is used.
 -- @function cluster
--- @tparam string|table where as for connect
--- @tparam[opt] ConnectOptions opts of its connections, and `refresh`, as for connect
--- @treturn dqlite.cluster|nil
+-- @tparam Where where
+-- @tparam[opt] ClusterOptions opts also for its connections
+-- @treturn[nodiscard] dqlite.cluster|nil
 -- @treturn dqlite.error|nil of kind "value" for a malformed address
 dqlite.cluster = clusters.new
 
 --- Makes a pool of connections to the leader of a cluster.
 -- @function create_pool
--- @tparam string|table|dqlite.cluster where as for connect
--- @tparam[opt] PoolOptions opts its own options, and for its connections those of connect
--- @treturn dqlite.pool|nil
+-- @tparam Where where
+-- @tparam[opt] PoolOptions opts
+-- @treturn[nodiscard] dqlite.pool|nil
 -- @treturn dqlite.error|nil of the first connections, as for connect
 dqlite.create_pool = clusters.create_pool
+
+--- A text of statements, or a function that makes the change and may return nil and an error.
+-- @table Migration
+-- @is string|fun(conn:dqlite.connection):...
 
 --- Applies the migrations of a database that are still missing, each in a transaction of its own.
 -- `PRAGMA user_version` counts those that were applied. Any number of programs may do this at once:
@@ -80,11 +87,12 @@ dqlite.create_pool = clusters.create_pool
 -- does besides its statements.
 -- @function migrate
 -- @tparam dqlite.pool pool
--- @tparam[opt] table list SQL texts, and functions that are called with a connection. Add new ones
--- at the end, and never change or remove one
--- @tparam[opt] table opts `timeout` (seconds for all of it; default: that of the pool); `dir`, in
--- place of the list: a directory with numbered files, such as 001_notes.sql
--- @treturn number|nil the version of the database: how many migrations there are
+-- @tparam[opt] {Migration,...} list add new ones at the end, and never change or remove one
+-- @tparam[opt] MigrateOptions opts
+-- @tparam[opt] number opts.timeout seconds for all of it; default: that of the pool
+-- @tparam[opt] string opts.dir in place of the list: a directory with numbered files, such as
+-- 001_notes.sql
+-- @treturn int|nil the version of the database: how many migrations there are
 -- @treturn dqlite.error|nil the error; those before the one that failed stay applied
 dqlite.migrate = migrations.run
 
@@ -94,12 +102,12 @@ dqlite.migrate = migrations.run
 --- Runs a function, and repeats it as long as it fails with an error of this library that is
 -- `retryable` and not `ambiguous`. The function can return the error after nil, or raise it.
 -- @function retry
--- @tparam function fn called with the number of the try, from 1 on
--- @tparam[opt] table opts
+-- @tparam fun(try:int):T fn called with the number of the try, from 1 on
+-- @tparam[opt] RetryOptions opts
 -- @tparam[opt=15] number opts.timeout seconds after which no further try begins
 -- @tparam[opt] int opts.retries most further tries; default: no limit
--- @tparam[opt] string|table opts.loop as for connect
--- @return what the last try has returned; raises what it has raised
+-- @tparam[opt] Loop opts.loop as for connect
+-- @treturn T|nil what the last try has returned; raises what it has raised
 dqlite.retry = retry.run
 
 --- Returns the error that a call of a strict object (`conn:strict`, `pool:strict`) has raised as a
@@ -113,10 +121,10 @@ dqlite.error_behind = errors.behind
 -- rest of abandoned results is read. Tasks that the function has spawned and not waited for then
 -- stand still until the loop runs again.
 -- @function run
--- @tparam function fn
+-- @tparam fun(...):T fn
 -- @param ... its arguments
--- @return what it returns. Raises what it raises, and also raises if it waits and nothing is left
--- that could end its wait
+-- @treturn T what it returns. Raises what it raises, and also raises if it waits and nothing is
+-- left that could end its wait
 dqlite.run = tasks.run
 
 --- Runs a function in a new coroutine, which begins after `spawn` has returned. It runs under luv's
@@ -124,9 +132,9 @@ dqlite.run = tasks.run
 -- caller. If it raises an error and nobody waits for the task by then, the error is written to
 -- standard error.
 -- @function spawn
--- @tparam function fn
+-- @tparam fun(...):... fn
 -- @param ... its arguments
--- @treturn dqlite.loop.task
+-- @treturn dqlite.task
 dqlite.spawn = tasks.spawn
 
 --- Sleeps. In a coroutine under luv, cqueues or a host loop, and in nginx, others run meanwhile.
@@ -138,27 +146,49 @@ dqlite.sleep = tasks.sleep
 -- @section values
 
 --- SQL's NULL: equal to ngx.null and cjson.null.
--- @field null
+-- @tfield userdata null
+
+--- A value for a parameter. Nil is NULL. The userdata are `dqlite.null`, and what `dqlite.blob`,
+-- `dqlite.real` and `dqlite.int64` return. An int64_t of LuaJIT works, too.
+-- @table Parameter
+-- @is nil|boolean|number|string|userdata
+
+--- The parameters of a call in one table: by name, or as a list. `n` gives the length of a list
+-- that ends with nils.
+-- @table Parameters
+-- @is {[int|string]=Parameter}
+
+--- A row by column name. A column that is NULL is missing, unless the option `null` is set.
+-- @table Row
+-- @is {[string]=any}
+
+--- A row in the order of its columns. NULL is `dqlite.null`, so that there are no holes.
+-- @table Array
+-- @is {any,...}
+
+--- The type that the server has sent for a value. Date columns have "UNIXTIME" or "ISO8601".
+-- @table ColumnType
+-- @is "INTEGER"|"FLOAT"|"TEXT"|"BLOB"|"NULL"|"BOOLEAN"|"UNIXTIME"|"ISO8601"
 
 --- Wraps bytes, so that they are bound as a BLOB.
 -- @function blob
 -- @tparam string bytes
--- @treturn userdata `tostring` returns the bytes, and `#` their number
+-- @treturn Blob `tostring` returns the bytes, and `#` their number
 
 --- Wraps a number, so that it is bound as a REAL even if it is whole.
 -- @function real
 -- @tparam number value
--- @treturn userdata
+-- @treturn Real
 
 --- Makes a 64-bit integer. Raises if the value does not fit.
 -- @function int64
 -- @tparam string|number value decimal digits, or a whole number
--- @treturn userdata `tostring` returns its digits
+-- @treturn Int64 `tostring` returns its digits
 
 --- Packs values for an IN list into one parameter:
 -- `WHERE id IN (SELECT value FROM json_each(?))`.
--- @tparam table list integers, reals, strings, booleans (which become 1 and 0) and nulls; `n` gives
--- the length if the list ends with nils, of which there can be 1000
+-- @tparam {Parameter,...} list integers, reals, strings, booleans (which become 1 and 0) and nulls;
+-- `n` gives the length if the list ends with nils, of which there can be 1000
 -- @treturn string JSON. Raises for values that JSON cannot carry: blobs, or strings with a NUL
 function dqlite.list(list)
   if type(list) ~= "table" then errors.misuse("a list is a table, not a " .. type(list)) end
@@ -192,46 +222,56 @@ end
 --- Options and events
 -- @section options
 
---- Options of `connect`, and of all connections that a cluster makes.
+--- The event loop in which calls wait: one of these names, a loop of @{dqlite.host} or
+-- @{dqlite.adapter}, or your own.
+-- @table Loop
+-- @is "blocking"|"luv"|"cqueues"|"nginx"|CustomLoop
+
+--- Options of all calls. Given to a connection or a pool, they are the defaults for its calls.
+-- @table CommonOptions
+-- @tfield[opt=15] number timeout seconds for each call, and for the search for the leader; in
+-- `rows`, for each frame
+-- @tfield[opt=5] number busy_timeout seconds that a statement waits for another writer
+-- @tfield[opt] any null the value for NULL in rows. Default: nil in rows by name, dqlite.null in
+-- rows by position
+-- @tfield[opt="string"] "string"|"cdata"|"number"|"string-all" int64 how to return an INTEGER that
+-- a number cannot hold, on Lua 5.1, 5.2 and LuaJIT. "cdata" is an int64_t of LuaJIT; "number" loses
+-- digits. "string-all", on every Lua: a string for values above 10^14, for JSON
+-- @tfield[opt="string"] "string"|"wrap" blobs how to return a BLOB. "wrap" gives a dqlite.blob,
+-- which is bound as a BLOB again
+-- @tfield[opt="null"] "null"|"raw" dates "raw" keeps the empty text that older servers send for a
+-- NULL in a date column
+-- @tfield[opt] table array_mt metatable for lists of rows. Default: under nginx that of cjson, if
+-- it is loaded
+
+--- Options of calls whose result is fetched as a whole.
+-- @table BufferedOptions
+-- @extends CommonOptions
+-- @tfield[opt=268435456] int max_result_bytes largest result in bytes
+-- @tfield[opt] int max_rows most rows of a result. Default: no limit
+
+--- Options of a connection.
 -- @table ConnectOptions
+-- @extends BufferedOptions
 -- @tfield[opt="default"] string database
 -- @tfield[opt=true] bool create create the database if it does not exist. If false, connecting to
 -- one without tables fails with an error named "SQLITE_CANTOPEN"
--- @tfield[opt=15] number timeout seconds for each call, and for the search for the leader
 -- @tfield[opt=2] number connect_timeout seconds to reach one node and ask it who leads
--- @tfield[opt=5] number busy_timeout seconds that a statement waits for another writer
--- @tfield[opt] string|table loop "blocking", "luv", "cqueues", "nginx", a loop of @{dqlite.host},
--- or your own. Default: nginx in its workers; in a coroutine, the host loop that is taking a step,
--- cqueues under one of its controllers, or luv while its loop runs; otherwise blocking
--- @tfield[opt] any null the value for NULL in rows. Default: nil in rows by name, dqlite.null in
--- rows by position
--- @tfield[opt="string"] string int64 how to return an INTEGER that a number cannot hold, on Lua
--- 5.1, 5.2 and LuaJIT: "string", "cdata" (an int64_t of LuaJIT) or "number" (loses digits).
--- "string-all", on every Lua: a string for values above 10^14, for JSON
--- @tfield[opt="string"] string blobs how to return a BLOB: "string", or "wrap" for a dqlite.blob,
--- which is bound as a BLOB again
--- @tfield[opt="null"] string dates "raw" keeps the empty text that older servers send for a NULL in
--- a date column
--- @tfield[opt] table array_mt metatable for lists of rows. Default: under nginx that of cjson, if
--- it is loaded
+-- @tfield[opt] Loop loop default: nginx in its workers; in a coroutine, the host loop that is
+-- taking a step, cqueues under one of its controllers, or luv while its loop runs; otherwise
+-- blocking
 -- @tfield[opt=64] int statement_cache how many statements are kept prepared; 0: none
 -- @tfield[opt=67108864] int max_message_size largest request or frame in bytes, up to 1 GiB
--- @tfield[opt=268435456] int max_result_bytes largest result in bytes that is fetched as a whole
--- @tfield[opt] int max_rows most rows of such a result. Default: no limit
 -- @tfield[opt=false] bool direct connect to exactly the given node, even if another one leads
--- @tfield[opt] table|function redirect which addresses may be dialled: a list, or a function that
--- gets an address and returns true, or false and a reason; see @{dqlite.policy}
--- @tfield[opt] function translate called with each address that the cluster names; returns the
--- address to dial instead, or nil to keep it
--- @tfield[opt] function dial connects instead of the library. Called with an address and a deadline
--- in seconds by the loop's clock; returns a stream with `recv`, `send`, `alive` and `close`, or
--- nil, a kind of error and a reason
--- @tfield[opt=false] bool|table tls for nodes that speak TLS: true, or a table with `ca` (the
--- trusted authorities), `cert` and `key` (the client's own certificate), each of them the name of a
--- PEM file or its text, `server_name` (the name or numeric address in the server's certificate; by
--- default the host that is dialled) and `verify` (true: check that certificate)
--- @tfield[opt] function on_event called with an @{dqlite.Event} when something happens. It must not
--- wait; what it raises is written to standard error
+-- @tfield[opt] {string,...}|dqlite.policy.Policy redirect which addresses may be dialled
+-- @tfield[opt] fun(address:string):string? translate called with each address that the cluster
+-- names; returns the address to dial instead, or nil to keep it
+-- @tfield[opt] fun(address:string,deadline:number):Stream?,... dial connects instead of the
+-- library. The deadline is in seconds by the loop's clock. Returns a stream with `recv`, `send`,
+-- `alive` and `close`, or nil, a kind of error and a reason
+-- @tfield[opt=false] bool|TlsOptions tls for nodes that speak TLS
+-- @tfield[opt] fun(event:Event) on_event called with an @{dqlite.Event} when something happens. It
+-- must not wait; what it raises is written to standard error
 -- @tfield[opt=1] number slow_query seconds from which on a call is reported as slow
 -- @tfield[opt] string shared_dict under nginx: the name of a lua_shared_dict, in which workers
 -- share who leads
@@ -240,44 +280,91 @@ end
 -- @tfield[opt] int backlog under nginx: how many calls wait, for `timeout` at most, when
 -- `pool_size` connections are in use. Default: further connections are made
 
---- Options of a call, in a table after that of its parameters: `conn:fetch(sql, {7}, {timeout =
--- 1})`. `timeout` (in `rows`: for each frame), `busy_timeout`, `null`, `int64`, `blobs`, `dates`,
--- `array_mt`, `max_rows` and `max_result_bytes` are as in @{dqlite.ConnectOptions}; `rows` does not
--- have the last three.
+--- Options of TLS. `ca`, `cert` and `key` are each the name of a PEM file, or its text.
+-- @table TlsOptions
+-- @tfield[opt] string ca the trusted authorities. Default: those of the system
+-- @tfield[opt] string cert the client's own certificate
+-- @tfield[opt] string key its key, not encrypted
+-- @tfield[opt] string server_name the name or numeric address in the server's certificate. Default:
+-- the host that is dialled
+-- @tfield[opt=true] bool verify check that certificate
+
+--- Options of `connect` and of a cluster.
+-- @table ClusterOptions
+-- @extends ConnectOptions
+-- @tfield[opt=false] bool refresh write the nodes that the leader names to the store
+
+--- Options of a call, in a table after that of its parameters:
+-- `conn:fetch(sql, {7}, {timeout = 1})`.
 -- @table CallOptions
--- @tfield[opt="leader"] string consistency of fetch calls and `rows`: "linearizable" first sends a
--- barrier through the log, which takes four round trips and the write lock
+-- @extends BufferedOptions
 -- @tfield[opt=false] bool row_types for `query`: return the types of each row
 -- @tfield[opt=false] bool idempotent running the statement twice does no harm: a pool then runs it
 -- again, once, even if it may have been applied
--- @tfield[opt] number max_age for fetch calls of a pool: the answer may be this many seconds old.
--- It can then come from memory, and is shared with other callers
--- @tfield[opt] number stale with `max_age`: the same, if no leader can be reached
--- @tfield[opt=false] bool arrays for `rows` and `pipeline`: return rows by position
--- @tfield[opt=false] bool reuse for `rows`: use one table for all rows
 
---- Options of a pool, in addition to those of its connections (@{dqlite.ConnectOptions}). If `init`
--- or `setup` raises, or returns nil and an error, so does the call that acquires the connection.
+--- Options of `execute`, `query` and the fetch calls.
+-- @table FetchOptions
+-- @extends CallOptions
+-- @tfield[opt="leader"] "leader"|"linearizable" consistency "linearizable" first sends a barrier
+-- through the log, which takes four round trips and the write lock
+
+--- Options of `query` and the fetch calls of a pool.
+-- @table CachedOptions
+-- @extends FetchOptions
+-- @tfield[opt] number max_age the answer may be this many seconds old. It can then come from
+-- memory, and is shared with other callers
+-- @tfield[opt] number stale with `max_age`: the same, if no leader can be reached
+
+--- Options of `rows`.
+-- @table RowsOptions
+-- @extends CommonOptions
+-- @tfield[opt="leader"] "leader"|"linearizable" consistency as in @{dqlite.FetchOptions}
+-- @tfield[opt=false] bool arrays return rows by position
+-- @tfield[opt=false] bool reuse use one table for all rows
+
+--- Options of `pipeline`.
+-- @table PipelineOptions
+-- @extends BufferedOptions
+-- @tfield[opt=false] bool arrays return rows by position
+-- @tfield[opt=false] bool idempotent as in @{dqlite.CallOptions}
+
+--- Options of `create_pool`.
 -- @table PoolOptions
+-- @extends ClusterPoolOptions ClusterOptions
+
+--- Options of any pool. If `init` or `setup` raises, or returns nil and an error, so does the call
+-- that acquires the connection.
+-- @table ClusterPoolOptions
+-- @extends ConnectOptions
 -- @tfield[opt=1] int min_size connections that are made at once, and kept even if idle
 -- @tfield[opt=10] int max_size most connections; under nginx, in each worker
 -- @tfield[opt] number acquire_timeout seconds that a call waits for a connection. Default:
 -- `timeout`
 -- @tfield[opt=300] number idle_timeout seconds after which an unused connection is closed
 -- @tfield[opt=3600] number max_lifetime seconds after which any connection is closed
--- @tfield[opt] function init called with each new connection
--- @tfield[opt] function setup called with the connection at each acquire
+-- @tfield[opt] fun(conn:dqlite.connection):... init called with each new connection
+-- @tfield[opt] fun(conn:dqlite.connection):... setup called with the connection at each acquire
 -- @tfield[opt=3] int retries of `pool:transaction`
 -- @tfield[opt=false] bool debug report where a connection was acquired that was never released
 -- @tfield[opt] int backlog how many calls may wait for a connection. Default: no limit
 -- @tfield[opt=1000] int max_cached how many answers are kept for calls with `max_age`
 
+--- The names of events, and the fields that each has.
+--
+-- * "connect": `address`, `seconds`
+-- * "close": `address`, and `error` if one has ended the connection
+-- * "leader_change": `leader`, `before`
+-- * "retry": `error`, `tries`
+-- * "pool_wait": `seconds`, `served`
+-- * "query_start": `sql`, `address`
+-- * "query_end": `sql`, `address`, `seconds`, `error`
+-- * "slow_query": the same
+-- * "leak": `message`
+-- @table EventName
+
 --- The argument of the function `on_event`. SQL texts are capped and never contain parameters.
 -- @table Event
--- @tfield string name "connect" (`address`, `seconds`), "close" (`address`, `error`),
--- "leader_change" (`leader`, `before`), "retry" (`error`, `tries`), "pool_wait" (`seconds`,
--- `served`), "query_start" (`sql`, `address`), "query_end" and "slow_query" (`sql`, `address`,
--- `seconds`, `error`), "leak" (`message`)
+-- @tfield EventName name
 -- @tfield[opt] string address of the node
 -- @tfield[opt] number seconds that it took
 -- @tfield[opt] string sql the statement

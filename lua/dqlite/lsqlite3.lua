@@ -84,10 +84,10 @@ end
 
 --- Runs the statements of a text, up to the first that fails.
 -- @tparam string text
--- @tparam[opt] function fn called for each row with `data`, the number of columns, their values and
--- their names. Unless it returns 0, the call ends with the code ABORT
+-- @tparam[opt] fun(data:any,count:int,values:{string,...},names:{string,...}):int fn called for
+-- each row. Unless it returns 0, the call ends with the code ABORT
 -- @param[opt] data
--- @treturn number code
+-- @treturn int code
 function Database:exec(text, fn, data)
   local session = sessions.of(self)
   if fn and type(fn) ~= "function" then
@@ -120,8 +120,8 @@ end
 --- Prepares the first statement of a text. Mistakes in it are reported here; those in a CREATE,
 -- DROP, PRAGMA and the like by the first step.
 -- @tparam string text
--- @treturn dqlite.lsqlite3.statement|nil
--- @treturn string|number the rest of the text, or the code of the error
+-- @treturn[nodiscard] dqlite.lsqlite3.statement|nil
+-- @treturn string|int the rest of the text, or the code of the error
 function Database:prepare(text)
   local found = core.scan(text, 1)
   local code = check(self, sql.examine(found.text))
@@ -133,22 +133,22 @@ end
 --- Iterates over rows by column name. An error is raised with SQLite's text.
 -- @function Database:nrows
 -- @tparam string text one statement
--- @param ... parameters, or one table of them as for `bind_names`
--- @treturn function
+-- @tparam Parameter|table ... parameters, or one table of them as for `bind_names`
+-- @treturn fun():Row?
 -- @treturn dqlite.lsqlite3.statement closed after the last row
 
 --- Iterates over rows by position.
 -- @function Database:rows
 -- @tparam string text one statement
--- @param ... parameters, or one table of them as for `bind_names`
--- @treturn function
+-- @tparam Parameter|table ... parameters, or one table of them as for `bind_names`
+-- @treturn fun():Array?
 -- @treturn dqlite.lsqlite3.statement
 
 --- Iterates over rows, and returns their values one by one.
 -- @function Database:urows
 -- @tparam string text one statement
--- @param ... parameters, or one table of them as for `bind_names`
--- @treturn function
+-- @tparam Parameter|table ... parameters, or one table of them as for `bind_names`
+-- @treturn fun():...
 -- @treturn dqlite.lsqlite3.statement
 
 for _, name in ipairs { "nrows", "rows", "urows" } do
@@ -167,20 +167,20 @@ end
 -- ---- state ----
 
 --- Returns how many rows the last INSERT, UPDATE or DELETE has changed.
--- @treturn number
+-- @treturn int
 function Database:changes()
   return sessions.of(self).changes
 end
 
 --- Returns how many rows all of them have changed.
--- @treturn number
+-- @treturn int
 function Database:total_changes()
   return sessions.of(self).total_changes
 end
 
 --- Returns the rowid of the last inserted row. Raises after INSERT with RETURNING, since it is not
 -- known then.
--- @treturn number
+-- @treturn int
 function Database:last_insert_rowid()
   return sessions.of(self).last_id
     or errors.misuse "last_insert_rowid is not known after RETURNING: return the id there"
@@ -194,7 +194,7 @@ function Database:last_error()
 end
 
 --- Returns SQLite's code for the last call: after a step, also ROW and DONE.
--- @treturn number
+-- @treturn int
 function Database:errcode()
   return sessions.of(self):code()
 end
@@ -206,7 +206,7 @@ function Database:errmsg()
 end
 
 --- Does nothing: the option `busy_timeout` says how long a statement waits for a lock.
--- @treturn number code
+-- @treturn int code
 function Database.busy_timeout()
   return lsqlite3.OK
 end
@@ -225,7 +225,7 @@ local shared = {} -- database name -> its pool, and how many objects use it
 --- Closes the database object. An open transaction of the caller is rolled back. Closing the last
 -- object of a database closes the connections. Under nginx they are kept for the next request that
 -- opens it.
--- @treturn number code
+-- @treturn int code
 function Database:close()
   if self.closed then return lsqlite3.OK end
   local mine = shared[self.name]
@@ -242,9 +242,6 @@ end
 Database.__close = Database.close
 
 --- The same as `exec`.
--- @tparam string text
--- @tparam[opt] function fn
--- @param[opt] data
 Database.execute = Database.exec
 
 --- The same as `errcode`.
@@ -257,10 +254,15 @@ Database.error_message = Database.errmsg
 
 local nodes, options
 
+--- Options of `configure`.
+-- @table Options
+-- @extends PoolOptions
+-- @tfield[opt=false] bool memory `open ":memory:"` makes a new database in the cluster, for tests.
+-- It is never deleted there
+
 --- Sets the nodes and the options for databases that are opened from now on.
--- @tparam string|table where the nodes, as for @{dqlite.create_pool}
--- @tparam[opt] table opts the options of create_pool. With `memory = true`, `open ":memory:"` makes
--- a new database in the cluster, for tests. It is never deleted there
+-- @tparam Where where
+-- @tparam[opt] Options opts
 function lsqlite3.configure(where, opts)
   nodes, options = where, opts or {}
 end
@@ -287,8 +289,8 @@ end
 --- Opens a database. The nodes are contacted when the first statement runs. All objects for one
 -- database share a pool.
 -- @tparam string name of the database
--- @tparam[opt] number flags OPEN_READONLY is refused; the others have no effect
--- @treturn dqlite.lsqlite3
+-- @tparam[opt] int flags OPEN_READONLY is refused; the others have no effect
+-- @treturn[nodiscard] Database
 function lsqlite3.open(name, flags)
   if not nodes then errors.misuse "call configure { \"host:port\" } first: it names the nodes" end
   if type(name) ~= "string" then errors.misuse("open takes a name, not a " .. type(name)) end
@@ -309,6 +311,7 @@ function lsqlite3.open(name, flags)
 end
 
 --- The same as `open ":memory:"`.
+-- @treturn[nodiscard] Database
 function lsqlite3.open_memory()
   return lsqlite3.open ":memory:"
 end

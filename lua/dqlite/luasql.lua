@@ -30,17 +30,17 @@ local luasql = {
 
 --- Makes an environment. Nothing is opened.
 -- @function dqlite
--- @tparam[opt] string|table where the nodes for all connections: "host:port" of each, with commas
--- between them, or what dqlite.connect takes. A source name is then only the name of a database.
--- Default: each source name contains both
--- @tparam[opt] table opts options of dqlite.connect for all its connections
+-- @tparam[opt] Where where the nodes for all connections: "host:port" of each, with commas between
+-- them, or what dqlite.connect takes. A source name is then only the name of a database. Default:
+-- each source name contains both
+-- @tparam[opt] ClusterOptions opts options of dqlite.connect for all its connections
 -- @treturn dqlite.luasql.environment
 luasql.dqlite = environments.new
 
 --- The same, under the name that programs for SQLite use.
 -- @function sqlite3
--- @tparam[opt] string|table where as for `dqlite`
--- @tparam[opt] table opts as for `dqlite`
+-- @tparam[opt] Where where as for `dqlite`
+-- @tparam[opt] ClusterOptions opts as for `dqlite`
 -- @treturn dqlite.luasql.environment
 luasql.sqlite3 = environments.new
 

@@ -53,12 +53,12 @@ local node = {}
 
 --- The features of the loaded libdqlite: name -> boolean. The names are those of options of `new`,
 -- and `snapshot_strategy` (the field `strategy` of `snapshot`) and `ipv6`.
--- @table features
+-- @tfield {[string]=bool} features
 node.features = library.features
 
 --- The version that the loaded libdqlite reports, such as "1.18.6". Some releases report an older
 -- one (1.11.1 says "1.10.0"), so check `features` instead.
--- @field version
+-- @tfield string version
 node.version = library.version
 
 -- Errors ------------------------------------------------------------------
@@ -176,9 +176,25 @@ end
 
 -- The node ----------------------------------------------------------------
 
---- A node, made by @{new}. Its fields: `id` (decimal), `address` (what clients dial), `dir`
--- (the data directory), `bind_address` (what libdqlite listens on; nil before the first start).
+--- When a node takes snapshots of its log.
+-- @table SnapshotOptions
+-- @tfield[opt=1024] int threshold entries of the log between two snapshots
+-- @tfield[opt=8192] int trailing entries that are kept after one, at least 4 and at least
+-- `threshold`
+-- @tfield[opt] "static"|"dynamic" strategy since libdqlite 1.18.2
+
+--- A node of the cluster that `recover` makes.
+-- @table MemberOptions
+-- @tfield NodeId id
+-- @tfield string address
+-- @tfield[opt="voter"] Role role
+
+--- A node, made by @{new}.
 -- @type Node
+-- @tfield string id decimal
+-- @tfield string address what clients dial
+-- @tfield string dir the data directory
+-- @tfield[opt] string bind_address what libdqlite listens on; nil before the first start
 local Node = {}
 
 --- Starts the node. When this returns true, the node serves at `node.address`. Blocks while
@@ -190,9 +206,8 @@ local Node = {}
 --
 -- From here on, SIGPIPE is ignored unless you have installed a handler, as libdqlite writes to
 -- sockets that may be closed. Signal handlers never run on libdqlite's threads.
--- @treturn[1] boolean true
--- @treturn[2] nil
--- @treturn[2] dqlite.error of kind "busy", "value" or "connect"
+-- @treturn true|nil
+-- @treturn dqlite.error|nil of kind "busy", "value" or "connect"
 function Node:start()
   fork.check(self._process, "the node", "make one in this process, after the fork")
   if self._running then errors.misuse "the node is running already" end
@@ -216,9 +231,8 @@ end
 
 --- Stops the node, waits for its thread and unlocks the directory. Does nothing if the node is not
 -- running. Clients lose their connections.
--- @treturn[1] boolean true
--- @treturn[2] nil
--- @treturn[2] dqlite.error of kind "connect"; the node is stopped all the same
+-- @treturn true|nil
+-- @treturn dqlite.error|nil of kind "connect"; the node is stopped all the same
 function Node:stop()
   self._running = false
   local ok, message, code = self._handle:stop()
@@ -241,25 +255,22 @@ Node.__close = Node.stop
 -- Port 0 is replaced by a port that is free now. If another program takes it before `start`, that
 -- fails.
 --
--- @tparam table opts
+-- @tparam Options opts
 -- @string opts.address what clients and other nodes dial: "host:port", or
 --   "@name" (an abstract socket, on which libdqlite serves this process only).
 --   Numeric, IPv4 only before libdqlite 1.12; a name only where `bind_address`
 --   is given, and then no other node can dial it.
 -- @string opts.dir the data directory
--- @param[opt="1"] opts.id decimal string or integer, all 64 bits, not 0. It
---   belongs to the directory and differs within a cluster. "1" bootstraps
---   itself: at its first start it is a cluster of one. Any other node waits to
---   be added to a cluster.
+-- @tparam[opt="1"] NodeId opts.id not 0. It belongs to the directory and differs within a cluster.
+-- "1" bootstraps itself: at its first start it is a cluster of one. Any other node waits to be
+-- added to a cluster.
 -- @string[opt] opts.bind_address what to listen on, if not on `address`: numeric, with a port, or
 --   "@name", or "@" for any abstract name
 -- @number[opt] opts.latency seconds, 0.001 to 3600. A heartbeat is sent every 1.5 times this, and
 --   an election begins after 15 times this without one (default: 0.5 s and 3 s). A leader that a
 --   statement keeps busy for so long loses its place
--- @tparam[opt] table opts.snapshot `threshold` (1024) entries of the log between
---   two snapshots, `trailing` (8192) entries kept after one, at least 4 and at
---   least `threshold`, `strategy` "static" or "dynamic" (since 1.18.2)
--- @param[opt="0"] opts.failure_domain decimal string or integer, all 64 bits
+-- @tparam[opt] SnapshotOptions opts.snapshot
+-- @tparam[opt="0"] string|int opts.failure_domain decimal string or integer, all 64 bits
 -- @int[opt] opts.block_size bytes of a disk write, a power of two from 512 to
 --   262144; since 1.15
 -- @bool[opt=false] opts.role_management the servers of a cluster promote and
@@ -279,12 +290,10 @@ Node.__close = Node.stop
 --   place, and otherwise 2 GB. DROP and DELETE may free more
 -- @number[opt=0] opts.idle_in_transaction_timeout seconds after which the node rolls back the
 --   transaction of a client that sends nothing; 0 for never
--- @tparam[opt] table opts.tls `ca`, `cert`, `key`, `server_name` and `verify`, as of
---   dqlite.connect: clients and nodes have to show a certificate of `ca`. All nodes of a cluster
---   need it. Needs the rock lua-dqlite-tls
--- @treturn[1] Node
--- @treturn[2] nil
--- @treturn[2] dqlite.error of kind "value", "unsupported" or "connect"
+-- @tparam[opt] TlsOptions opts.tls clients and nodes have to show a certificate of `ca`. All nodes
+-- of a cluster need it. Needs the rock lua-dqlite-tls
+-- @treturn[nodiscard] Node|nil
+-- @treturn dqlite.error|nil of kind "value", "unsupported" or "connect"
 -- @usage
 -- local node = assert(require "dqlite.node".new {
 --   address = "127.0.0.1:0", dir = "/var/lib/app/node" })
@@ -375,15 +384,13 @@ end
 -- 4. copy its directory over those of the other survivors;
 -- 5. start them all.
 --
--- @tparam table opts
--- @param opts.id of the node that the directory belongs to
+-- @tparam RecoverOptions opts
+-- @tparam NodeId opts.id of the node that the directory belongs to
 -- @string opts.address of that node
 -- @string opts.dir its data
--- @tparam table opts.members list of `{ id =, address =, role = }`, this node
---   among them; role "voter" (the default), "standby" or "spare"
--- @treturn[1] boolean true
--- @treturn[2] nil
--- @treturn[2] dqlite.error of kind "value", "unsupported", "busy" or "connect"
+-- @tparam {MemberOptions,...} opts.members this node among them
+-- @treturn true|nil
+-- @treturn dqlite.error|nil of kind "value", "unsupported", "busy" or "connect"
 function node.recover(opts)
   local checked = options.check_recover(opts)
   local ok, err = check_cluster(checked.members, checked.id, checked.address)

@@ -1,6 +1,9 @@
---- Policies for the option `redirect`, which say what addresses named by servers may be dialled. A
--- policy is a function that gets an address and returns true, or false and optionally a reason.
+--- Policies for the option `redirect`, which say what addresses named by servers may be dialled.
 -- @module dqlite.policy
+
+--- Decides whether an address may be dialled: returns true, or false and optionally a reason.
+-- @table Policy
+-- @is fun(address:string):boolean,string?
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
@@ -145,9 +148,11 @@ end
 -- and reserved addresses, also if an IPv6 address contains such an IPv4 address (mapped, 6to4,
 -- Teredo, NAT64), and unusual spellings of numbers. It does not look up names: if servers are not
 -- trusted, use `names = false`.
--- @tparam[opt] table opts `private` (true: 10/8, 172.16/12, 192.168/16, 100.64/10 and fc00::/7 may
--- be dialled), `loopback` (false: this machine may not), `names` (true: other host names may)
--- @treturn function a policy
+-- @tparam[opt] SafeOptions opts which addresses may be dialled
+-- @tparam[opt=true] bool opts.private 10/8, 172.16/12, 192.168/16, 100.64/10 and fc00::/7
+-- @tparam[opt=false] bool opts.loopback this machine
+-- @tparam[opt=true] bool opts.names other host names
+-- @treturn Policy
 function policy.safe(opts)
   if opts ~= nil and type(opts) ~= "table" then
     errors.misuse("options are a table, not a " .. type(opts))

@@ -36,9 +36,9 @@ end
 
 --- Connects to one node.
 -- @tparam string address as in dqlite.connect
--- @tparam[opt] table opts `timeout` (seconds, of this and each later call),
--- `loop`, `max_message_size`
--- @treturn Session|nil
+-- @tparam[opt] ConnectOptions opts only `timeout` (of this and each later call), `loop` and
+-- `max_message_size` have an effect
+-- @treturn[nodiscard] Session|nil
 -- @treturn dqlite.error|nil the error
 function session.connect(address, opts)
   local settings = options.connect(opts)
@@ -78,8 +78,9 @@ local function look(channel)
   return fine, err
 end
 
---- A session, by @{connect}; its `address`.
+--- A session, by @{connect}.
 -- @type Session
+-- @tfield string address
 
 --- Queues a request, which the next `receive` sends. Several requests may be outstanding.
 -- @tparam string name of a request in dqlite.wire
@@ -125,7 +126,7 @@ end
 
 --- Receives the next reply. A FAILURE is returned like any other message.
 -- @tparam[opt] number timeout seconds
--- @treturn table|nil the message; its field `last` tells whether the request is finished
+-- @treturn dqlite.wire.Message|nil its field `last` tells whether the request is finished
 -- @treturn dqlite.error|nil the error, after which the session cannot be used
 function Session:receive(timeout)
   local usable, err = check_usable(self)
@@ -149,7 +150,7 @@ end
 -- @tparam string name of a request
 -- @tparam[opt] table fields its fields
 -- @tparam[opt] number timeout seconds
--- @treturn table|nil the message
+-- @treturn dqlite.wire.Message|nil the message
 -- @treturn dqlite.error|nil the error; a FAILURE is returned as an error, too
 function Session:request(name, fields, timeout)
   local usable, lost = check_usable(self)

@@ -1,8 +1,5 @@
 --- Stores keep the addresses of a cluster's nodes. A store is a table with the method `get` and
 -- optionally `set`. This module has two of them.
---
--- A node is a table of `id` (a decimal string, or nil if it is not known), `address` and `role`
--- ("voter", "standby" or "spare").
 -- @module dqlite.store
 -- @alias stores
 
@@ -34,8 +31,8 @@ end
 local Memory = {}
 
 --- Makes a store in memory. Raises if the argument is not a list of nodes.
--- @tparam[opt] table list of addresses, or of tables of `address`, `id` (may be missing) and `role`
--- (default "voter"). If several have the same address, only the first is taken
+-- @tparam[opt] {string|Member,...} list addresses, or nodes, whose `role` is "voter" by default. If
+-- several have the same address, only the first is taken
 -- @treturn Memory
 function stores.memory(list)
   local read, wrong = members.read(list == nil and {} or list)
@@ -49,16 +46,17 @@ end
 
 --- A store in memory, by @{memory}.
 -- @type Memory
+-- @extends Store
 
 --- Returns copies of the nodes.
--- @treturn table list of nodes
+-- @treturn {Member,...}
 function Memory:get()
   return members.copy(self._list)
 end
 
 --- Replaces the nodes. If the list is refused, nothing changes.
--- @tparam table list as in stores.memory
--- @treturn boolean|nil true
+-- @tparam {string|Member,...} list as in stores.memory
+-- @treturn true|nil
 -- @treturn dqlite.error|nil an error of kind "value"
 function Memory:set(list)
   check_list(list)
@@ -98,11 +96,13 @@ function Yaml:_error(reason)
   return value_error("%s: %s", errors.visible(self.path), reason)
 end
 
---- A store in a file, by @{yaml}; its `path`.
+--- A store in a file, by @{yaml}.
 -- @type Yaml
+-- @extends Store
+-- @tfield string path
 
 --- Returns the nodes in the file. An id is 0 if go-dqlite did not know it.
--- @treturn table|nil list of nodes
+-- @treturn {Member,...}|nil
 -- @treturn dqlite.error|nil an error of kind "value", if the file cannot be read or its content is
 -- invalid
 function Yaml:get()
@@ -116,8 +116,8 @@ end
 
 --- Replaces the file atomically. Only its owner can read the new file. On an error the old file
 -- stays.
--- @tparam table list as in stores.memory; an id that is missing becomes 0
--- @treturn boolean|nil true
+-- @tparam {string|Member,...} list as in stores.memory; an id that is missing becomes 0
+-- @treturn true|nil
 -- @treturn dqlite.error|nil an error of kind "value"
 function Yaml:set(list)
   check_list(list)

@@ -5,6 +5,8 @@
 -- exactly, otherwise decimal strings. `params` and each row are lists with `n` and `types`. NULL is
 -- dqlite.null.
 -- @module dqlite.wire
+-- @tfield {requests={[string]=Layout},responses={[string]=Layout}} messages for each name: its
+-- `number` and, for each schema version, the list of its fields
 
 local classes = require "dqlite.util.class"
 local core = require "dqlite.util.native".load "dqlite.core"
@@ -18,13 +20,9 @@ local DEFAULT_MAX = 64 * 1024 * 1024
 local FRAME_MAX = 1024 * 1024 * 1024
 
 --- The eight bytes that a client sends before its first request.
--- @field HANDSHAKE
+-- @tfield string HANDSHAKE
 wire.HANDSHAKE = "\1\0\0\0\0\0\0\0"
 
---- All messages. For each name: its `number` and, for each schema version, the list of its fields.
--- @table messages
--- @tfield table requests
--- @tfield table responses
 wire.messages = { requests = core.requests, responses = core.responses }
 
 --- Encodes a message.
@@ -57,10 +55,11 @@ local function check_options(opts)
 end
 
 --- Makes a decoder for a stream of messages.
--- @tparam string direction "request" or "response"
--- @tparam[opt] table opts `handshake = false`: the requests begin without the version word, which
--- is otherwise returned first, as a message HANDSHAKE; `max`: size of the largest frame in bytes
--- (64 MiB)
+-- @tparam "request"|"response" direction
+-- @tparam[opt] DecoderOptions opts
+-- @tparam[opt=true] bool opts.handshake false: the requests begin without the version word, which
+-- is otherwise returned first, as a message HANDSHAKE
+-- @tparam[opt=67108864] int opts.max size of the largest frame in bytes
 -- @treturn Decoder
 function wire.decoder(direction, opts)
   opts = check_options(opts or {})
@@ -86,7 +85,7 @@ end
 --- Returns the next message.
 --
 -- SERVERS does not tell whether its entries have roles, so both forms are tried.
--- @treturn table|nil the message; nil if more bytes are needed
+-- @treturn Message|nil the message; nil if more bytes are needed
 -- @treturn dqlite.error|nil an error of kind "protocol", which all later calls return, too
 function Decoder:next()
   local message, reason = self.core:next()

@@ -257,7 +257,7 @@ end
 -- ---- the methods ----
 
 --- Makes an object, without a connection.
--- @treturn table
+-- @treturn resty.dqlite
 function resty.new()
   return setmetatable({
     pool = nil, -- of the worker (dqlite.pool.keepalive), once it is connected
@@ -276,17 +276,30 @@ end
 
 --- Selects the cluster and the database. Nothing is sent yet: if no node can be reached, that is
 -- the error of a query.
--- @tparam table opts `host` and `port`, or `path` of a unix socket: any node, which is asked who
--- leads. Or `cluster`: a list of addresses ("10.0.0.1:9001"), some of which may be down, a store,
--- or a dqlite.cluster. `database` ("default"). `create`: false to refuse a database without tables.
--- `direct`: connect to exactly the given node.
--- `compact_arrays`: return rows by position. `pool_size`: how many unused connections a worker
--- keeps (30). `backlog`: it has no more than that in all, and so many calls wait for one. `pool`:
--- connections are shared only with the same name. `max_packet_size`: largest frame in bytes.
--- `shared_dict`, `array_mt`: as for dqlite.connect. `ssl`: use TLS, and verify the server's
--- certificate unless `ssl_verify` is false. `ssl_server_name`: the name that the certificate must
--- have. `user`, `password` and `charset` are ignored, as dqlite has no users
--- @treturn number|nil 1
+-- @tparam ConnectOptions opts with `host` and `port`, or `path`, or `cluster`
+-- @tparam[opt] string opts.host any node, which is asked who leads
+-- @tparam[opt] int opts.port
+-- @tparam[opt] string opts.path of a unix socket
+-- @tparam[opt] {string,...}|Store|dqlite.cluster opts.cluster several nodes ("10.0.0.1:9001"), some
+-- of which may be down
+-- @tparam[opt="default"] string opts.database
+-- @tparam[opt=true] bool opts.create false: refuse a database without tables
+-- @tparam[opt=false] bool opts.direct connect to exactly the given node
+-- @tparam[opt=false] bool opts.compact_arrays return rows by position
+-- @tparam[opt=30] int opts.pool_size how many unused connections a worker keeps
+-- @tparam[opt] int opts.backlog a worker has no more than `pool_size` connections in all, and so
+-- many calls wait for one
+-- @tparam[opt] string opts.pool connections are shared only with the same name
+-- @tparam[opt] int opts.max_packet_size largest frame in bytes
+-- @tparam[opt] string opts.shared_dict as for dqlite.connect
+-- @tparam[opt] table opts.array_mt as for dqlite.connect
+-- @tparam[opt=false] bool opts.ssl use TLS
+-- @tparam[opt=true] bool opts.ssl_verify verify the server's certificate
+-- @tparam[opt] string opts.ssl_server_name the name that the certificate must have
+-- @tparam[opt] string opts.user ignored, as dqlite has no users
+-- @tparam[opt] string opts.password ignored
+-- @tparam[opt] string opts.charset ignored
+-- @treturn int|nil 1
 -- @treturn string|nil the error
 function resty:connect(opts)
   if self.pool then attempt(leave, self) end
@@ -333,11 +346,12 @@ end
 -- not sent before `read_result`: those that need another request first (RETURNING, OR FAIL, more
 -- than 255 parameters), and those over 32 KiB.
 -- @tparam string text one statement
--- @param ... parameters: one by one, or as one table (a list or by name), which must not change
--- until the answer is read. For a statement without parameters, a single number is ignored
--- @treturn number|nil bytes of the statement
+-- @tparam Parameter|Parameters ... parameters: one by one, or as one table (a list or by name),
+-- which must not change until the answer is read. For a statement without parameters, a single
+-- number is ignored
+-- @treturn int|nil bytes of the statement
 -- @treturn string|nil the error
--- @treturn number|nil its code
+-- @treturn int|nil its code
 -- @treturn string|nil its name
 function resty:send_query(text, ...)
   local info, n = check(self, text, ...)
@@ -353,11 +367,15 @@ function resty:send_query(text, ...)
   return #text
 end
 
+--- The result of a statement without rows. Fields without a meaning are 0.
+-- @table Outcome
+-- @tfield int affected_rows
+-- @tfield int|string insert_id
+
 --- Reads the answer to the statement that `send_query` has sent.
--- @treturn table|nil the rows, by column name or by position; NULL is ngx.null. For statements
--- without rows: `affected_rows` and `insert_id`, which are 0 if they have no meaning
+-- @treturn {Row,...}|{Array,...}|Outcome|nil in rows, NULL is ngx.null
 -- @treturn string|nil the error. In a transaction, a timeout and some other errors close the object
--- @treturn number|nil its code, an extended code of SQLite such as 2067
+-- @treturn int|nil its code, an extended code of SQLite such as 2067
 -- @treturn string|nil its name, such as "SQLITE_CONSTRAINT_UNIQUE"
 function resty:read_result()
   if self.state ~= SENT then
@@ -371,8 +389,11 @@ end
 
 --- Runs a statement.
 -- @tparam string text one statement
--- @param ... as of send_query
--- @return as read_result
+-- @tparam Parameter|Parameters ... as of send_query
+-- @treturn {Row,...}|{Array,...}|Outcome|nil as for `read_result`
+-- @treturn string|nil the error
+-- @treturn int|nil its code
+-- @treturn string|nil its name
 function resty:query(text, ...)
   local info, n = check(self, text, ...)
   if not info then return fail(self, n) end
@@ -395,8 +416,8 @@ end
 --- Ends the use of the object, which can connect again. An open transaction is rolled back, which
 -- is an error.
 -- @tparam[opt=60000] number idle milliseconds after which unused connections are closed; 0: never
--- @tparam[opt=30] number size how many unused connections are kept, unless `pool_size` says so
--- @treturn number|nil 1
+-- @tparam[opt=30] int size how many unused connections are kept, unless `pool_size` says so
+-- @treturn int|nil 1
 -- @treturn string|nil the error: "closed" if a transaction was lost with its connection
 function resty:set_keepalive(idle, size)
   local wrong = refusal(self, "keep the connection")
@@ -412,7 +433,7 @@ end
 
 --- Returns how many objects have used the worker's connections before, without changing a setting;
 -- 0 while it has none. No PRAGMA is ever passed on to another object.
--- @treturn number|nil
+-- @treturn int|nil
 -- @treturn string|nil the error
 function resty:get_reused_times()
   if is_ended(self) then return fail(self, self.state) end
@@ -432,7 +453,7 @@ end
 
 --- Ends the use of the object, and closes its own connection if it has one. The server rolls back
 -- an open transaction.
--- @treturn number|nil 1
+-- @treturn int|nil 1
 -- @treturn string|nil the error
 function resty:close()
   if not self.pool then return fail(self, self.state) end
@@ -445,7 +466,7 @@ end
 --- Returns the error value of the last call, if it has failed: `kind` ("busy", "constraint",
 -- "timeout", "not_leader"...), `retryable` (certainly not applied), `ambiguous` (a write that may
 -- have been applied), `fatal` (the connection has ended).
--- @treturn table|nil nil if the call has succeeded, or if the failure was misuse
+-- @treturn dqlite.error|nil nil if the call has succeeded, or if the failure was misuse
 function resty:last_error()
   return self.failure
 end

@@ -2,7 +2,7 @@
 -- not marked `@local` and does not begin with `_`, and the classes of their objects.
 
 local assert = require "luassert"
-local luacats = require "spec.support.luacats"
+local comments = require "library.comments"
 
 local public = {}
 
@@ -11,74 +11,6 @@ local function read(path)
   local text = file:read "*a"
   file:close()
   return text
-end
-
--- ---- LDoc comments of public names ----
-
-local PARAM = { param = false, tparam = true, string = false, number = false, int = false,
-  bool = false, func = false, tab = false }
-
--- `@tparam[opt=1] table opts.name what it is`: name, optional
-local function parameter(tag, text)
-  local modifiers, rest = text:match "^%[([^%]]*)%]%s*(.*)$"
-  rest = rest or text:match "^%s*(.*)$"
-  if PARAM[tag] or tag == "tfield" then rest = rest:match "^%S+%s+(.*)$" end
-  local name = rest and rest:match "^([%w_.]+)"
-  return name, modifiers ~= nil and modifiers:find "^opt" ~= nil
-end
-
-local function add_tag(item, tag, text)
-  if tag == "local" then
-    item.is_local = true
-  elseif tag == "function" or tag == "table" then
-    item.kind, item.name = tag, text:match "[%w_.:]+"
-  elseif tag == "module" or tag == "classmod" then
-    item.kind, item.name = tag, text:match "[%w_.]+"
-  elseif tag == "type" or tag == "section" or tag == "field" then
-    item.kind = tag
-  elseif PARAM[tag] ~= nil or tag == "tfield" then
-    local name, optional = parameter(tag, text)
-    if not name or name:find "%.%w" then return end
-    item.params[#item.params + 1] = { name = name, optional = optional }
-  end
-end
-
--- `function a.b(c, d)`, or `a.b = c`
-local function add_code(item, line)
-  local name, formal = line:match "^function ([%w_.:]+)%((.-)%)"
-  name = name or line:match "^([%w_]+[.:][%w_]+) ="
-  item.kind, item.name = name and "function", name
-  if item.params[1] then return end
-  for each in (formal or ""):gmatch "[%w_.]+" do
-    item.params[#item.params + 1] = { name = each, optional = false }
-  end
-end
-
-local function finish(items, item, line)
-  if not item.kind then add_code(item, line) end
-  if item.kind then items[#items + 1] = item end
-end
-
--- Returns the items of a file: `kind` ("module", "classmod", "function", "table", ...), `name` as
--- written ("Connection:fetch"), `params` or fields (lists of `name`, `optional`), `line`, and
--- `is_local`.
-local function items_of(path)
-  local items, item, number = {}, nil, 0
-  for line in (read(path) .. "\n"):gmatch "(.-)\n" do
-    number = number + 1
-    local text = line:match "^%-%-+(.*)$"
-    if line:find "^%-%-%-" and not item then
-      item = { path = path, line = number, params = {} }
-    end
-    if item and text then
-      local tag, rest = text:match "^%s*@(%a+)(.*)$"
-      if tag then add_tag(item, tag, rest) end
-    elseif item then
-      finish(items, item, line)
-      item = nil
-    end
-  end
-  return items
 end
 
 -- ---- modules ----
@@ -92,20 +24,6 @@ local function lines(command)
   for line in pipe:lines() do list[#list + 1] = line end
   pipe:close()
   return list
-end
-
---- Returns the files that config.ld names.
--- @treturn table list of paths
-function public.files()
-  local config = {}
-  local chunk
-  if rawget(_G, "setfenv") then
-    chunk = setfenv(assert(loadfile "config.ld"), config) -- luacheck: ignore setfenv
-  else
-    chunk = assert(loadfile("config.ld", "t", config))
-  end
-  chunk()
-  return config.file
 end
 
 -- Returns the module names in a file's code. In comments they are examples.
@@ -197,65 +115,78 @@ end
 -- Compares a table whose functions programs call with its comments.
 local function new_surface(definition, path, value)
   local surface = { definition = definition, path = path, value = value, functions = {},
-    values = {}, documented = {} }
+    documented = {} }
   for name, each in pairs(value) do
-    if not is_private(name) then
-      surface[type(each) == "function" and "functions" or "values"][name] = each
-    end
+    if type(each) == "function" and not is_private(name) then surface.functions[name] = each end
   end
   return surface
 end
 
-local function note(surface, item, name)
-  if item.is_local then
+local function surface_of(module, item)
+  local owner, name = item.name:match "^([%w_]+)[.:]([%w_]+)$"
+  return module.classes[owner] or module.own, name or item.name
+end
+
+-- Assigns each function to its surface; the others are strays.
+local function assign(module, item)
+  local surface, name = surface_of(module, item)
+  if not surface then
+    if not item["local"] then table.insert(module.strays, item) end
+  elseif item["local"] then
     surface.functions[name] = nil
   else
     surface.documented[name] = item
   end
 end
 
--- Assigns each item to its surface; the others are strays.
-local function assign(module, items)
-  for _, item in ipairs(items) do
-    local owner, name = (item.name or ""):match "^([%w_]+)[.:]([%w_]+)$"
-    local surface = module.classes[owner] or module.own
-    if item.kind == "function" and surface then
-      note(surface, item, name or item.name)
-    elseif item.kind == "function" and not item.is_local then
-      module.strays[#module.strays + 1] = item
-    elseif item.kind == "table" then
-      module.tables[item.name] = item
+-- Notes the comment of a type: a table, a class, or options that are listed as `opts.name`.
+local function add_types(prefix, item)
+  if item.kind == "table" or item.kind == "type" then
+    public.types[prefix .. "." .. item.name] = item
+  end
+  local options
+  for _, param in ipairs(item.params) do
+    local field = param.name:match "^%w+%.(.+)$"
+    if field then
+      public.types[options] = public.types[options] or { fields = {} }
+      table.insert(public.types[options].fields, { name = field, type = param.type })
+    else
+      options = prefix .. "." .. param.type
     end
   end
 end
 
 -- A class of objects is not a module: other functions of its file are internal.
-local function read_module(path)
-  local items, name = items_of(path), name_of(path)
-  local value = require(name)
-  local is_object = items[1].kind == "classmod"
-  local module = { name = name, path = path, classes = {}, tables = {}, strays = {},
-    own = not is_object and new_surface(name, path, value) or nil }
+local function read_module(module)
+  local head, path, value = module.items[1], module.path, require(module.name)
+  local is_object = head.kind == "classmod"
+  local prefix = is_object and head.name:match "^(.*)%." or module.name
+  module.classes, module.strays = {}, {}
+  module.own = not is_object and new_surface(module.name, path, value) or nil
   for class, methods in pairs(classes_of(value, path)) do
     if methods ~= value then
-      local prefix = is_object and items[1].name:match "^(.*)%." or name
       module.classes[class] = new_surface(prefix .. "." .. class, path, methods)
+      if is_object then public.types[prefix .. "." .. class] = head end
     end
   end
-  assign(module, items)
-  return module
+  for _, items in ipairs { module.items, module.locals } do
+    for _, item in ipairs(items) do
+      if item.kind == "function" then assign(module, item) end
+      if not item["local"] then add_types(prefix, item) end
+    end
+  end
+  public.types[head.name] = head
 end
 
---- Returns everything public. Each module has `name`, `path`, `own` (the contents of the module
--- itself; nil for a class), `classes` by name, `tables` (documented ones, by name) and `strays`
--- (documented items that belong to none of these). Each of these has `definition` (its name in
--- library/), `value`, `functions`, `values` and `documented`.
--- @treturn table list
-function public.modules()
-  local modules = {}
-  for _, path in ipairs(public.files()) do modules[#modules + 1] = read_module(path) end
-  return modules
-end
+--- The comments of types by their full names, such as "dqlite.PoolOptions".
+public.types = {}
+
+--- Everything public: the modules of library/comments.lua. Each also has `own` (the contents of the
+-- module itself; nil for a class), `classes` by name, and `strays` (documented functions that
+-- belong to none of these). Each of these has `definition` (its full name), `value`, `functions`
+-- and `documented`.
+public.modules = comments.modules "."
+for _, module in ipairs(public.modules) do read_module(module) end
 
 -- ---- local variables ----
 
@@ -289,27 +220,24 @@ function public.upvalue(module, name)
   return find_below(module, name, {}) or error("no local variable " .. name .. " is used there", 2)
 end
 
--- ---- definitions for editors (library/) ----
+-- ---- comparisons ----
 
-local function read_library()
-  local files, pipe = {}, assert(io.popen "find library -name '*.lua' | sort")
-  for path in pipe:lines() do files[#files + 1] = luacats.read(path) end
-  pipe:close()
-  return luacats.join(files)
-end
-
---- Returns the definitions in library/.
-public.library = read_library()
-
---- Returns the fields of a class, including those of its parents.
+--- Returns the documented fields of a type by name, including those of the types that it extends.
+-- A type that only library/types.lua describes has none.
 function public.fields(name)
-  return luacats.fields(public.library, name)
+  local item, fields = public.types[name] or { fields = {} }, {}
+  for parent in (item.extends or ""):gmatch "%u%w+" do
+    for key, field in pairs(public.fields("dqlite." .. parent)) do fields[key] = field end
+  end
+  for _, field in ipairs(item.fields) do fields[field.name] = field end
+  return fields
 end
 
---- Returns the words that an alias stands for, as a set.
-function public.words(alias)
-  local words = {}
-  for _, word in ipairs(public.library.types[alias].literals) do words[word] = true end
+--- Returns the words that a type allows, as a set.
+-- @tparam string type as in a doc comment: `"a"|"b"`, or the name of such a type
+function public.words(type)
+  local words, item = {}, public.types["dqlite." .. type]
+  for word in (item and (item.is or item.text) or type):gmatch '"(.-)"' do words[word] = true end
   return words
 end
 

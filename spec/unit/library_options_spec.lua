@@ -1,13 +1,12 @@
--- Options, their valid values, and their classes in library/.
+-- Options, their valid values, and their doc comments.
 local dqlite = require "dqlite"
 local options = require "dqlite.config.options"
 local pool_options = require "dqlite.config.pool_options"
 local public = require "spec.support.public"
 local scratch = require "spec.support.scratch"
 
-local library, words = public.library, public.words
 local compare, none, union = public.compare, public.none, public.union
-local fields_of = public.fields
+local fields_of, words = public.fields, public.words
 
 local OF_POOL = "dqlite.config.pool_options"
 
@@ -42,14 +41,14 @@ local function tables()
     ["dqlite.RestoreOptions"] = option("RESTORE"),
     ["dqlite.RetryOptions"] = option("RETRY"),
     ["dqlite.TlsOptions"] = option("INSIDE", "dqlite.config.tls"),
-    ["dqlite.SafeOptions"] = option("SAFE", "dqlite.policy"),
+    ["dqlite.policy.SafeOptions"] = option("SAFE", "dqlite.policy"),
     ["dqlite.DumpOptions"] = option("DUMP", "dqlite.cluster.admin_checks"),
     ["dqlite.NewMember"] = option("ADDED", "dqlite.cluster.admin_checks"),
     ["dqlite.app.Options"] = option("OPTIONS", "dqlite.app"),
     ["dqlite.node.Options"] = option("NEW", "dqlite.node.options"),
     ["dqlite.node.SnapshotOptions"] = option("SNAPSHOT", "dqlite.node.options"),
     ["dqlite.node.RecoverOptions"] = option("RECOVER", "dqlite.node.options"),
-    ["dqlite.node.RecoverMember"] = option("MEMBER", "dqlite.node.options"),
+    ["dqlite.node.MemberOptions"] = option("MEMBER", "dqlite.node.options"),
     ["resty.dqlite.ConnectOptions"] = union(option("OWN", "resty.dqlite.options"),
       option("PASSED", "resty.dqlite.options"), option("IGNORED", "resty.dqlite.options")),
   }
@@ -66,26 +65,14 @@ describe("options", function()
 
   it("that are classes are all tested here", function()
     local problems, looked_at = {}, tables()
-    local others = { ["dqlite.Options"] = true, ["dqlite.CommonOptions"] = true,
-      ["dqlite.BufferedOptions"] = true, ["dqlite.ViewDumpOptions"] = true,
-      ["dqlite.wire.DecoderOptions"] = true }
-    for name in pairs(library.types) do
+    local others = { ["dqlite.CommonOptions"] = true, ["dqlite.BufferedOptions"] = true,
+      ["dqlite.ViewDumpOptions"] = true, ["dqlite.wire.DecoderOptions"] = true }
+    for name in pairs(public.types) do
       if name:find "Options$" and not looked_at[name] and not others[name] then
-        problems[#problems + 1] = name .. " is in no list of tables(), in library_spec.lua"
+        problems[#problems + 1] = name .. " is in no list of tables()"
       end
     end
     none(problems)
-  end)
-
-  -- Editors report unknown names only in classes that descend from dqlite.Options.
-  it("have classes in which editors report unknown names", function()
-    local function descends(name)
-      if name == "dqlite.Options" then return true end
-      for _, parent in ipairs(library.types[name].parents) do
-        if descends(parent) then return true end
-      end
-    end
-    for name in pairs(tables()) do assert.is_true(descends(name), name) end
   end)
 
   it("of a decoder are accepted, and no others", function()
@@ -97,26 +84,6 @@ describe("options", function()
     for name, value in pairs(values) do
       assert.is_table(dqlite.wire.decoder("request", { [name] = value }))
     end
-  end)
-
-  it("are in the reference, too", function()
-    local problems, documented = {}, {}
-    for _, module in ipairs(public.modules()) do
-      for name, item in pairs(module.tables) do
-        documented[name] = {}
-        for _, param in ipairs(item.params) do documented[name][param.name] = true end
-      end
-    end
-    local known = tables()
-    local pool = option("POOL", OF_POOL)
-    compare(problems, known["dqlite.ConnectOptions"], "the code", documented.ConnectOptions,
-      "@table ConnectOptions")
-    compare(problems, pool, "the code", documented.PoolOptions, "@table PoolOptions")
-    compare(problems, fields_of("dqlite.Event"), "library/", documented.Event,
-      "@table Event")
-    compare(problems, fields_of("dqlite.Error"), "library/", documented.fields,
-      "@table fields of dqlite.error")
-    none(problems)
   end)
 
   it("are in the handbook, too", function()
@@ -156,8 +123,7 @@ describe("the values of an option", function()
         local accepted = named(known[name])
         if next(accepted) then
           count = count + 1
-          local written = library.types[field.type] and words(field.type) or {}
-          compare(problems, accepted, ("%s.%s"):format(class, name), written, field.type)
+          compare(problems, accepted, class .. "." .. name, words(field.type), field.type)
         end
       end
     end
@@ -168,8 +134,8 @@ describe("the values of an option", function()
   it("are those that a node accepts", function()
     local problems = {}
     compare(problems, option("STRATEGIES", "dqlite.node.options"), "STRATEGIES",
-      words "dqlite.node.Strategy", "dqlite.node.Strategy")
-    compare(problems, option("ROLES", "dqlite.node.options"), "ROLES", words "dqlite.Role",
+      words(fields_of("dqlite.node.SnapshotOptions").strategy.type), "the option strategy")
+    compare(problems, option("ROLES", "dqlite.node.options"), "ROLES", words "Role",
       "dqlite.Role")
     none(problems)
   end)

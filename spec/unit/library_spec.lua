@@ -1,16 +1,13 @@
--- Compares the definitions for editors (library/) with the code and the reference: everything
--- public must be in all three, under the same names. An error says where something is missing.
+-- Compares the doc comments of the public modules with the code: everything public must be in both,
+-- under the same names. An error says where something is missing.
 local dqlite = require "dqlite"
 local events = require "dqlite.config.events"
 local public = require "spec.support.public"
 local scripted = require "spec.support.scripted"
 local simulated = require "spec.support.simulated"
 
-local library, words = public.library, public.words
-local compare, none, union = public.compare, public.none, public.union
-local fields_of = public.fields
-
-local modules = public.modules()
+local modules, words, fields_of = public.modules, public.words, public.fields
+local compare, none = public.compare, public.none
 
 -- Modules that are loaded when a field of dqlite is first used.
 local ON_DEMAND = public.upvalue(getmetatable(dqlite), "ON_DEMAND")
@@ -22,20 +19,14 @@ local function each_surface(visit)
   end
 end
 
-local function defined(surface)
-  return library.types[surface.definition]
-    or { name = surface.definition, path = "library/ (@class " .. surface.definition .. ")",
-      methods = {}, fields = {} }
-end
-
 describe("a public module", function()
   it("has a page in the reference if nothing in the library requires it", function()
     local problems, known = {}, {}
-    for _, path in ipairs(public.files()) do known[path] = true end
+    for _, module in ipairs(modules) do known[module.path] = true end
     for _, path in ipairs(public.entrances()) do
       if not known[path] then
         problems[#problems + 1] = path .. " is for programs (no file of lua/ requires it): name it"
-          .. " in config.ld, and define it in library/"
+          .. " in config.ld"
       end
     end
     none(problems)
@@ -48,7 +39,10 @@ describe("a public module", function()
     for name, value in pairs(dqlite) do
       if type(value) == "table" then used["dqlite." .. name] = "lua/dqlite/init.lua" end
     end
-    for _, name in pairs(ON_DEMAND) do used[name] = "lua/dqlite/init.lua" end
+    for field, name in pairs(ON_DEMAND) do
+      assert.equal(require(name), dqlite[field])
+      used[name] = "lua/dqlite/init.lua"
+    end
     for name, where in pairs(used) do
       if not known[name] then
         problems[#problems + 1] = ("%s is used by %s and not in config.ld"):format(name, where)
@@ -65,70 +59,10 @@ describe("a public module", function()
     end)
     for _, module in ipairs(modules) do
       for _, item in ipairs(module.strays) do
-        problems[#problems + 1] = ("%s:%d: %s is no method: mark it @local"):format(item.path,
-          item.line, item.name)
+        problems[#problems + 1] = ("%s: %s is no method: mark it @local"):format(module.path,
+          item.name)
       end
     end
-    none(problems)
-  end)
-end)
-
-describe("the definitions", function()
-  it("have the functions and methods of the code, and no others", function()
-    local problems = {}
-    each_surface(function(surface)
-      local class = defined(surface)
-      compare(problems, surface.functions, surface.path, class.methods, class.path)
-    end)
-    none(problems)
-  end)
-
-  local function described(params)
-    local list = {}
-    for i, each in ipairs(params) do
-      list[i] = each.name .. (each.optional and each.name ~= "..." and "?" or "")
-    end
-    return table.concat(list, ", ")
-  end
-
-  it("have the parameters that LDoc has", function()
-    local problems, count = {}, 0
-    each_surface(function(surface)
-      for name, method in pairs(defined(surface).methods) do
-        local item = surface.documented[name]
-        local code, there = item and described(item.params), described(method.params)
-        if item then count = count + 1 end
-        if item and code ~= there then
-          problems[#problems + 1] = ("%s:%d: %s(%s); %s:%d: (%s)"):format(method.path,
-            method.line, name, there, item.path, item.line, code)
-        end
-      end
-    end)
-    none(problems)
-    assert.is_true(count > 100)
-  end)
-
-  it("have the values of modules as fields", function()
-    local problems = {}
-    for _, module in ipairs(modules) do
-      if module.own then
-        local class = defined(module.own)
-        local values = union(module.own.values)
-        if module.own.value == dqlite then values = union(values, ON_DEMAND) end
-        compare(problems, values, module.path, class.fields, class.path)
-      end
-    end
-    none(problems)
-    for name, module in pairs(ON_DEMAND) do assert.equal(require(module), dqlite[name]) end
-  end)
-
-  it("say what require returns", function()
-    local problems, wanted = {}, {}
-    for _, module in ipairs(modules) do
-      if module.own then wanted[module.name] = true end
-    end
-    compare(problems, wanted, "config.ld", library.modules, "library/ (@meta)")
-    for name, class in pairs(library.modules) do assert.equal(name, class.name) end
     none(problems)
   end)
 end)
@@ -174,8 +108,8 @@ describe("an object", function()
       local object = real[surface.definition]
       if not object then return end
       assert.equal(surface.value, debug.getmetatable(object))
-      for name, field in pairs(defined(surface).fields) do
-        if not field.optional and object[name] == nil then
+      for name, field in pairs(fields_of(surface.definition)) do
+        if not field.opt and object[name] == nil then
           problems[#problems + 1] = ("%s has no '%s'"):format(surface.definition, name)
         end
       end
@@ -206,28 +140,24 @@ describe("an object", function()
     end
   end)
 
-  it("has a class that is defined", function()
-    for name in pairs(real) do assert.is_table(library.types[name], name) end
-  end)
-
   it("with the state of a pool has the fields of its class", function()
     local problems, stats = {}, real["dqlite.Pool"]:stats()
     compare(problems, stats, "pool:stats()", fields_of("dqlite.PoolStats"),
       "dqlite.PoolStats")
-    compare(problems, stats.latency.buckets[1], "a bucket", fields_of("dqlite.PoolBucket"),
-      "dqlite.PoolBucket")
+    compare(problems, stats.latency, "its latency", fields_of("dqlite.PoolLatency"),
+      "dqlite.PoolLatency")
     none(problems)
   end)
 
   it("that is an error has the fields of its class, and one of its kinds", function()
     local errors, problems, given = require "dqlite.error", {}, {}
-    local fields = fields_of("dqlite.Error")
+    local fields = fields_of("dqlite.error")
     for name in pairs(fields) do given[name] = name == "kind" and "sql" or "text" end
     local err = errors.new(given)
     err.index = 1 -- set for errors of calls with several statements
     compare(problems, err, "an error", fields, "dqlite.Error")
     compare(problems, public.upvalue(errors, "KINDS"), "KINDS of lua/dqlite/error.lua",
-      words "dqlite.ErrorKind", "dqlite.ErrorKind")
+      words "ErrorKind", "dqlite.ErrorKind")
     none(problems)
   end)
 end)
@@ -263,7 +193,7 @@ describe("events", function()
       names[event.name] = true
       for field in pairs(event) do fields[field] = true end
     end
-    compare(problems, names, "lua/dqlite/config/events.lua", words "dqlite.EventName",
+    compare(problems, names, "lua/dqlite/config/events.lua", words "EventName",
       "dqlite.EventName")
     compare(problems, fields, "lua/dqlite/config/events.lua", fields_of("dqlite.Event"),
       "dqlite.Event")
@@ -280,7 +210,7 @@ describe("a type of a column", function()
       local fields = { sql = "?", params = { value, types = { name } } }
       assert.is_string(dqlite.wire.encode("QUERY_SQL", fields))
     end
-    compare(problems, values, "the codec", words "dqlite.ColumnType", "dqlite.ColumnType")
+    compare(problems, values, "the codec", words "ColumnType", "dqlite.ColumnType")
     none(problems)
   end)
 end)

@@ -5,9 +5,9 @@
 -- Parameters are given one by one, `conn:fetch(sql, a, b)`, or as one table that the call's options
 -- (@{dqlite.CallOptions}) may follow: a list, `conn:fetch(sql, {a, b, n = 2}, {timeout = 1})`, or
 -- names, `conn:fetch(sql, {name = v})`. `err.index` tells which of several failed.
---
--- `conn.address` is the address of the node, `conn.database` the name of the database.
 -- @classmod dqlite.connection
+-- @tfield string address of the node
+-- @tfield string database its name
 
 local calls = require "dqlite.client.calls"
 local classes = require "dqlite.util.class"
@@ -125,75 +125,84 @@ end
 
 -- ---- one statement ----
 
+--- The result of a statement that changes rows.
+-- @table Outcome
+-- @tfield[opt] int rows_affected for INSERT, REPLACE, UPDATE and DELETE; with RETURNING, how many
+-- rows it has returned
+-- @tfield[opt] int|string last_insert_id for INSERT and REPLACE without RETURNING, if a row got an
+-- id
+
+--- The result of `query`: a list of rows by position, with these fields.
+-- @table Result
+-- @extends Outcome
+-- @tfield {string,...} columns their names
+-- @tfield[opt] {ColumnType,...} types of the first row; nil without a row
+-- @tfield[opt] {{ColumnType,...},...} row_types of each row, with the option `row_types`
+
 --- Runs a statement. If it yields rows, these are dropped.
 -- @function Connection:execute
 -- @tparam string text one statement
--- @param ... parameters
--- @treturn table|nil `rows_affected` for INSERT, REPLACE, UPDATE and DELETE (with RETURNING: how
--- many rows); `last_insert_id` for INSERT and REPLACE without RETURNING, if a row got an id
+-- @param[options=FetchOptions] ... parameters
+-- @treturn Outcome|nil
 -- @treturn dqlite.error|nil the error; `ambiguous` if the statement may have been applied
 
 --- Fetches all rows by column name; of duplicate names the last wins.
 -- @function Connection:fetch
 -- @tparam string text one statement that yields rows
--- @param ... parameters
--- @treturn table|nil list of rows
+-- @param[options=FetchOptions] ... parameters
+-- @treturn {Row,...}|nil
 -- @treturn dqlite.error|nil the error
 
 --- Fetches all rows by position.
 -- @function Connection:fetchall
 -- @tparam string text one statement that yields rows
--- @param ... parameters
--- @treturn table|nil list of lists; NULL is dqlite.null, so none has a hole
+-- @param[options=FetchOptions] ... parameters
+-- @treturn {Array,...}|nil
 -- @treturn dqlite.error|nil the error
 
 --- The same as `fetchall`.
 -- @function Connection:fetch_arrays
 -- @tparam string text one statement that yields rows
--- @param ... parameters
--- @treturn table|nil list of lists
+-- @param[options=FetchOptions] ... parameters
+-- @treturn {Array,...}|nil
 -- @treturn dqlite.error|nil the error
 Connection.fetch_arrays = Connection.fetchall
 
 --- Fetches the first row by column name.
 -- @function Connection:fetchone
 -- @tparam string text one statement that yields rows
--- @param ... parameters
--- @treturn table|nil the row; nil without an error if there is none
+-- @param[options=FetchOptions] ... parameters
+-- @treturn Row|nil the row; nil without an error if there is none
 -- @treturn dqlite.error|nil the error
 
 --- Fetches the first column of the first row.
 -- @function Connection:fetchval
 -- @tparam string text one statement that yields rows
--- @param ... parameters
+-- @param[options=FetchOptions] ... parameters
 -- @return the value; nil for NULL and when there is no row
 -- @treturn dqlite.error|nil the error
 
 --- Fetches the first column of all rows.
 -- @function Connection:fetchcol
 -- @tparam string text one statement that yields rows
--- @param ... parameters
--- @treturn table|nil list of values; NULL is dqlite.null
+-- @param[options=FetchOptions] ... parameters
+-- @treturn {any,...}|nil NULL is dqlite.null
 -- @treturn dqlite.error|nil the error
 
 --- Runs any statement, and returns everything that is known about its result.
 -- @function Connection:query
 -- @tparam string text one statement
--- @param ... parameters; the option `row_types` adds the types of each row
--- @treturn table|nil the rows by position, `columns` (names), `types` (of the
--- first row: "INTEGER", "FLOAT", "TEXT", "BLOB", "NULL", "BOOLEAN", "UNIXTIME" or
--- "ISO8601"; nil without a row) and `row_types`; `rows_affected` and `last_insert_id` as
--- `execute`
+-- @param[options=FetchOptions] ... parameters
+-- @treturn Result|nil
 -- @treturn dqlite.error|nil the error
 
 --- Iterates over rows by name, with only one frame of them in memory. Rows that are left unread
 -- after a `break` are read by the next call, or by close. In a transaction that writes, use `fetch`
 -- instead: the server may hold the write lock until all rows are read.
 -- @tparam string text one statement that yields rows
--- @param ... parameters; options: `arrays` gives rows by position, `reuse` one
--- table for all rows. `timeout` is for each frame
--- @treturn function iterator. Failures raise their error, also the first one. Another call on the
--- connection ends the iterator
+-- @param[options=RowsOptions] ... parameters
+-- @treturn[nodiscard] fun():Row iterator. Failures raise their error, also the first one. Another
+-- call on the connection ends the iterator
 -- @treturn {string,...}|nil the names of the columns, with the option `arrays`
 function Connection:rows(text, ...)
   return rows.open(state_of(self), text, ...)
@@ -201,7 +210,7 @@ end
 
 --- Prepares SELECT, VALUES, WITH, INSERT, REPLACE, UPDATE or DELETE.
 -- @tparam string text one statement
--- @treturn dqlite.statement|nil the calls above without the text, `nparams` and `close`
+-- @treturn[nodiscard] dqlite.statement|nil the calls above without the text, `nparams` and `close`
 -- @treturn dqlite.error|nil the error
 function Connection:prepare(text)
   return statement.prepare(state_of(self), text)
@@ -213,9 +222,9 @@ end
 -- transaction of its own or a savepoint of the open one. A plain INSERT inserts many rows at a
 -- time, if that has the same effect.
 -- @tparam string text one statement
--- @tparam table|function list sets (tables), or an iterator that returns them
--- @tparam[opt] table opts options; `timeout` is for the whole call
--- @treturn table|nil `rows_affected`, of all of them
+-- @tparam {Parameters,...}|fun():Parameters? list sets, or an iterator that returns them
+-- @tparam[opt] CallOptions opts `timeout` is for the whole call
+-- @treturn Outcome|nil `rows_affected`, of all of them
 -- @treturn dqlite.error|nil the error; `index` is the number of the set
 function Connection:executemany(text, list, opts)
   return executemany.execute(state_of(self), text, list, opts)
@@ -224,9 +233,10 @@ end
 --- Sends statements without waiting for each other's answers. They do not form a transaction.
 -- Inside of one, writes that could end it are sent one by one, up to the first failure. A statement
 -- that meets a lock fails at once with "busy".
--- @tparam table list entries `{ sql, params... }`; `n` counts trailing nils
--- @tparam[opt] table opts options; `arrays` gives rows by position
--- @treturn table|nil for each entry what fetch or execute would return, or `{ error = err }`
+-- @tparam {PipelineEntry,...} list entries `{ sql, params... }`; `n` counts trailing nils
+-- @tparam[opt] PipelineOptions opts
+-- @treturn {PipelineAnswer,...}|nil for each entry what fetch or execute would return, or
+-- `{ error = err }`
 -- @treturn dqlite.error|nil the error if nothing was sent; `index` is the number of the entry
 function Connection:pipeline(list, opts)
   return pipeline.run(state_of(self), list, opts)
@@ -235,8 +245,8 @@ end
 --- Runs a text of several statements, up to the first failure. If the script has opened a
 -- transaction by then, it is rolled back.
 -- @tparam string text statements
--- @tparam[opt] table opts options; `timeout` is for the whole script
--- @treturn number|nil how many statements there were
+-- @tparam[opt] CallOptions opts `timeout` is for the whole script
+-- @treturn int|nil how many statements there were
 -- @treturn dqlite.error|nil the error; `index` and `sql` identify the statement
 function Connection:script(text, opts)
   return script.run(state_of(self), text, opts)
@@ -244,20 +254,30 @@ end
 
 -- ---- transactions ----
 
+--- The mode of a transaction.
+--
+-- * "immediate": takes the write lock at once
+-- * "deferred": takes it at the first write
+-- * "exclusive": BEGIN EXCLUSIVE
+-- * "read": writes are refused
+-- @table TransactionMode
+
 --- Runs a function in a transaction; nested, in a savepoint.
--- @tparam function fn called with the connection. The transaction is rolled back if the function
--- raises an error (which is raised again) or returns nil and an error (which are returned), and if
--- a call in it has failed outside of a nested transaction (its error is returned)
--- @tparam[opt] table opts `mode`: "immediate", "deferred", "exclusive", "read";
--- `on_error` = "commit" keeps what did not fail
--- @return what `fn` returns, true if that is nothing; or nil and the error
+-- @tparam fun(conn:dqlite.connection):T fn called with the connection. The transaction is rolled
+-- back if the function raises an error (which is raised again) or returns nil and an error (which
+-- are returned), and if a call in it has failed outside of a nested transaction (its error is
+-- returned)
+-- @tparam[opt] TransactionOptions opts
+-- @tparam[opt="immediate"] TransactionMode opts.mode
+-- @tparam[opt="rollback"] "rollback"|"commit" opts.on_error "commit" keeps what did not fail
+-- @treturn T|nil what `fn` returns, true if that is nothing; or nil and the error
 function Connection:transaction(fn, opts)
   return transaction.run(state_of(self), fn, opts)
 end
 
 --- Begins a transaction. Unlike `transaction`, its handle commits what did not
 -- fail, unless a failure has ended the transaction as a whole.
--- @tparam[opt] string mode as for transaction
+-- @tparam[opt="immediate"] TransactionMode mode
 -- @treturn dqlite.transaction|nil a handle: `commit`, `rollback`
 -- @treturn dqlite.error|nil the error
 function Connection:begin(mode)
@@ -300,15 +320,21 @@ end
 --- Returns an object with the same calls, which raise their errors with the line of the caller,
 -- instead of returning them. So do those of the connection that `transaction` calls its function
 -- with. What they raise is a text: `dqlite.error_behind` returns the error.
--- @treturn table
+-- @treturn Strict
 function Connection:strict()
   return strict.new(self)
 end
 
+--- The features of a server.
+-- @table Features
+-- @tfield bool params_32bit a statement can have more than 255 parameters
+-- @tfield bool statement_tail PREPARE tells where the first statement of a text ends
+-- @tfield bool returning RETURNING works outside of a transaction, too
+-- @tfield[opt] bool typed_null NULL in BOOLEAN and date columns arrives as NULL; missing if another
+-- connection holds the lock that this test needs
+
 --- Asks the server which features it has. The answer is remembered.
--- @treturn table|nil `params_32bit` (more than 255 parameters), `statement_tail`, `returning`
--- (outside of a transaction), `typed_null` (NULL in BOOLEAN and date columns arrives as NULL;
--- missing if another connection holds the lock that this test needs)
+-- @treturn Features|nil
 -- @treturn dqlite.error|nil the error
 function Connection:features()
   return server_features.all(state_of(self))
@@ -415,8 +441,7 @@ end
 -- and options. The object cannot be used any more. Its statements are closed. An open transaction
 -- is rolled back, which is an error.
 -- @tparam[opt=60] number idle seconds after which unused connections are closed; 0: never
--- @tparam[opt=30] number size how many unused connections are kept, unless the option `pool_size`
--- says so
+-- @tparam[opt=30] int size how many unused connections are kept, unless `pool_size` says so
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error
 function Connection:set_keepalive(idle, size)
@@ -425,7 +450,7 @@ function Connection:set_keepalive(idle, size)
 end
 
 --- Under nginx: returns how often the connection was used before, 0 for a new one.
--- @treturn number|nil
+-- @treturn int|nil
 -- @treturn dqlite.error|nil the error of a connection that has ended
 function Connection:get_reused_times()
   local conn = state_of(self)
@@ -452,7 +477,7 @@ local function host_of(conn, name)
 end
 
 --- Returns the descriptor of the connection, to be polled.
--- @treturn number|nil nil if the connection has ended. Raises if there is no descriptor, as under
+-- @treturn int|nil nil if the connection has ended. Raises if there is no descriptor, as under
 -- nginx
 function Connection:pollfd()
   local stream = stream_of(state_of(self))
@@ -464,7 +489,7 @@ function Connection:pollfd()
 end
 
 --- On the loop of a host (dqlite.host): returns what to poll the descriptor for.
--- @treturn string|nil "r", "w" or "rw"; nil if no call waits for it
+-- @treturn "r"|"w"|"rw"|nil nil if no call waits for it
 function Connection:events()
   local conn = state_of(self)
   host_of(conn, "events")

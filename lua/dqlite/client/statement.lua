@@ -1,11 +1,10 @@
 --- A statement that the server has prepared, by `conn:prepare`: the helpers of a
 -- connection without the text.
 --
--- `statement.nparams` is how many parameters it takes.
---
 -- One with `SELECT *` or `RETURNING *` is sent as text each time, since a server may answer it with
 -- the column names from before a change of the table: name the columns.
 -- @classmod dqlite.statement
+-- @tfield int nparams how many parameters it takes
 
 local calls = require "dqlite.client.calls"
 local classes = require "dqlite.util.class"
@@ -90,44 +89,44 @@ end
 
 --- Runs it. See `conn:execute`.
 -- @function Statement:execute
--- @param ... parameters
--- @treturn table|nil `rows_affected`, `last_insert_id`
+-- @param[options=FetchOptions] ... parameters
+-- @treturn Outcome|nil
 -- @treturn dqlite.error|nil the error
 
 --- Fetches all rows by column name. See `conn:fetch`.
 -- @function Statement:fetch
--- @param ... parameters
--- @treturn table|nil list of rows
+-- @param[options=FetchOptions] ... parameters
+-- @treturn {Row,...}|nil
 -- @treturn dqlite.error|nil the error
 
 --- Fetches all rows by position. See `conn:fetchall`.
 -- @function Statement:fetchall
--- @param ... parameters
--- @treturn table|nil list of lists
+-- @param[options=FetchOptions] ... parameters
+-- @treturn {Array,...}|nil
 -- @treturn dqlite.error|nil the error
 
 --- Fetches the first row by column name. See `conn:fetchone`.
 -- @function Statement:fetchone
--- @param ... parameters
--- @treturn table|nil the row; nil without an error if there is none
+-- @param[options=FetchOptions] ... parameters
+-- @treturn Row|nil the row; nil without an error if there is none
 -- @treturn dqlite.error|nil the error
 
 --- Fetches the first column of the first row. See `conn:fetchval`.
 -- @function Statement:fetchval
--- @param ... parameters
+-- @param[options=FetchOptions] ... parameters
 -- @return the value; nil for NULL and when there is no row
 -- @treturn dqlite.error|nil the error
 
 --- Fetches the first column of all rows. See `conn:fetchcol`.
 -- @function Statement:fetchcol
--- @param ... parameters
--- @treturn table|nil list of values
+-- @param[options=FetchOptions] ... parameters
+-- @treturn {any,...}|nil
 -- @treturn dqlite.error|nil the error
 
 --- Runs it, and returns everything that is known about its result. See `conn:query`.
 -- @function Statement:query
--- @param ... parameters
--- @treturn table|nil rows by position, `columns`, `types`, `rows_affected`, `last_insert_id`
+-- @param[options=FetchOptions] ... parameters
+-- @treturn Result|nil
 -- @treturn dqlite.error|nil the error
 
 for _, name in ipairs(calls.NAMES) do
@@ -144,23 +143,24 @@ end
 
 --- The same as `fetchall`.
 -- @function Statement:fetch_arrays
--- @param ... parameters
--- @treturn table|nil list of lists
+-- @param[options=FetchOptions] ... parameters
+-- @treturn {Array,...}|nil
 -- @treturn dqlite.error|nil the error
 Statement.fetch_arrays = Statement.fetchall
 
 --- Iterates over rows, with only one frame of them in memory. See `conn:rows`.
--- @param ... parameters
--- @treturn function iterator. Failures raise their error
+-- @param[options=RowsOptions] ... parameters
+-- @treturn[nodiscard] fun():Row iterator. Failures raise their error
+-- @treturn {string,...}|nil the names of the columns, with the option `arrays`
 function Statement:rows(...)
   local conn, what = parts_of(self)
   return rows.open(conn, what, ...)
 end
 
 --- Runs it for each set of parameters, all or nothing. See `conn:executemany`.
--- @tparam table|function list sets (tables), or an iterator that returns them
--- @tparam[opt] table opts options
--- @treturn table|nil `rows_affected`, of all of them
+-- @tparam {Parameters,...}|fun():Parameters? list sets, or an iterator that returns them
+-- @tparam[opt] CallOptions opts
+-- @treturn Outcome|nil `rows_affected`, of all of them
 -- @treturn dqlite.error|nil the error; `index` is the number of the set
 function Statement:executemany(list, opts)
   local conn, what = parts_of(self)

@@ -2,11 +2,36 @@
 -- All connections that are made through it share what it has learned about the nodes.
 --
 -- Each administrative call makes a connection of its own and takes at most the cluster's `timeout`.
--- Wrong arguments raise an error before anything is sent. Node ids are decimal strings, since they
--- use all 64 bits; integers are accepted.
---
--- `cluster.refresh_error` is the error of the last write to the store (see the option `refresh`).
+-- Wrong arguments raise an error before anything is sent.
 -- @classmod dqlite.cluster
+-- @tfield[opt] dqlite.error refresh_error of the last write to the store (see the option `refresh`)
+
+--- The id of a node: a decimal string, since it uses all 64 bits. Integers are accepted.
+-- @table NodeId
+-- @is string|int
+
+--- The role of a node in its cluster.
+--
+-- * "voter": counts for the majority, and can lead
+-- * "standby": has a copy of the data, but does not vote
+-- * "spare": has no data
+-- @table Role
+
+--- A node of a cluster.
+-- @table Member
+-- @tfield[opt] string id decimal; nil if it is not known
+-- @tfield string address
+-- @tfield[opt] Role role
+
+--- The leader of a cluster.
+-- @table Leader
+-- @tfield string id decimal
+-- @tfield string address
+
+--- The failure domain and the weight of a node.
+-- @table Description
+-- @tfield int|string failure_domain
+-- @tfield int|string weight
 
 local admin = require "dqlite.cluster.admin"
 local classes = require "dqlite.util.class"
@@ -345,8 +370,8 @@ local function connect_kept(where, settings, opts)
 end
 
 --- Connects to the leader.
--- @tparam[opt] dqlite.ConnectOptions opts override those of the cluster
--- @treturn dqlite.connection|nil
+-- @tparam[opt] ConnectOptions opts override those of the cluster
+-- @treturn[nodiscard] dqlite.connection|nil
 -- @treturn dqlite.error|nil the error; the message of "no_leader" says what each node answered and
 -- whether a quorum is missing
 function Cluster:connect(opts)
@@ -363,9 +388,8 @@ local function for_workers(given, loop)
 end
 
 --- Makes a pool of connections to the leader.
--- @tparam[opt] dqlite.PoolOptions opts its own; options of connections override those of the
--- cluster
--- @treturn dqlite.pool|nil
+-- @tparam[opt] ClusterPoolOptions opts options of connections override those of the cluster
+-- @treturn[nodiscard] dqlite.pool|nil
 -- @treturn dqlite.error|nil the error of the first connections (`min_size`)
 function Cluster:pool(opts)
   local for_connections, own = of_pool.split(opts)
@@ -429,35 +453,37 @@ end
 
 --- Returns the leader.
 -- @function Cluster:leader
--- @treturn table|nil id (a decimal string), address
+-- @treturn Leader|nil
 -- @treturn dqlite.error|nil the error
 
 --- Returns the nodes, as the leader lists them.
 -- @function Cluster:nodes
--- @treturn table|nil list of id, address, role
+-- @treturn {Member,...}|nil
 -- @treturn dqlite.error|nil the error
 
 --- Returns an object that asks one node directly, whether it leads or not.
 -- @function Cluster:node
 -- @tparam string address
--- @treturn dqlite.cluster.node
+-- @treturn dqlite.view
 
 --- Returns the failure domain and the weight of a node.
 -- @function Cluster:describe
 -- @tparam[opt] string address of the node; default: the leader
--- @treturn table|nil failure_domain, weight
+-- @treturn Description|nil
 -- @treturn dqlite.error|nil the error
 
---- Copies a database.
+--- Options of `dump`.
+-- @table DumpOptions
+-- @extends ViewDumpOptions
+-- @tfield[opt] string address the node to ask; default: the leader
+
+--- Copies a database. The `timeout` of the cluster begins anew whenever a part arrives.
 -- @function Cluster:dump
 -- @tparam string database
--- @tparam[opt] table opts `address`: the node to ask, by default the leader; `to`: a directory in
--- which the copy becomes one file with the name of the database, in place of an older copy;
--- `max_size` in bytes: without `to`, 256 MiB by default. The `timeout` of the cluster begins anew
--- whenever a part arrives
--- @treturn table|nil the database file and its log, as strings by name; with `to`, the size of the
--- file in bytes by its name. Without `to`, a server with 1.11.1 returns two empty files if there is
--- no such database
+-- @tparam[opt] DumpOptions opts
+-- @treturn {[string]=string|int}|nil the database file and its log, as strings by name; with `to`,
+-- the size of the file in bytes by its name. Without `to`, a server with 1.11.1 returns two empty
+-- files if there is no such database
 -- @treturn dqlite.error|nil the error
 
 --- Writes an SQLite file into a database that does not exist yet, or is empty: what `dump` has
@@ -471,10 +497,12 @@ end
 -- Needs the rock lua-dqlite-node, which has SQLite.
 -- @tparam string database
 -- @tparam string|table files the name of the file, or what `dump` has returned without `to`
--- @tparam[opt] table opts `replace`: removes what the database has, in the first transaction;
--- `timeout`: seconds for each statement; `progress`: a function that is called after each
--- transaction, with the bytes that were copied so far, the size of the file, and for how many
--- seconds other writers will have to wait while the largest index is made
+-- @tparam[opt] RestoreOptions opts
+-- @tparam[opt=false] bool opts.replace remove what the database has, in the first transaction
+-- @tparam[opt] number opts.timeout seconds for each statement; default: that of the cluster
+-- @tparam[opt] fun(copied:int,size:int,longest:number) opts.progress called after each transaction,
+-- with the bytes that were copied so far, the size of the file, and for how many seconds other
+-- writers will have to wait while the largest index is made
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error
 function Cluster:restore(database, files, opts)
@@ -486,7 +514,10 @@ end
 -- `timeout`; if it does not, for example because it was started with another id, it is removed
 -- again.
 -- @function Cluster:add
--- @tparam table node id, address (where the other nodes reach it), role ("spare")
+-- @tparam NewMember node
+-- @tparam NodeId node.id
+-- @tparam string node.address where the other nodes reach it
+-- @tparam[opt="spare"] Role node.role
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error: "exists" if the node is a member already; `ambiguous` if the
 -- answer was lost
@@ -495,27 +526,27 @@ end
 -- leadership first), or if the cluster would have no quorum without this voter. A spare that is to
 -- be a voter becomes a standby first, and stays one if it cannot follow the leader.
 -- @function Cluster:assign
--- @tparam string|number id
--- @tparam string role "voter", "standby" or "spare"
+-- @tparam NodeId id
+-- @tparam Role role
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error
 
 --- Removes a node. It is an error if the node leads (transfer the leadership first), or if the
 -- cluster would have no quorum without this voter.
 -- @function Cluster:remove
--- @tparam string|number id
+-- @tparam NodeId id
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error
 
 --- Makes a voter the leader. Does nothing if the node leads already.
 -- @function Cluster:transfer
--- @tparam string|number id
+-- @tparam NodeId id
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error
 
 --- Sets a node's weight, which it forgets when it stops.
 -- @function Cluster:set_weight
--- @tparam number weight a whole number
+-- @tparam int weight a whole number
 -- @tparam[opt] string address of the node; default: the leader
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error
@@ -528,15 +559,31 @@ for _, name in ipairs { "leader", "nodes", "node", "describe", "dump", "add", "a
   end
 end
 
+--- The health of a cluster.
+-- @table Health
+-- @tfield int voters
+-- @tfield int answering how many of them answer
+-- @tfield bool quorum are these enough?
+-- @tfield[opt] string leader its address; nil if no node says that it leads
+-- @tfield {NodeHealth,...} nodes
+
+--- The health of a node.
+-- @table NodeHealth
+-- @extends Member
+-- @tfield bool answers
+-- @tfield bool waits it has no data, and waits for the others
+-- @tfield[opt] string leader the address of the leader that it names
+-- @tfield[opt] number seconds how long its answer took
+-- @tfield[opt] bool guarded is it protected from harmful clients?
+-- @tfield[opt] int|string failure_domain
+-- @tfield[opt] int|string weight
+-- @tfield[opt] dqlite.error error
+-- @tfield[opt] {subject=string,expires=int} certificate with TLS, except in nginx: the one that
+-- expires first, the node's or its authority's. `expires` is in seconds since 1970
+
 --- Checks the health of the cluster: asks all known nodes at once. Only members count as voters,
 -- whatever other addresses were given.
--- @treturn table `voters`; `answering` (how many of them answer); `quorum` (are these enough?);
--- `leader` (its address; nil if no node says that it leads); `nodes`: a list of address, id, role,
--- `answers`, `waits` (it has no data, and waits for the others), `leader` (that the node names),
--- `seconds` (that its answer took), `guarded` (is it protected from harmful clients?),
--- failure_domain, weight, `error`, and with TLS, except in nginx, `certificate`: the `subject` of
--- the one that expires first, the node's or its authority's, and when it `expires`, in seconds
--- since 1970
+-- @treturn Health|nil
 -- @treturn dqlite.error|nil the error of a store that cannot be read, or that is empty
 function Cluster:health()
   self:bind(self.settings)

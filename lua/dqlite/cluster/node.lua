@@ -1,8 +1,7 @@
 --- One node, from `cluster:node(address)`. It is asked directly, whether it leads or not. Each call
 -- makes a connection of its own, without a database.
---
--- `view.address` is the address of the node.
 -- @classmod dqlite.view
+-- @tfield string address of the node
 
 local channels = require "dqlite.protocol.channel"
 local checks = require "dqlite.cluster.admin_checks"
@@ -62,7 +61,7 @@ local function call(self, request, ...)
 end
 
 --- Returns the leader that the node knows. Only voters know the leader.
--- @treturn table|nil id, address
+-- @treturn Leader|nil
 -- @treturn dqlite.error|nil the error; "no_leader" if it knows none
 function View:leader()
   return call(self, requests.leader)
@@ -70,21 +69,21 @@ end
 
 --- Returns the nodes of the cluster as this node lists them. A follower's list may be out of date.
 -- It is empty if the node has not joined a cluster.
--- @treturn table|nil list of id, address, role
+-- @treturn {Member,...}|nil
 -- @treturn dqlite.error|nil the error
 function View:nodes()
   return call(self, requests.nodes)
 end
 
 --- Returns the node's failure domain and weight.
--- @treturn table|nil failure_domain, weight
+-- @treturn Description|nil
 -- @treturn dqlite.error|nil the error
 function View:describe()
   return call(self, requests.describe)
 end
 
 --- Sets the node's weight, which it forgets when it stops.
--- @tparam number weight a whole number
+-- @tparam int weight a whole number
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error
 function View:set_weight(weight)
@@ -93,8 +92,11 @@ end
 
 --- Copies a database as the node has it. See `cluster:dump`.
 -- @tparam string database
--- @tparam[opt] table opts `to` (a directory), `max_size` (in bytes)
--- @treturn table|nil the files as strings by name; with `to`, the size of the one file
+-- @tparam[opt] ViewDumpOptions opts
+-- @tparam[opt] string opts.to a directory in which the copy becomes one file with the name of the
+-- database, in place of an older copy
+-- @tparam[opt] int opts.max_size in bytes; without `to`, 256 MiB by default
+-- @treturn {[string]=string|int}|nil the files by name; with `to`, the size of the one file
 -- @treturn dqlite.error|nil the error
 function View:dump(database, opts)
   local size, path = checks.dump(database, opts)

@@ -1,7 +1,6 @@
 --- A function that runs concurrently with its caller, started by @{dqlite.spawn}.
---
--- After a failure, `task.traceback` has the error and where it was raised.
 -- @classmod dqlite.task
+-- @tfield[opt] string traceback after a failure: the error, and where it was raised
 
 local classes = require "dqlite.util.class"
 local errors = require "dqlite.error"
@@ -75,7 +74,7 @@ function tasks.spawn(fn, ...)
 end
 
 --- Waits for the end of the task. Returns at once if it has ended.
--- @return what its function returned; raises what that raised
+-- @return ... what its function returned; raises what that raised
 function Task:wait()
   if self.ok ~= nil then return outcome(self) end
   if self.thread and self.thread == loops.running() then

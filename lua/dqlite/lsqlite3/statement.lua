@@ -63,9 +63,9 @@ local function check_number(self, number)
 end
 
 --- Sets a parameter. A string with a NUL is sent as a blob.
--- @tparam number number from 1
--- @param value
--- @treturn number code
+-- @tparam int number from 1
+-- @tparam Parameter value
+-- @treturn int code
 function Statement:bind(number, value)
   check_number(self, number)
   local kind = type(value)
@@ -82,16 +82,16 @@ function Statement:bind(number, value)
 end
 
 --- Sets a parameter to a blob.
--- @tparam number number
+-- @tparam int number
 -- @tparam string value
--- @treturn number code
+-- @treturn int code
 function Statement:bind_blob(number, value)
   return self:bind(number, dqlite.blob(value))
 end
 
 --- Sets all parameters.
--- @param ... as many as there are
--- @treturn number code
+-- @tparam Parameter ... as many as there are
+-- @treturn int code
 function Statement:bind_values(...)
   check(self)
   local given, wanted = select("#", ...), self.info.params
@@ -105,8 +105,8 @@ end
 
 --- Sets all parameters: `:id` and `$id` by name, `?` by number, `@id` by number or name. Values
 -- that the table lacks are NULL.
--- @tparam table values
--- @treturn number code
+-- @tparam Parameters values
+-- @treturn int code
 function Statement:bind_names(values)
   check(self)
   for i = 1, self.info.params do
@@ -119,14 +119,14 @@ function Statement:bind_names(values)
 end
 
 --- Returns the number of parameters.
--- @treturn number
+-- @treturn int
 function Statement:bind_parameter_count()
   check(self)
   return self.info.params
 end
 
 --- Returns the name of a parameter, such as ":id".
--- @tparam number number
+-- @tparam int number
 -- @treturn string|nil
 function Statement:bind_parameter_name(number)
   check_number(self, number)
@@ -145,7 +145,7 @@ local function begin(self)
 end
 
 --- Goes to the next row.
--- @treturn number ROW, DONE, or the code of an error
+-- @treturn int ROW, DONE, or the code of an error
 function Statement:step()
   local code = self.result and self.at > 0 and ROW or begin(self)
   if code ~= ROW then return code end
@@ -187,72 +187,76 @@ local function by_name(self, list)
 end
 
 --- Returns a value of the row.
--- @tparam number column from 0
+-- @tparam int column from 0
+-- @return the value
 function Statement:get_value(column)
   return at(self, row_of(self), column)
 end
 
 --- Returns the values of the row.
--- @treturn table
+-- @treturn {any,...}
 function Statement:get_values()
   return { self:get_uvalues() }
 end
 
 --- Returns the same one by one.
+-- @return ...
 function Statement:get_uvalues()
   return unpack(row_of(self), 1, #self.names)
 end
 
 --- Returns the same by column name.
--- @treturn table
+-- @treturn {[string]=any}
 function Statement:get_named_values()
   return by_name(self, row_of(self))
 end
 
 --- Returns the name of a column.
--- @tparam number column from 0
--- @treturn string
+-- @tparam int column from 0
+-- @treturn string|nil
 function Statement:get_name(column)
   return at(self, described(self).names, column)
 end
 
 --- Returns the names of the columns.
--- @treturn table
+-- @treturn {string,...}
 function Statement:get_names()
   return { self:get_unames() }
 end
 
 --- Returns the same one by one.
+-- @treturn string ...
 function Statement:get_unames()
   return unpack(described(self).names)
 end
 
 --- Returns the type of a column: that of its value in the first row.
--- @tparam number column from 0
--- @treturn string|nil nil if there is no row
+-- @tparam int column from 0
+-- @treturn ColumnType|nil nil if there is no row
 function Statement:get_type(column)
   return at(self, described(self).types, column)
 end
 
 --- Returns the types of the columns.
--- @treturn table
+-- @treturn {ColumnType,...}
 function Statement:get_types()
   return { self:get_utypes() }
 end
 
 --- Returns the same one by one.
+-- @treturn ColumnType ...
 function Statement:get_utypes()
   return unpack(described(self).types)
 end
 
 --- Returns the same by column name.
--- @treturn table
+-- @treturn {[string]=ColumnType}
 function Statement:get_named_types()
   return by_name(self, described(self).types)
 end
 
 --- Returns the number of columns.
--- @treturn number
+-- @treturn int
 function Statement:columns()
   return #described(self).names
 end
@@ -274,17 +278,17 @@ Statement.type = Statement.get_named_types
 
 --- Iterates over the rows that are left, by column name. An error is raised with SQLite's text.
 -- @function Statement:nrows
--- @treturn function
+-- @treturn fun():Row?
 -- @treturn dqlite.lsqlite3.statement
 
 --- Iterates over them by position.
 -- @function Statement:rows
--- @treturn function
+-- @treturn fun():Array?
 -- @treturn dqlite.lsqlite3.statement
 
 --- Iterates over them, and returns their values one by one.
 -- @function Statement:urows
--- @treturn function
+-- @treturn fun():...
 -- @treturn dqlite.lsqlite3.statement
 
 for name, values_of in pairs { nrows = Statement.get_named_values, rows = row_of,
@@ -301,14 +305,14 @@ for name, values_of in pairs { nrows = Statement.get_named_values, rows = row_of
 end
 
 --- See Database:last_insert_rowid.
--- @treturn number
+-- @treturn int
 function Statement:last_insert_rowid()
   check(self)
   return self.db:last_insert_rowid()
 end
 
 --- Makes the next step run the statement again.
--- @treturn number code of the last step if that has failed, otherwise OK
+-- @treturn int code of the last step if that has failed, otherwise OK
 function Statement:reset()
   local outcome = self.outcome
   self.outcome, self.result = false, false
@@ -322,7 +326,7 @@ function Statement:isopen()
 end
 
 --- Closes the statement.
--- @treturn number code as of `reset`
+-- @treturn int code as of `reset`
 function Statement:finalize()
   local code = self:reset()
   self.db = false

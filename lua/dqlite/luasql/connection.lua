@@ -64,12 +64,12 @@ end
 --- Runs a statement.
 -- @tparam string text one statement. LuaSQL ignores what follows the first statement; here it is an
 -- error
--- @param ... parameters, which LuaSQL does not have: one by one, or one table, which a table of
--- options may follow. For a statement without parameters, these arguments are ignored unless the
--- first is a table
--- @treturn table|number|nil a cursor if the statement has columns (SELECT, even without rows,
--- RETURNING, EXPLAIN, a PRAGMA that returns a value); otherwise the number of changed rows, which
--- is an integer on Lua 5.3 and 5.4, and a float in LuaSQL
+-- @tparam Parameter|Parameters|FetchOptions ... parameters, which LuaSQL does not have: one by one,
+-- or one table, which a table of options may follow. For a statement without parameters, these
+-- arguments are ignored unless the first is a table
+-- @treturn dqlite.luasql.cursor|any a cursor if the statement has columns (SELECT, even without
+-- rows, RETURNING, EXPLAIN, a PRAGMA that returns a value); otherwise the number of changed rows,
+-- which is an integer on Lua 5.3 and 5.4, and a float in LuaSQL
 -- @treturn string|nil "LuaSQL: " and what is wrong
 -- @treturn dqlite.error|nil the error; `ambiguous` if the statement may have been applied
 function Connection:execute(text, ...)
@@ -95,7 +95,7 @@ function Connection:escape(text)
 end
 
 --- Returns the rowid of the last row that this connection has inserted.
--- @treturn number|string|nil 0 if it has inserted none; a string on LuaJIT, 5.1 and 5.2 if a number
+-- @treturn int|string|nil 0 if it has inserted none; a string on LuaJIT, 5.1 and 5.2 if a number
 -- cannot hold it
 -- @treturn string|nil "LuaSQL: " and what is wrong. This can fail because the server is asked,
 -- unless the last change was an INSERT or REPLACE of this connection
@@ -124,7 +124,7 @@ end
 
 --- Commits the transaction, even if an SQL statement BEGIN has begun it. With autocommit off, the
 -- next statement begins another one.
--- @treturn boolean|nil true
+-- @treturn true|nil
 -- @treturn string|nil "LuaSQL: " and what is wrong: no transaction is open, or the server has ended
 -- it by itself (INSERT OR ROLLBACK). In the second case, the statements after that were not run;
 -- SQLite runs them outside of the transaction
@@ -135,7 +135,9 @@ function Connection:commit()
 end
 
 --- Rolls back the transaction; otherwise like `commit`.
--- @return as commit
+-- @treturn true|nil
+-- @treturn string|nil as for `commit`
+-- @treturn dqlite.error|nil the error
 function Connection:rollback()
   object.check(Connection, self, "rollback")
   return finish(self, "rollback")
@@ -144,7 +146,7 @@ end
 --- Turns autocommit on (the default) or off. Turning it on rolls back an open transaction, as in
 -- LuaSQL.
 -- @tparam boolean on
--- @treturn boolean|nil true, even if autocommit is off already, for which LuaSQL raises
+-- @treturn true|nil true, even if autocommit is off already, for which LuaSQL raises
 -- @treturn string|nil "LuaSQL: " and what is wrong
 -- @treturn dqlite.error|nil the error
 function Connection:setautocommit(on)

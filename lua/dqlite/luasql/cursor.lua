@@ -87,11 +87,11 @@ end
 
 --- Fetches the next row. After the last row the cursor closes itself, and a further fetch raises.
 -- @tparam[opt] table into the table that gets the values
--- @tparam[opt] string modes "n": by position (the default); "a": by column name, where the last of
--- several columns with one name wins; "an": both
--- @return the values of the row, or `into`; nil if there is no more row. NULL is nil, or the value
--- of the option `null`. Other values are those of dqlite.connect, except that a BOOLEAN is 1 or 0.
--- On LuaJIT, 5.1 and 5.2, integers beyond 2^53 are strings, unless the option `int64` says
+-- @tparam[opt="n"] "n"|"a"|"an" modes by position, by column name, or both. Of several columns with
+-- one name the last wins
+-- @return ... the values of the row, or `into`; nil if there is no more row. NULL is nil, or the
+-- value of the option `null`. Other values are those of dqlite.connect, except that a BOOLEAN is 1
+-- or 0. On LuaJIT, 5.1 and 5.2, integers beyond 2^53 are strings, unless the option `int64` says
 -- otherwise
 function Cursor:fetch(into, modes)
   object.check(Cursor, self, "fetch")
@@ -115,8 +115,7 @@ end
 
 --- Returns the types of the values in the first row. LuaSQL's driver for SQLite returns the
 -- declared types of the columns, which dqlite's servers do not send.
--- @treturn {string,...} "INTEGER", "FLOAT", "TEXT", "BLOB", "NULL", "BOOLEAN", "ISO8601",
--- "UNIXTIME"; all are "NULL" if there is no row
+-- @treturn {ColumnType,...} all are "NULL" if there is no row
 function Cursor:getcoltypes()
   object.check(Cursor, self, "getcoltypes")
   if self.types then return self.types end
@@ -127,7 +126,7 @@ end
 
 --- Returns the number of rows, as LuaSQL's drivers for MySQL and PostgreSQL do. The driver for
 -- SQLite has no such method.
--- @treturn number
+-- @treturn int
 function Cursor:numrows()
   object.check(Cursor, self, "numrows")
   return self.count

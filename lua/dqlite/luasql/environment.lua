@@ -63,13 +63,13 @@ function environment.new(where, opts)
 end
 
 --- Connects to the leader.
--- @tparam string|table source nodes and database: "10.0.0.1:9001",
+-- @tparam Where source nodes and database: "10.0.0.1:9001",
 -- "10.0.0.1:9001,10.0.0.2:9001/inventory" (several nodes, any of which may be down; without a name
 -- the database is "default"), "[::1]:9001/inventory", "/path/to/socket"; or a list, a store or a
 -- cluster, as for dqlite.connect. If the environment has the nodes, only the name of the database
--- @param ... LuaSQL's user name and password, which are ignored; and, in any place, a table of
--- options of dqlite.connect, which LuaSQL does not have
--- @treturn dqlite.luasql.connection|nil
+-- @tparam string|ClusterOptions ... LuaSQL's user name and password, which are ignored; and, in any
+-- place, a table of options of dqlite.connect, which LuaSQL does not have
+-- @treturn[nodiscard] dqlite.luasql.connection|nil
 -- @treturn string|nil "LuaSQL: " and what is wrong
 -- @treturn dqlite.error|nil the error, as of dqlite.connect
 function Environment:connect(source, ...)

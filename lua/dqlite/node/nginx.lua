@@ -106,10 +106,9 @@ end
 -- to 60 ms with little data, for a second with 1000 writes in the log. A lower threshold of
 -- `snapshot` shortens this. The error log says at level "notice" when the node waits and when it
 -- serves, and at level "error" why it cannot start.
--- @tparam table opts the options of @{dqlite.node.new}; `address` needs a host and a port
--- @treturn[1] boolean true, also while it waits
--- @treturn[2] nil
--- @treturn[2] dqlite.error the error, which is also logged
+-- @tparam dqlite.node.Options opts `address` needs a host and a port
+-- @treturn true|nil true even if the node has to wait before it starts
+-- @treturn dqlite.error|nil the error, which is also logged
 function nginx.start(opts)
   check_phase()
   if ngx.worker.id() ~= FIRST then return true end
@@ -123,9 +122,8 @@ end
 
 --- Stops the node, or the attempts to start it. Call it in exit_worker_by_lua. Does nothing in a
 -- worker without a node. (Without this call, the node stops later, when the worker closes Lua.)
--- @treturn[1] boolean true
--- @treturn[2] nil
--- @treturn[2] dqlite.error the error, which is also logged; the node is stopped all the same
+-- @treturn true|nil
+-- @treturn dqlite.error|nil the error, which is also logged; the node is stopped all the same
 function nginx.stop()
   local self = own
   own = nil
@@ -140,8 +138,8 @@ function nginx.stop()
 end
 
 --- Returns the state of this worker's node.
--- @treturn string|nil "waiting", "running" or "failed"; nil in the other workers, and in requests
--- with `lua_code_cache off`, which cannot see the node
+-- @treturn "waiting"|"running"|"failed"|nil nil in the other workers, and in requests with
+-- `lua_code_cache off`, which cannot see the node
 -- @treturn dqlite.error|nil why it waits or has failed
 function nginx.status()
   if not own then return nil end

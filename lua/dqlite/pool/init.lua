@@ -82,8 +82,9 @@ end
 --- Takes a connection: an idle one, a new one, or the next that comes back, first come, first
 -- served. Give it back by `conn:release()`, or by `<close>` in Lua 5.4. If it is garbage-collected
 -- instead, that is reported as a leak. `conn:close()` closes it and frees its place.
--- @tparam[opt] table opts `timeout`: seconds to wait and to connect; default: `acquire_timeout`
--- @treturn dqlite.connection|nil a new object each time
+-- @tparam[opt] AcquireOptions opts
+-- @tparam[opt] number opts.timeout seconds to wait and to connect; default: `acquire_timeout`
+-- @treturn[nodiscard] dqlite.connection|nil a new object each time
 -- @treturn dqlite.error|nil the error: "pool" if none came back in time or the pool is closed;
 -- otherwise why no connection could be made
 function Pool:acquire(opts)
@@ -108,9 +109,9 @@ function Pool:keep(conn, idle, size)
 end
 
 --- Runs a function with a connection, which is given back when it ends, however it ends.
--- @tparam function fn called with the connection
--- @tparam[opt] table opts as for acquire
--- @return what `fn` returns, or nil and the error of acquire; raises what `fn` raised
+-- @tparam fun(conn:dqlite.connection):T fn called with the connection
+-- @tparam[opt] AcquireOptions opts as for acquire
+-- @treturn T|nil what `fn` returns, or nil and the error of acquire; raises what `fn` raised
 function Pool:with(fn, opts)
   errors.check_self(self)
   if type(fn) ~= "function" then errors.misuse("with runs a function, not a " .. type(fn)) end
@@ -119,29 +120,40 @@ function Pool:with(fn, opts)
   return pool_calls.with(self, conn, fn, conn.public)
 end
 
+--- Options of `pool:transaction`.
+-- @table PoolTransactionOptions
+-- @extends TransactionOptions
+-- @tfield[opt] number timeout seconds for all tries; default: that of the pool
+-- @tfield[opt] int retries how often it runs again; default: that of the pool
+-- @tfield[opt=false] bool idempotent running it twice does no harm, so it also runs again, once, if
+-- the answer to COMMIT was lost
+
 --- Runs a function in a transaction, like Connection:transaction. The whole function runs again,
 -- with all that it does besides its statements, if the server asks for that (BUSY_SNAPSHOT) or if
 -- the connection was lost before COMMIT was sent. It does not run again if the COMMIT may have been
 -- applied (`ambiguous`): see `once`.
--- @tparam function fn called with a connection, whose calls end when the time is over
--- @tparam[opt] table opts as for Connection:transaction, and: `timeout` (seconds for all tries;
--- default: that of the pool), `retries` (3), `idempotent` (running it twice does no harm, so it
--- also runs again, once, if the answer to COMMIT was lost)
--- @return what `fn` returns, true if that is nothing; or nil and the error
+-- @tparam fun(conn:dqlite.connection):T fn called with a connection, whose calls end when the time
+-- is over
+-- @tparam[opt] PoolTransactionOptions opts
+-- @treturn T|nil what `fn` returns, true if that is nothing; or nil and the error
 function Pool:transaction(fn, opts)
   return pool_calls.transaction(self, fn, opts)
 end
+
+--- The result of `once`.
+-- @table OnceAnswer
+-- @tfield any value what the function returned, nil for NULL; the same each time
+-- @tfield bool repeated was it applied by an earlier call, or a try whose answer was lost?
 
 --- Runs a function in a transaction that is applied exactly once for a request id: if the answer to
 -- its COMMIT is lost, the id is looked up, and the value returned that was stored with it. The same
 -- happens in the next call with that id, from any program. The ids are kept in the table
 -- `dqlite_once`, which the first call creates.
 -- @tparam string id chosen by the caller, and unique to the request
--- @tparam function fn called with a connection; returns one value that SQL can hold, or nothing. It
--- may run several times, with all that it does besides its statements
--- @tparam[opt] table opts `timeout` (seconds for all tries)
--- @treturn table|nil `value` (what `fn` returned, nil for NULL; the same each time), `repeated`
--- (was it applied by an earlier call, or a try whose answer was lost?)
+-- @tparam fun(conn:dqlite.connection):... fn called with a connection; returns one value that
+-- SQL can hold, or nothing. It may run several times, with all that it does besides its statements
+-- @tparam[opt] AcquireOptions opts `timeout` is for all tries
+-- @treturn OnceAnswer|nil
 -- @treturn dqlite.error|nil the error; if it is `ambiguous`, call again with the same id
 function Pool:once(id, fn, opts)
   return exactly_once.run(self, id, fn, opts)
@@ -149,7 +161,7 @@ end
 
 --- Deletes old request ids. A later call with one of them is applied again.
 -- @tparam number seconds the least age of the ids
--- @treturn number|nil how many were deleted
+-- @treturn int|nil how many were deleted
 -- @treturn dqlite.error|nil the error
 function Pool:forget_requests(seconds)
   return exactly_once.forget(self, seconds)
@@ -160,8 +172,12 @@ end
 --- Returns a dictionary that all programs with this database share, like `ngx.shared.DICT`. It
 -- sends nothing. Entries are kept in the table `dqlite_dict`, which the first call creates.
 -- @tparam string name
--- @tparam[opt] table opts `max_age` and `stale`: seconds, as for cached reads; `idempotent`: repeat
--- writes whose answer was lost, which is safe for keys that only one program writes
+-- @tparam[opt] DictOptions opts
+-- @tparam[opt] number opts.max_age seconds: reads may come from memory, and lack what others wrote
+-- since then
+-- @tparam[opt] number opts.stale with `max_age`: the same, if no leader can be reached
+-- @tparam[opt=false] bool opts.idempotent repeat writes whose answer was lost, which is safe for
+-- keys that only one program writes
 -- @treturn dqlite.dict
 function Pool:dict(name, opts)
   errors.check_self(self)
@@ -170,10 +186,11 @@ end
 
 --- Waits for a lock that all programs with this database know.
 -- @tparam string name
--- @tparam[opt] table opts `ttl` (30): seconds after which others may take it, unless it is renewed;
--- `timeout` (5): seconds to wait, 0 for a single try
--- @treturn dqlite.lock|nil
--- @return "timeout" if somebody else has it, or a @{dqlite.error}
+-- @tparam[opt] LockOptions opts
+-- @tparam[opt=30] number opts.ttl seconds after which others may take it, unless it is renewed
+-- @tparam[opt=5] number opts.timeout seconds to wait, 0 for a single try
+-- @treturn[nodiscard] dqlite.lock|nil
+-- @treturn "timeout"|dqlite.error|nil "timeout" if somebody else has it
 function Pool:lock(name, opts)
   errors.check_self(self)
   self:bind()
@@ -184,9 +201,10 @@ end
 -- changed. While there is no leader, it waits. It ends when the pool is closed, and when nginx
 -- shuts down the worker. Other errors are raised.
 -- @tparam string text one statement that only reads
--- @tparam[opt] table params
--- @tparam[opt] table opts `interval` (0.5): seconds between two checks
--- @treturn function returns a list of rows by column name
+-- @tparam[opt] Parameters params
+-- @tparam[opt] WatchOptions opts
+-- @tparam[opt=0.5] number opts.interval seconds between two checks
+-- @treturn fun():{Row,...} returns a list of rows by column name
 function Pool:watch(text, params, opts)
   errors.check_self(self)
   self:bind()
@@ -198,81 +216,82 @@ end
 --- Runs a statement. See `conn:execute`.
 -- @function Pool:execute
 -- @tparam string text one statement
--- @param ... parameters
--- @treturn table|nil `rows_affected`, `last_insert_id`
+-- @param[options=FetchOptions] ... parameters
+-- @treturn Outcome|nil
 -- @treturn dqlite.error|nil the error
 
 --- Fetches all rows by column name. See `conn:fetch`.
 -- @function Pool:fetch
 -- @tparam string text one statement
--- @param ... parameters
--- @treturn table|nil list of rows
+-- @param[options=CachedOptions] ... parameters
+-- @treturn {Row,...}|nil
 -- @treturn dqlite.error|nil the error
 
 --- Fetches all rows by position. See `conn:fetchall`.
 -- @function Pool:fetchall
 -- @tparam string text one statement
--- @param ... parameters
--- @treturn table|nil list of lists
+-- @param[options=CachedOptions] ... parameters
+-- @treturn {Array,...}|nil
 -- @treturn dqlite.error|nil the error
 
 --- The same as `fetchall`.
 -- @function Pool:fetch_arrays
 -- @tparam string text one statement
--- @param ... parameters
--- @treturn table|nil list of lists
+-- @param[options=CachedOptions] ... parameters
+-- @treturn {Array,...}|nil
 -- @treturn dqlite.error|nil the error
 
 --- Fetches the first row by column name. See `conn:fetchone`.
 -- @function Pool:fetchone
 -- @tparam string text one statement
--- @param ... parameters
--- @treturn table|nil the row; nil without an error when there is none
+-- @param[options=CachedOptions] ... parameters
+-- @treturn Row|nil the row; nil without an error when there is none
 -- @treturn dqlite.error|nil the error
 
 --- Fetches the first column of the first row. See `conn:fetchval`.
 -- @function Pool:fetchval
 -- @tparam string text one statement
--- @param ... parameters
+-- @param[options=CachedOptions] ... parameters
 -- @return the value; nil for NULL and when there is no row
 -- @treturn dqlite.error|nil the error
 
 --- Fetches the first column of all rows. See `conn:fetchcol`.
 -- @function Pool:fetchcol
 -- @tparam string text one statement
--- @param ... parameters
--- @treturn table|nil list of values
+-- @param[options=CachedOptions] ... parameters
+-- @treturn {any,...}|nil
 -- @treturn dqlite.error|nil the error
 
 --- Runs any statement, and returns everything that is known about its result. See `conn:query`.
 -- @function Pool:query
 -- @tparam string text one statement
--- @param ... parameters
--- @treturn table|nil rows by position, `columns`, `types`, `rows_affected`, `last_insert_id`
+-- @param[options=CachedOptions] ... parameters
+-- @treturn Result|nil
 -- @treturn dqlite.error|nil the error
 
 --- Runs a statement for each set of parameters, all or nothing. See `conn:executemany`. It does not
 -- run again with an iterator, which cannot be restarted.
 -- @function Pool:executemany
 -- @tparam string text one statement
--- @tparam table|function list sets (tables), or an iterator that returns them
--- @tparam[opt] table opts options
--- @treturn table|nil `rows_affected`, of all of them
+-- @tparam {Parameters,...}|fun():Parameters? list sets, or an iterator that returns them
+-- @tparam[opt] CallOptions opts
+-- @treturn Outcome|nil `rows_affected`, of all of them
 -- @treturn dqlite.error|nil the error
 
 --- Sends statements without waiting for each other's answers. See `conn:pipeline`.
 -- @function Pool:pipeline
--- @tparam table list entries `{ sql, params... }`
--- @tparam[opt] table opts options
--- @treturn table|nil for each entry what fetch or execute would return, or `{ error = err }`
+-- @tparam {PipelineEntry,...} list entries `{ sql, params... }`
+-- @tparam[opt] PipelineOptions opts
+-- @treturn {PipelineAnswer,...}|nil for each entry what fetch or execute would return, or
+-- `{ error = err }`
 -- @treturn dqlite.error|nil the error
 
 --- Runs a text of several statements, up to the first failure. See `conn:script`. It runs again
 -- only with the option `idempotent`, since part of it may have been applied.
 -- @function Pool:script
 -- @tparam string text statements
--- @tparam[opt] table opts options
--- @treturn number|nil how many statements there were
+-- @tparam[opt] CallOptions opts
+-- @treturn int|nil how many statements there were
 -- @treturn dqlite.error|nil the error
 
 --- Checks that the leader answers.
@@ -295,21 +314,46 @@ setmetatable(Pool, {
 })
 
 --- Returns an object with the same calls, which raise their errors. See `conn:strict`.
--- @treturn table
+-- @treturn Strict
 function Pool:strict()
   return strict.new(self)
 end
 
 -- ---- the pool ----
 
+--- The state of a pool, and its counters since it was made. Every number is finite, so that JSON
+-- can hold them.
+-- @table PoolStats
+-- @tfield int max_size
+-- @tfield[opt] int min_size
+-- @tfield[opt] int size connections, which are `idle`, `in_use` or `connecting`
+-- @tfield[opt] int idle
+-- @tfield[opt] int in_use
+-- @tfield[opt] int connecting being made or cleaned up
+-- @tfield[opt] int waiting coroutines that wait for a connection
+-- @tfield int acquires how often a connection was acquired
+-- @tfield int waits how often a caller waited for a connection and got one
+-- @tfield int timeouts how often a caller waited for a connection and got none
+-- @tfield int connects connections that were made
+-- @tfield int connect_failures connections that could not be made
+-- @tfield int closes connections that were closed or lost
+-- @tfield int leaks connections that were garbage-collected while in use
+-- @tfield int leader_changes how often the leader changed or was lost
+-- @tfield int retries calls and transactions that were run again
+-- @tfield int queries calls that were sent
+-- @tfield int query_errors how many of these failed
+-- @tfield PoolLatency latency
+
+--- A histogram of how long calls took.
+-- @table PoolLatency
+-- @tfield int count how many calls there were
+-- @tfield number sum seconds of all calls together
+-- @tfield {{le=number,count=int},...} buckets how many calls took up to `le` seconds. The last
+-- bucket is for 10 seconds: longer calls are only in the total `count`
+
 --- Returns the state of the pool, and its counters.
--- @treturn table `size` (connections), which are `idle`, `in_use` or `connecting` (being made or
--- cleaned up); `waiting` (coroutines); `max_size`, `min_size`; counters since it was made:
--- `acquires`, `waits`, `timeouts`, `connects`, `connect_failures`, `closes`, `leaks`,
--- `leader_changes`, `retries`, `queries`, `query_errors`; `latency` of the calls, a histogram:
--- `count`, `sum` (seconds), and `buckets`, a list with `le` (seconds) and `count`, of all calls
--- that took up to that. The last bucket is for 10 seconds: longer calls are only in the total
--- `count`. Every number is finite, so that JSON can hold them
+-- @treturn PoolStats under nginx, which keeps the connections itself, the fields from `min_size` to
+-- `waiting` are nil
 function Pool:stats()
   local stats = self.counters:snapshot()
   lifetime.add_stats(self, stats)
@@ -317,7 +361,7 @@ function Pool:stats()
 end
 
 --- Returns the same in Prometheus' text format.
--- @tparam[opt] table labels names and values that each line gets
+-- @tparam[opt] {[string]=any} labels names and values that each line gets
 -- @treturn string lines that a scraper reads
 function Pool:metrics(labels)
   return metrics.text(self:stats(), labels)

@@ -151,7 +151,7 @@ end
 --- Returns the seconds until a key expires.
 -- @param key
 -- @treturn number|nil 0 if it never does
--- @return "not found", or the error
+-- @treturn string|dqlite.error|nil "not found", or the error
 function Dict:ttl(key)
   local row, left = read(self, key)
   if not row then return nil, left or "not found" end
@@ -160,7 +160,7 @@ function Dict:ttl(key)
 end
 
 --- Returns the keys that have not expired. It always asks the leader.
--- @tparam[opt=1024] number max_count 0 for all
+-- @tparam[opt=1024] int max_count 0 for all
 -- @treturn {string,...}|nil
 -- @treturn dqlite.error|nil the error
 function Dict:get_keys(max_count)
@@ -212,11 +212,11 @@ end
 
 --- Sets the value of a key.
 -- @param key
--- @param value nil deletes the key
+-- @tparam string|number|boolean|nil value nil deletes the key
 -- @tparam[opt=0] number exptime seconds until it expires; 0 for never
--- @tparam[opt=0] number flags 32 bits that `get` returns with the value
+-- @tparam[opt=0] int flags 32 bits that `get` returns with the value
 -- @treturn true|nil
--- @return the error
+-- @treturn string|dqlite.error|nil the error
 -- @treturn false `forcible`: other entries are never removed to make room
 function Dict:set(key, value, exptime, flags)
   return store(self, entries.SET, self.writing, nil, key, value, exptime, flags)
@@ -225,22 +225,22 @@ end
 --- Sets the value of a key that has none. Of several callers, one succeeds. If the answer is lost,
 -- the call is repeated, and recognizes its own entry.
 -- @param key
--- @param value
+-- @tparam string|number|boolean value
 -- @tparam[opt=0] number exptime as for `set`
--- @tparam[opt=0] number flags as for `set`
+-- @tparam[opt=0] int flags as for `set`
 -- @treturn boolean|nil
--- @return "exists" after false, or the error
+-- @treturn string|dqlite.error|nil "exists" after false, or the error
 function Dict:add(key, value, exptime, flags)
   return store(self, entries.ADD, entries.IDEMPOTENT, "exists", key, value, exptime, flags)
 end
 
 --- Sets the value of a key that has one.
 -- @param key
--- @param value
+-- @tparam string|number|boolean value
 -- @tparam[opt=0] number exptime as for `set`
--- @tparam[opt=0] number flags as for `set`
+-- @tparam[opt=0] int flags as for `set`
 -- @treturn boolean|nil
--- @return "not found" after false, or the error
+-- @treturn string|dqlite.error|nil "not found" after false, or the error
 function Dict:replace(key, value, exptime, flags)
   return store(self, REPLACE, self.writing, "not found", key, value, exptime, flags)
 end
@@ -248,7 +248,7 @@ end
 --- Deletes a key, if it exists.
 -- @param key
 -- @treturn true|nil
--- @return the error
+-- @treturn string|dqlite.error|nil the error
 function Dict:delete(key)
   return store(self, DELETE, self.writing, nil, key, nil)
 end
@@ -274,7 +274,7 @@ end
 -- @tparam[opt] number init the number to add to if the key has no value
 -- @tparam[opt=0] number init_ttl seconds until the key expires in that case
 -- @treturn number|nil the sum
--- @return "not found", "not a number", or the error
+-- @treturn string|dqlite.error|nil "not found", "not a number", or the error
 function Dict:incr(key, value, init, init_ttl)
   local param, err = key_of(self, key)
   if err then return nil, err end
@@ -293,7 +293,7 @@ end
 -- @param key
 -- @tparam number exptime seconds from now; 0 for never
 -- @treturn true|nil
--- @return "not found", or the error
+-- @treturn string|dqlite.error|nil "not found", or the error
 function Dict:expire(key, exptime)
   local param, err = key_of(self, key)
   local params = { self.name, param, check_number("exptime", exptime, 0), random() }
@@ -312,8 +312,8 @@ function Dict:flush_all()
 end
 
 --- Deletes the keys that have expired. Programs need not call it: each write deletes some.
--- @tparam[opt=0] number max_count 0 for all
--- @treturn number|nil how many were deleted
+-- @tparam[opt=0] int max_count 0 for all
+-- @treturn int|nil how many were deleted
 -- @treturn dqlite.error|nil the error
 function Dict:flush_expired(max_count)
   errors.check_self(self)

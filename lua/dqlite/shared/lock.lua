@@ -86,7 +86,7 @@ end
 
 --- Keeps the lock for `ttl` seconds from now.
 -- @treturn true|nil
--- @return "lost" if the caller does not hold it any more, or a @{dqlite.error}
+-- @treturn "lost"|dqlite.error|nil "lost" if the caller does not hold it any more
 function Lock:renew()
   errors.check_self(self)
   return renew(self, self.pool, entries.IDEMPOTENT)
@@ -94,10 +94,10 @@ end
 
 --- Runs a function in a transaction, like `pool:transaction`, but only if nobody else has had the
 -- lock since the caller took it. No clock is compared for that. It also renews the lock.
--- @tparam function fn called with a connection
--- @tparam[opt] table opts as for `pool:transaction`
--- @return what `pool:transaction` returns; nil and "lost" if the lock was lost, and nothing was
--- applied
+-- @tparam fun(conn:dqlite.connection):T fn called with a connection
+-- @tparam[opt] PoolTransactionOptions opts
+-- @treturn T|nil what `pool:transaction` returns; nil and "lost" if the lock was lost, and nothing
+-- was applied
 function Lock:transaction(fn, opts)
   errors.check_self(self)
   if type(fn) ~= "function" then return self.pool:transaction(fn) end -- raises

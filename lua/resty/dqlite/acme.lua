@@ -22,8 +22,8 @@ local function error_of(done, err)
 end
 
 --- Makes a storage. It sends nothing, so it can be called in any phase.
--- @tparam table conf `pool`, from `dqlite.create_pool`
--- @treturn table|nil the storage
+-- @tparam {pool=dqlite.pool} conf
+-- @treturn Storage|nil
 -- @treturn string|nil the error
 function acme.new(conf)
   local pool = type(conf) == "table" and conf.pool

@@ -39,8 +39,8 @@ local function with_text(result, err)
 end
 
 --- Makes a storage. It sends nothing, so it can be called in any phase, and for each request.
--- @tparam table conf `pool`, from `dqlite.create_pool`
--- @treturn table the storage
+-- @tparam {pool=dqlite.pool} conf
+-- @treturn Storage
 function session.new(conf)
   local pool = type(conf) == "table" and conf.pool
   if getmetatable(pool) ~= "dqlite.pool" then
@@ -99,7 +99,8 @@ end
 -- @tparam string audience
 -- @tparam string subject
 -- @tparam number current_time Unix time of the caller
--- @treturn table|nil the key of each session -> when it expires, in terms of `current_time`
+-- @treturn {[string]=number}|nil the key of each session -> when it expires, in terms of
+-- `current_time`
 -- @treturn string|nil the error
 function Storage:read_metadata(name, audience, subject, current_time)
   local rows, err = entries.call(self.pool, "fetchall", OF_USER,
