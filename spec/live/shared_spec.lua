@@ -97,6 +97,11 @@ live.each("pool:dict", function(server)
     assert.equal(1, pool:dict "other":get "stays")
   end)
 
+  it("can be read in a transaction before it was ever written", function()
+    local pool = open(server)
+    assert(pool:transaction(function() assert.same({ nil, nil }, { pool:dict "d":get "key" }) end))
+  end)
+
   it("says what is wrong with its arguments", function()
     local pool = open(server)
     local dict = pool:dict "d"
@@ -212,6 +217,36 @@ live.each("pool:lock", function(server)
       assert.same({ nil, "timeout" }, { other:lock("a", NOW) })
     end
   end)
+
+  it("times out while its holder is in a transaction", function()
+    assert(assert(pool:lock "a"):transaction(function()
+      assert.same({ nil, "timeout" }, { open(server, { busy_timeout = 0 }):lock("a", NOW) })
+    end))
+  end)
+
+  it("leaves no turn behind after a timeout", function()
+    local lock = assert(pool:lock "a")
+    assert.same({ nil, "timeout" }, { other:lock("a", { timeout = 0.3 }) })
+    assert(lock:unlock())
+    assert(pool:lock("a", NOW))
+  end)
+
+  if live.is_concurrent then
+    it("goes to who has waited, not to a holder that asks again at once", function()
+      local lock, order = assert(pool:lock "a"), {}
+      local waiter = dqlite.spawn(function()
+        local next_one = assert(other:lock("a", { timeout = 30 }))
+        order[#order + 1] = "waiter"
+        next_one:unlock()
+      end)
+      eventually("it has the turn", function() return pool:dict "dqlite.turns":get "a" end)
+      assert(lock:unlock())
+      assert(pool:lock("a", { timeout = 30 }))
+      order[#order + 1] = "holder"
+      assert.same({ "waiter", "holder" }, order)
+      waiter:wait()
+    end)
+  end
 
   it("is taken although an answer is lost", function()
     local lossy, lose = open_lossy(server)

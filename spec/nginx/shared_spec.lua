@@ -3,6 +3,7 @@ local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
+local nginx = require "spec.support.nginx"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
 
 -- lua-resty-session is the real one if it is installed for LuaJIT, otherwise a stand-in.
@@ -170,19 +171,27 @@ describe("what programs share", function()
       return table.concat(list, " ")]])
   end)
 
-  it("a watch in a timer sees changes, and lets its worker end", function()
+  -- The first timer of a worker has sockets of its own, which the second one cannot use.
+  it("watches in timers see changes, and let their worker end", function()
     assert(conn:script "CREATE TABLE t (a); INSERT INTO t VALUES (1)")
-    inside [[ngx.timer.at(0, function()
-      for rows in pool:watch("SELECT a FROM t", {}, { interval = 0.05 }) do
-        ngx.log(ngx.WARN, "watched ", rows[1].a)
-      end
-      ngx.log(ngx.WARN, "the watch has ended")
-    end)]]
-    assert.is_number(server:await_log "watched 1")
-    assert(conn:execute "UPDATE t SET a = 2")
-    assert.is_number(server:await_log "watched 2")
-    server:quit()
-    server:await_end()
-    assert.matches("the watch has ended", server:log())
+    local watching = nginx.start(nginx_cluster.options(three, { workers = 1, http = [[
+      init_worker_by_lua_block {
+        local pool = assert(require "dqlite".create_pool(require "spec_where"))
+        for i = 1, 2 do
+          ngx.timer.at((i - 1) / 10, function()
+            for rows in pool:watch("SELECT a FROM t", {}, { interval = 0.05 }) do
+              ngx.log(ngx.WARN, "watch ", i, " has ", rows[1].a)
+            end
+            ngx.log(ngx.WARN, "watch ", i, " has ended")
+          end)
+        end
+      }]] }))
+    for value = 1, 3 do
+      assert(conn:execute("UPDATE t SET a = ?", value))
+      for i = 1, 2 do watching:await_log(("watch %d has %d"):format(i, value)) end
+    end
+    watching:quit()
+    watching:await_end()
+    for i = 1, 2 do assert.matches(("watch %d has ended"):format(i), watching:log()) end
   end)
 end)

@@ -111,13 +111,19 @@ end
 
 local VERSION = "PRAGMA data_version"
 
+-- Under nginx, a connection that the first request of a worker has made belongs to that request.
+local function is_usable(conn, leader)
+  local stream = conn.channel.stream
+  return conn:is_open() and (not leader or conn.channel.name == leader)
+    and (not stream.is_of_use or stream:is_of_use())
+end
+
 -- Reads the number, on the same connection as before if that still goes to the leader. Returns the
 -- connection and the number.
 local function read_number(self, deadline)
   local pool, conn = self.pool, self.conn
   self.conn = false
-  local leader = pool.cluster.leader_name
-  if conn and conn:is_open() and (not leader or conn.channel.name == leader) then
+  if conn and is_usable(conn, pool.cluster.leader_name) then
     conn:set_limit(deadline)
     local number = conn:fetchval(VERSION)
     if number then return conn, number end

@@ -91,10 +91,12 @@ local function params_of(self, key)
   return params
 end
 
-local function read_again(self, params, err)
-  local created, failed = entries.create_after(self.pool, err)
-  if not created then return nil, failed end
-  return self.pool:fetchone(self.select, params)
+-- A read creates the table, too, so that later ones can be cached. It does not wait for that: its
+-- caller may be in a transaction.
+local function read_first(self, params)
+  entries.create(self.pool, 0)
+  local row, err = self.pool:fetchone(self.select, params)
+  return row, not entries.is_missing(err) and err or nil
 end
 
 -- Converts a new row, whatever options the pool has for blobs and large integers. A cached row gets
@@ -119,7 +121,7 @@ local function read(self, key)
   else
     row, err = self.pool:fetchone(self.select, params[1])
   end
-  if err then row, err = read_again(self, params, err) end
+  if err and entries.is_missing(err) then row, err = read_first(self, params) end
   if not row then return nil, err end
   if row.type then convert(row) end
   return row, row.ttl and row.ttl - now() or NEVER
@@ -193,7 +195,7 @@ local TYPES = { string = true, number = true, boolean = true }
 local function store(self, text, opts, refusal, key, value, exptime, flags)
   local param, err = key_of(self, key)
   exptime = check_number("exptime", exptime or 0, 0)
-  flags = math.floor(check_number("flags", flags or 0, -2 ^ 31) % 2 ^ 32)
+  flags = math.floor(math.min(check_number("flags", flags or 0, -2 ^ 31), 2 ^ 53) % 2 ^ 32)
   if err then return nil, err end
   local kind, count = type(value)
   if value == nil and refusal then return false, "attempt to add or replace nil values", false end

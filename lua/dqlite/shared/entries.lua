@@ -4,6 +4,8 @@
 
 local core = require "dqlite.core"
 
+local type = type
+
 local entries = {}
 
 --- Unix time in SQL, with milliseconds. SQLite 3.40 has no unixepoch('subsec').
@@ -23,6 +25,7 @@ local PURGE = [[ ON dqlite_dict BEGIN
 END;]]
 
 local CREATE = entries.sql([[
+BEGIN IMMEDIATE;
 CREATE TABLE IF NOT EXISTS dqlite_dict (
   dict TEXT NOT NULL,
   key TEXT NOT NULL,
@@ -35,7 +38,7 @@ CREATE TABLE IF NOT EXISTS dqlite_dict (
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS dqlite_dict_expires ON dqlite_dict (expires) WHERE expires IS NOT NULL;
 CREATE TRIGGER IF NOT EXISTS dqlite_dict_insert AFTER INSERT]] .. PURGE .. [[
-CREATE TRIGGER IF NOT EXISTS dqlite_dict_update AFTER UPDATE]] .. PURGE)
+CREATE TRIGGER IF NOT EXISTS dqlite_dict_update AFTER UPDATE]] .. PURGE .. "COMMIT")
 
 --- Writes an entry. Parameters: dict, key, value, type, flags, seconds to live (0: for ever), mark.
 entries.SET = entries.sql [[
@@ -43,8 +46,8 @@ INSERT INTO dqlite_dict VALUES (?1, ?2, ?3, ?4, ?5, iif(?6 > 0, NOW + ?6, NULL),
 ON CONFLICT DO UPDATE SET (value, type, flags, expires, mark) = (?3, ?4, ?5, excluded.expires, ?7)]]
 
 --- The same, unless the key has a live entry of another writer. It can be repeated: the mark shows
--- that an earlier try was applied. A try with a lower value, which has come late, changes nothing.
-entries.ADD = entries.SET .. entries.sql " WHERE NOT LIVE OR mark = ?7 AND value <= ?3"
+-- that an earlier try was applied.
+entries.ADD = entries.SET .. entries.sql " WHERE NOT LIVE OR mark = ?7"
 
 --- The options of a call that may run twice.
 entries.IDEMPOTENT = { idempotent = true }
@@ -55,18 +58,17 @@ function entries.string(bytes)
   return bytes:find("\0", 1, true) and core.blob(bytes) or bytes
 end
 
-local function create(conn)
-  return conn:script(CREATE)
+--- Does an error say that the table does not exist yet?
+function entries.is_missing(err)
+  return type(err) == "table" and err.message == "no such table: dqlite_dict"
 end
 
---- Creates the table if an error says that it is missing.
+--- Creates the table.
 -- @tparam table pool
--- @param err of a call
--- @treturn true|nil should the call run again?
--- @return its error otherwise
-function entries.create_after(pool, err)
-  if err.message ~= "no such table: dqlite_dict" then return nil, err end
-  return pool:transaction(create, entries.IDEMPOTENT)
+-- @tparam[opt] number busy_timeout seconds to wait for other writers
+-- @return what `pool:script` returns
+function entries.create(pool, busy_timeout)
+  return pool:script(CREATE, { idempotent = true, busy_timeout = busy_timeout })
 end
 
 --- Makes a call of a pool, and creates the table if that is needed.
@@ -76,8 +78,8 @@ end
 -- @return its result, or nil and its error
 function entries.call(pool, name, ...)
   local result, err = pool[name](pool, ...)
-  if err == nil then return result end
-  result, err = entries.create_after(pool, err)
+  if not entries.is_missing(err) then return result, err end
+  result, err = entries.create(pool)
   if not result then return nil, err end
   return pool[name](pool, ...)
 end

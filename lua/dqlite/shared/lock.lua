@@ -8,6 +8,9 @@
 -- A lock is an entry of a dictionary. Its mark stands for the holder, and its value is the number
 -- of the try that took it: an earlier try that reaches the leader late must not bring back a lock
 -- that was lost meanwhile.
+--
+-- A holder that asks again at once would always be ahead of those who wait. So the caller that has
+-- waited longest reserves the next turn, by an entry in a second dictionary.
 
 local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
@@ -25,34 +28,55 @@ Lock.__name = "dqlite.lock"
 local locks = {}
 
 local OPTIONS = { ttl = must.seconds, timeout = must.seconds_or_none }
-local SHORTEST, LONGEST = 0.005, 0.1 -- seconds between two tries
+local SHORTEST, LONGEST, TURN = 0.005, 0.1, 0.05 -- seconds between two tries; for who is next
 local TRY = 2 -- seconds that a try may take, however short `timeout` is
+local BRIEFLY = { timeout = 1 }
+local RESERVE_AFTER = 0.1 -- seconds of waiting
 
-local DICT = "dqlite.locks"
-local MINE = (" WHERE dict = '%s' AND key = ?1 AND mark = ?2"):format(DICT)
-local RENEW = entries.sql "UPDATE dqlite_dict SET expires = NOW + ?4" .. MINE .. " AND value = ?3"
-local UNLOCK = "DELETE FROM dqlite_dict" .. MINE
+local TAKE = entries.sql [[
+INSERT INTO dqlite_dict SELECT 'dqlite.locks', ?1, ?3, 'number', 0, NOW + ?4, ?2
+  WHERE NOT EXISTS (SELECT 1 FROM dqlite_dict
+      WHERE dict = 'dqlite.turns' AND key = ?1 AND mark <> ?2 AND LIVE)
+    OR EXISTS (SELECT 1 FROM dqlite_dict WHERE dict = 'dqlite.locks' AND key = ?1 AND mark = ?2)
+ON CONFLICT DO UPDATE SET (value, expires, mark) = (?3, excluded.expires, ?2)
+  WHERE NOT LIVE OR mark = ?2 AND value < ?3]]
+-- The value is when the caller began to wait. The turn of one that has died ends after a second.
+local RESERVE = entries.sql [[
+INSERT INTO dqlite_dict VALUES ('dqlite.turns', ?1, NOW - ?3, 'number', 0, NOW + 1, ?2)
+ON CONFLICT DO UPDATE SET (value, expires, mark) = (excluded.value, excluded.expires, ?2)
+  WHERE NOT LIVE OR mark = ?2 OR value > excluded.value]]
+local RENEW = entries.sql [[UPDATE dqlite_dict SET expires = NOW + ?4
+  WHERE dict = 'dqlite.locks' AND key = ?1 AND mark = ?2 AND value = ?3]]
+local DELETE = "DELETE FROM dqlite_dict WHERE dict = ?3 AND key = ?1 AND mark = ?2"
 
-local function try(self, deadline)
-  self.tries = self.tries + 1
-  local params = { DICT, self.key, self.tries, "number", 0, self.ttl, self.mark }
+local function try(self, began, deadline)
   local opts = { timeout = math.max(deadline - self.loop.now(), TRY) }
-  return entries.write(self.pool, entries.ADD, params, opts)
+  self.tries = self.tries + 1
+  local count, err = entries.write(self.pool, TAKE,
+    { self.key, self.mark, self.tries, self.ttl }, opts)
+  local now = self.loop.now()
+  if count == 0 and now > began + RESERVE_AFTER and now < deadline then
+    local reserved = entries.write(self.pool, RESERVE, { self.key, self.mark, now - began }, opts)
+    self.has_turn = reserved ~= 0
+  end
+  return count == 1, err
 end
 
 -- A try whose answer was lost is followed by another one even if the time is over, since it may
--- have taken the lock.
-local function take(self, deadline)
+-- have taken the lock. The database is busy while the holder is in a transaction.
+local function take(self, began, deadline)
   local was_late = false
   while true do
-    local count, err = try(self, deadline)
-    if count == 1 then return self end
+    local is_taken, err = try(self, began, deadline)
+    if is_taken then return true end
     if err and not (err.retryable or err.ambiguous) then return nil, err end
     local left = deadline - self.loop.now()
-    if left <= 0 and (was_late or not (err and err.ambiguous)) then return nil, err or "timeout" end
+    if left <= 0 and (was_late or not (err and err.ambiguous)) then
+      return nil, err and err.kind ~= "busy" and err or "timeout"
+    end
     was_late = left <= 0
-    local pause = loops.jitter(math.min(SHORTEST * self.tries, LONGEST))
-    local broken = loops.pause(self.loop, math.max(math.min(pause, left), 0))
+    local pause = self.has_turn and TURN or math.min(SHORTEST * self.tries, LONGEST)
+    local broken = loops.pause(self.loop, math.max(math.min(loops.jitter(pause), left), 0))
     if broken then errors.misuse(broken) end
   end
 end
@@ -65,15 +89,21 @@ function locks.take(pool, loop, name, opts)
   end
   opts = opts or {}
   options.check(opts, OPTIONS)
-  return take(setmetatable({
+  local self = setmetatable({
     pool = pool,
     loop = loop,
     key = entries.string(name),
     ttl = opts.ttl or 30,
     mark = core.random(),
     tries = 0,
+    has_turn = false, -- may it have reserved the next turn?
     is_unlocked = false,
-  }, Lock), loop.now() + (opts.timeout or 5))
+  }, Lock)
+  local began = loop.now()
+  local is_taken, err = take(self, began, began + (opts.timeout or 5))
+  if self.has_turn then pool:execute(DELETE, { self.key, self.mark, "dqlite.turns" }, BRIEFLY) end
+  if not is_taken then return nil, err end
+  return self
 end
 
 -- `db` is the pool, or the connection of a transaction.
@@ -114,7 +144,8 @@ end
 function Lock:unlock()
   errors.check_self(self)
   if self.is_unlocked then return true end
-  local done, err = self.pool:execute(UNLOCK, { self.key, self.mark }, entries.IDEMPOTENT)
+  local params = { self.key, self.mark, "dqlite.locks" }
+  local done, err = self.pool:execute(DELETE, params, entries.IDEMPOTENT)
   if not done then return nil, err end
   self.is_unlocked = true
   return true

@@ -8,8 +8,8 @@ local loops = require "dqlite.loop"
 local must = require "dqlite.config.check"
 local options = require "dqlite.config.options"
 
-local math, error, getmetatable, pairs = math, error, getmetatable, pairs
-local setmetatable, type = setmetatable, type
+local math, error, pairs, setmetatable, type = math, error, pairs, setmetatable, type
+local metatable_of = debug.getmetatable
 
 local watch = {}
 
@@ -17,11 +17,17 @@ local OPTIONS = { interval = must.seconds }
 local AT_ONCE = 1e-6 -- a `max_age` that no earlier answer meets
 local NAP = 0.5 -- seconds after which a watch looks whether it has to end
 
-local function copy(value)
-  if type(value) ~= "table" then return value end
+local function copy(fields)
   local copied = {}
-  for key, each in pairs(value) do copied[key] = copy(each) end
-  return setmetatable(copied, getmetatable(value))
+  for key, value in pairs(fields) do copied[key] = value end
+  return copied
+end
+
+-- Other callers of the pool have the same tables, which the program must be free to change.
+local function copy_rows(rows)
+  local copied = {}
+  for i = 1, #rows do copied[i] = copy(rows[i]) end
+  return setmetatable(copied, metatable_of(rows))
 end
 
 local function is_same(a, b)
@@ -72,7 +78,7 @@ function watch.rows(pool, loop, text, params, opts)
       if rows then
         local has_changed = not is_same(rows, last)
         last = rows
-        if has_changed then return copy(rows) end -- other callers have the same table
+        if has_changed then return copy_rows(rows) end
       elseif pool:is_open() and not err.retryable then
         error(err, 0)
       end
