@@ -47,6 +47,11 @@ function calls.query(n)
   for i = 1, n do assert(conn:fetchone(POINT, i)) end
 end
 
+function calls.pool_fetchval(n)
+  local pool = canned.open_pool(POINT, in_turn(point), 1)
+  for i = 1, n do assert(pool:fetchval(POINT, i)) end
+end
+
 -- n rows, one frame each time
 local function read(helper)
   return function(n)

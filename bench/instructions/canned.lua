@@ -57,7 +57,7 @@ end
 
 -- The first two uses of a text, after which it is prepared, have already happened. `ahead` answers
 -- the requests before the first of them.
-local function open(use, ahead, answers, ...)
+local function open(connect, use, ahead, answers, ...)
   local prepared = frame("STMT", { db = 0, stmt = 0, params = select("#", ...) })
   local n = #answers
   local stream = setmetatable({
@@ -65,9 +65,13 @@ local function open(use, ahead, answers, ...)
     answers = answers,
     next = 1, -- counts the receives
   }, Stream)
-  local conn = assert(dqlite.connect(ADDRESS, { loop = loop_of(stream) }))
+  local conn = assert(connect(ADDRESS, { loop = loop_of(stream) }))
   for _ = 1, 2 do assert(use(conn, ...)) end
   return conn
+end
+
+local function fetch(text)
+  return function(conn, ...) return conn:fetchall(text, ...) end
 end
 
 --- Makes a connection that reads.
@@ -75,7 +79,12 @@ end
 -- @tparam {string,...} answers
 -- @param ... parameters
 function canned.open(text, answers, ...)
-  return open(function(conn, ...) return conn:fetchall(text, ...) end, "", answers, ...)
+  return open(dqlite.connect, fetch(text), "", answers, ...)
+end
+
+--- The same for a pool.
+function canned.open_pool(text, answers, ...)
+  return open(dqlite.create_pool, fetch(text), "", answers, ...)
 end
 
 local function inserted(id)
@@ -86,7 +95,7 @@ end
 -- @tparam string text the statement, which the connection has prepared
 -- @param ... parameters
 function canned.open_write(text, ...)
-  return open(function(conn, ...) return conn:execute(text, ...) end,
+  return open(dqlite.connect, function(conn, ...) return conn:execute(text, ...) end,
     inserted(0), { inserted(1), inserted(2) }, ...)
 end
 

@@ -10,7 +10,8 @@ local FEW, MANY = 920, 4600 -- numbers of operations; whole frames of 46 rows
 local build, update = arg[1], arg[2] == "update"
 
 local CORE = { "encode", "decode", "scan" }
-local LUA = { "query", "execute", "rows_by_name", "rows_by_position", "rows_streamed" }
+local LUA = { "query", "execute", "pool_fetchval", "rows_by_name", "rows_by_position",
+  "rows_streamed" }
 local INTERPRETERS = { "lua5.4", "luajit" }
 
 -- On newer processors, libc would use other instructions.
