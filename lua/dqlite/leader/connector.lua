@@ -8,7 +8,7 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local handshake = require "dqlite.protocol.handshake"
 local loops = require "dqlite.loop"
-local outcome = require "dqlite.leader.outcome"
+local outcome = require "dqlite.leader.not_found"
 local probes = require "dqlite.leader.probe"
 local routes = require "dqlite.protocol.routes"
 

@@ -20,7 +20,7 @@ local lists = require "dqlite.util.node_list"
 local loops = require "dqlite.loop"
 local member = require "dqlite.util.address"
 local nodes = require "dqlite.leader.candidate"
-local outcome = require "dqlite.leader.outcome"
+local outcome = require "dqlite.leader.not_found"
 
 local math, table, error, ipairs, setmetatable = math, table, error, ipairs, setmetatable
 

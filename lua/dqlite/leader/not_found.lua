@@ -1,6 +1,6 @@
 --- The result of a search for the leader: which waiter gets the session, and the error if no leader
 -- was found.
--- @module dqlite.leader.outcome
+-- @module dqlite.leader.not_found
 
 local errors = require "dqlite.error"
 
