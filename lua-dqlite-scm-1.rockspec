@@ -83,7 +83,6 @@ build = {
     ["dqlite.error"] = "lua/dqlite/error.lua",
     ["dqlite.error.codes"] = "lua/dqlite/error/codes.lua",
     ["dqlite.host"] = "lua/dqlite/host.lua",
-    ["dqlite.leader.candidate"] = "lua/dqlite/leader/candidate.lua",
     ["dqlite.leader.connector"] = "lua/dqlite/leader/connector.lua",
     ["dqlite.leader.endpoints"] = "lua/dqlite/leader/endpoints.lua",
     ["dqlite.leader.failover"] = "lua/dqlite/leader/failover.lua",

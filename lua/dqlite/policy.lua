@@ -8,7 +8,7 @@
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local ip = require "dqlite.util.ip"
-local member = require "dqlite.util.address"
+local addresses = require "dqlite.util.address"
 local members = require "dqlite.util.node_list"
 
 local ipairs, pairs, pcall, rawget, tostring, type = ipairs, pairs, pcall, rawget, tostring, type
@@ -24,12 +24,12 @@ local function of_list(list)
   if not count then return nil, wrong end
   local allowed = {}
   for i = 1, count do
-    local address, reason = member.address(rawget(list, i))
+    local address, reason = addresses.check(rawget(list, i))
     if not address then return nil, ("entry %d: %s"):format(i, reason) end
-    allowed[member.canonical(address)] = true
+    allowed[addresses.canonical(address)] = true
   end
   return function(address)
-    if allowed[member.canonical(address)] then return true end
+    if allowed[addresses.canonical(address)] then return true end
     return false, "it is not in the list"
   end
 end
@@ -161,7 +161,7 @@ function policy.safe(opts)
   local allowed = { [LOOPBACK] = settings.loopback, [PRIVATE] = settings.private,
     [NAME] = settings.names }
   return function(address)
-    local valid, wrong = member.address(address)
+    local valid, wrong = addresses.check(address)
     if not valid then return false, wrong end
     local kind = kind_of(address)
     if not kind or allowed[kind] then return true end

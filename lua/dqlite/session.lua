@@ -15,7 +15,7 @@ local channels = require "dqlite.protocol.channel"
 local classes = require "dqlite.util.class"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
-local member = require "dqlite.util.address"
+local addresses = require "dqlite.util.address"
 local options = require "dqlite.config.options"
 
 local pcall, setmetatable, type = pcall, setmetatable, type
@@ -45,7 +45,7 @@ function session.connect(address, opts)
   if type(address) ~= "string" then
     errors.misuse("an address is a string, not a " .. type(address))
   end
-  local channel, wrong = nil, member.refusal(address)
+  local channel, wrong = nil, addresses.refusal(address)
   if not wrong then channel, wrong = channels.new(channels.loop(settings), address, settings) end
   if not channel then return nil, wrong end
   local ok, err = channel:dial(channel.loop.now() + settings.timeout)

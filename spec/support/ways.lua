@@ -323,14 +323,6 @@ local TOO_OLD = { kind = "unsupported",
   message = "RETURNING cannot be used in a pipeline outside of a transaction: this server is older"
     .. " than 1.15" }
 
--- A pool says this of rows that are not known to be harmless. Rows with a NULL in the first one
--- never are.
-local RISKY = "; reading its rows may have been the reason (see `luadqlite check`), so a pool"
-  .. " repeats it only with `idempotent = true`"
-
--- And this is said where there is no pool.
-local AGAIN = "; if the same statement does it again, see `luadqlite check`"
-
 -- Returns the expected result of a way.
 local function expect(way, outcome)
   local err, call, place = outcome.err, way.call, way.place
@@ -347,18 +339,14 @@ local function expect(way, outcome)
   -- a limit also undoes the writes, except in a pipeline
   local may_stay = err.applied == "maybe" or err.kind == "policy" and call.name == "pipeline"
   local ambiguous = may_stay and outcome.writes and not inside or false
-  local is_lost = err.applied == "maybe" and not err.code
-  local is_read = is_lost and outcome.rows and not ambiguous
-  local is_risky = is_read and place.pooled
-  local hint = is_risky and RISKY or is_read and err.kind == "closed" and AGAIN or ""
-  local retryable = err.applied ~= nil and not (ambiguous or is_risky)
+  local retryable = err.applied ~= nil and not ambiguous
   local waits = err.kind == "busy" and not inside and not call.no_wait
   local repeats = place.repeats and retryable and err.fatal
   if (waits or repeats) and not outcome.lasts then return answer end
   return nil, {
     kind = err.kind,
     code = err.code,
-    message = err.message .. hint,
+    message = err.message,
     fatal = err.fatal or false,
     retryable = retryable,
     ambiguous = ambiguous,

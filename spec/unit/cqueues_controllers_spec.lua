@@ -115,13 +115,14 @@ describe("several controllers", function()
     local answers = here.source.answers
     local leader = answers.LEADER
     answers.LEADER = {}
-    second:wrap(connect)
+    local cluster = assert(dqlite.cluster { here.server.address })
+    second:wrap(function() cluster:connect() end)
     local deadline = core.now() + SECOND
     while here.server.peers == 0 and core.now() < deadline do second:step(0.01) end
     second:close()
     second = beside_luv.new()
     answers.LEADER = leader
-    run(function() connect({ timeout = SECOND }):close() end)
+    run(function() assert(cluster:connect { timeout = SECOND }):close() end)
   end)
 
   it("lose no signal when they are closed", function()

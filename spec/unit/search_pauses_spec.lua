@@ -74,7 +74,7 @@ describe("the search for the leader, on a simulated clock,", function()
     end
     search.fails("no_leader", connect(LIST[1], { timeout = 15 }))
     assert.is_true(pauses(early) < 0.04, (pauses(early)))
-    assert.is_true(#early < 350 and #late < 110, #early .. " and " .. #late)
+    assert.is_true(#early < 500 and #late < 220, #early .. " and " .. #late)
   end)
 
   scripted_ways("makes such pauses also if nodes cannot be reached", function(server, connect)

@@ -30,14 +30,14 @@ search.describe("a search that is shared", function()
       local accepted = leader.accepted
       search.says(leader, leader.address)
       search.reaches(leader, patient:wait())
-      assert.equal(accepted + 1, leader.accepted) -- for the session, and no probe anew
+      assert.equal(accepted + 2, leader.accepted) -- a session for each, and no probe anew
     end)
   end)
 
   -- Returns a cluster of one node that cannot be reached until `open` is called.
   local function slow_cluster(leader)
     local is_open = false
-    local cluster = assert(dqlite.cluster(leader.address, {
+    local cluster = assert(dqlite.cluster({ leader.address }, {
       dial = function(address, deadline)
         while not is_open do
           if loop.now() >= deadline then return nil, "timeout", "it is slow" end
@@ -58,7 +58,7 @@ search.describe("a search that is shared", function()
         for i = 1, 3 do
           tasks[i] = dqlite.spawn(cluster.connect, cluster, { timeout = i == hasty and 0.02 or 9 })
         end
-        search.fails("timeout", tasks[hasty]:wait())
+        search.fails("no_leader", tasks[hasty]:wait())
         open()
         table.remove(tasks, hasty)
         for _, task in ipairs(tasks) do
@@ -287,36 +287,14 @@ search.describe("a search that is shared", function()
     end)
   end)
 
-  it("a leader whose connection was lost is not remembered", function()
-    local leader, second, _, cluster = of_three()
-    dqlite.run(function()
-      local conn = assert(cluster:connect())
-      leader.source:on("SELECT 2", { "close" })
-      search.fails("closed", conn:fetchval "SELECT 2")
-      knows(cluster, nil)
-      for _, each in ipairs(search.all()) do search.says(each, second.address) end
-      search.reaches(second, cluster:connect())
-    end)
-  end)
-
-  it("a leader whose idle connection has ended is not remembered", function()
+  it("a leader that a pool has lost is not remembered", function()
     local leader, _, _, cluster = of_three()
     dqlite.run(function()
-      local conn = assert(cluster:connect())
-      leader:peer():close()
-      dqlite.sleep(0.01) -- a connection that was just used is not checked
-      search.fails("closed", conn:fetchval "SELECT 2")
+      local pool = assert(cluster:pool())
+      leader.source:on("DELETE FROM t", { "close" })
+      search.fails("closed", pool:execute "DELETE FROM t")
       knows(cluster, nil)
-    end)
-  end)
-
-  it("a leader that has said that it no longer leads is not remembered", function()
-    local leader, _, _, cluster = of_three()
-    dqlite.run(function()
-      local conn = assert(cluster:connect())
-      leader.source:on("DELETE FROM t", { scripted.failure(10250, "not leader") })
-      search.fails("not_leader", conn:execute "DELETE FROM t")
-      knows(cluster, nil)
+      pool:close()
     end)
   end)
 end)

@@ -302,7 +302,7 @@ decide[wants.FAILURE] = function(conn, again, code, text, what, ...)
   end
   local info = request.info(conn, what)
   local err = errors.from_failure(code, text, about(conn, what))
-  if err.fatal then conn.channel:lose(err) end
+  if err.fatal then conn.channel:close(err) end
   failures.note(conn, info, err)
   if err.kind == "busy" and lock.waits_for_itself(conn) then
     return nil, nil, request.mistake(OWN_LOCK)

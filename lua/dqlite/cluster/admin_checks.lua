@@ -4,7 +4,7 @@
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local member = require "dqlite.util.address"
+local addresses = require "dqlite.util.address"
 
 local math, pairs, tostring, type = math, pairs, tostring, type
 
@@ -15,7 +15,7 @@ local EXACT = 2 ^ 53
 --- Checks the id of a node; raises if it is invalid.
 -- @treturn string decimal digits
 function checks.id(value)
-  local id, reason = member.id(value)
+  local id, reason = addresses.id(value)
   if id == "0" then reason = "the id 0 stands for no node" end
   if not id or id == "0" then errors.misuse(reason) end
   return id
@@ -24,7 +24,7 @@ end
 --- Checks a role; raises if there is none of that name.
 -- @treturn string
 function checks.role(value)
-  local role, reason = member.role(value)
+  local role, reason = addresses.role(value)
   if not role then errors.misuse(reason) end
   return role
 end
@@ -33,7 +33,7 @@ end
 -- @treturn string|nil
 -- @treturn string|nil what is wrong with it
 function checks.address(value)
-  local address, reason = member.address(value)
+  local address, reason = addresses.check(value)
   if address then return address end
   return nil, ("'%s': %s"):format(errors.visible(tostring(value)), reason)
 end
@@ -59,9 +59,10 @@ function checks.added(given)
     if not ADDED[name] then errors.misuse(("unknown field '%s'"):format(tostring(name))) end
   end
   local address, reason = checks.address(given.address)
-  reason = reason or member.unreachable(address)
+  reason = reason or addresses.unreachable(address)
   if reason then errors.misuse(reason) end
-  if member.is_name(address) then address = member.canonical(address) end -- as the node has it
+  -- the node has its own name in this form
+  if addresses.is_name(address) then address = addresses.canonical(address) end
   local role = given.role == nil and "spare" or checks.role(given.role)
   return { id = checks.id(given.id), address = address, role = role }
 end

@@ -4,7 +4,7 @@
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
-local member = require "dqlite.util.address"
+local addresses = require "dqlite.util.address"
 local members = require "dqlite.util.node_list"
 local requests = require "dqlite.protocol.requests"
 local routes = require "dqlite.protocol.routes"
@@ -47,7 +47,7 @@ local function visit(self, report)
 end
 
 local function report_of(self, node)
-  return self.by_name[member.canonical(node.address)]
+  return self.by_name[addresses.canonical(node.address)]
 end
 
 local function begin(self, address)
@@ -66,7 +66,7 @@ local function begin(self, address)
     weight = nil,
     error = nil,
   }
-  self.by_name[member.canonical(address)] = report
+  self.by_name[addresses.canonical(address)] = report
   self.reports[#self.reports + 1] = report
   if #self.reports > members.ASKED then
     local message = ("not asked: it is not among the first %d nodes"):format(members.ASKED)

@@ -40,7 +40,6 @@ local connector = require "dqlite.leader.connector"
 local endpoints = require "dqlite.leader.endpoints"
 local errors = require "dqlite.error"
 local events = require "dqlite.config.events"
-local eviction = require "dqlite.pool.eviction"
 local failovers = require "dqlite.leader.failover"
 local fork = require "dqlite.util.fork"
 local handshake = require "dqlite.protocol.handshake"
@@ -49,14 +48,13 @@ local identity = require "dqlite.leader.identity"
 local keepalive = require "dqlite.pool.keepalive"
 local lists = require "dqlite.util.node_list"
 local loops = require "dqlite.loop"
-local member = require "dqlite.util.address"
+local addresses = require "dqlite.util.address"
 local nginx_shared = require "dqlite.leader.nginx_shared"
 local of_pool = require "dqlite.config.pool_options"
 local options = require "dqlite.config.options"
-local outcome = require "dqlite.leader.not_found"
+local not_found = require "dqlite.leader.not_found"
 local pools = require "dqlite.pool"
 local restore = require "dqlite.cluster.restore"
-local searches = require "dqlite.leader.search"
 local stores = require "dqlite.store"
 local tls = require "dqlite.config.tls"
 
@@ -85,10 +83,11 @@ local function new(where, settings, home)
     is_direct = false, -- does it stand for that node alone, in a pool of dqlite.pool.keepalive?
     home = home, -- loop of the callers that share it (dqlite.leader.endpoints); nil: any
     loop = nil, -- set at the first use
-    watch = nil, -- likewise, of dqlite.leader.failover, if the loop runs coroutines
+    failover = nil, -- likewise, of dqlite.leader.failover, if the loop runs coroutines
     observer = events.of(settings) or events.none,
-    pools = setmetatable({}, { __mode = "k" }), -- its pools, as keys
     leader_name = nil, -- the last known leader
+    changes = 0, -- how often a leader was found or lost; pools look at it before each call
+    deposed = {}, -- name of a node -> `changes` when it was known not to lead any more
     leaders = nginx_shared.of(settings, where), -- the same for all workers of nginx
     listed = listed, -- nodes from the user or the store
     members = nil, -- nodes from the cluster itself
@@ -98,7 +97,6 @@ local function new(where, settings, home)
     learned = -math.huge, -- when the members were read
     unsaved = false, -- must the members be written to the store?
     refresh_error = nil, -- of the last write to the store
-    search = nil, -- the latest search for the leader
     closed = false,
   }, Cluster)
 end
@@ -136,28 +134,35 @@ local function read_store(self, settings)
   self.is_named = identity.has_name(self.known)
 end
 
---- Returns the known nodes.
+--- Returns the known nodes. A store is read again for that.
 -- @tparam table settings
--- @treturn table list of address, role; the first one is the leader, if it is known
--- @treturn string|nil the leader's name
+-- @treturn table list of address, role
 -- @treturn dqlite.error|nil the error of the store
 -- @local
 function Cluster:known_nodes(settings)
   local err = self.store and read_store(self, settings)
-  local nodes, leader = self.known, self.leaders and self.leaders:current() or self.leader_name
-  if leader and not (nodes[1] and nodes[1].address == leader) then
-    nodes = merge({ { address = leader } }, nodes)
-  end
-  return nodes, leader, err
+  return self.known, err
+end
+
+--- Returns the name of the leader, if this process or another worker of nginx knows it.
+-- @local
+function Cluster:known_leader()
+  return self.leaders and self.leaders:current() or self.leader_name
+end
+
+--- Was a single address given, and is no other node known?
+-- @local
+function Cluster:is_alone()
+  return self.lone and not self.known[2] and (self:known_leader() or self.lone) == self.lone
 end
 
 --- Is a node to be asked for the members, too? So are those with names, since a name may lead to a
--- node of another cluster. The failover watch and the store need them now and then.
+-- node of another cluster. The failover and the store need them now and then.
 -- @treturn boolean
 -- @local
 function Cluster:wants_members()
   if self.is_named then return true end
-  if not self.watch and not self.settings.refresh then return false end
+  if not self.failover and not self.settings.refresh then return false end
   return self.loop.now() - self.learned > FRESH
 end
 
@@ -204,11 +209,14 @@ end
 
 --- Remembers that a node leads.
 -- @tparam string name
+-- @tparam[opt] table members that it has listed
 -- @local
-function Cluster:found(name)
-  if self.leader_name == name then return end
-  lead(self, name)
-  for pool in pairs(self.pools) do eviction.leader_found(pool, name) end
+function Cluster:found(name, members)
+  if self.leader_name ~= name then
+    self.changes = self.changes + 1
+    lead(self, name)
+  end
+  if members then self:learn(members) end
 end
 
 --- Forgets a leader that may not lead any more.
@@ -216,41 +224,25 @@ end
 -- @tparam[opt] boolean surely did the node say so itself, or does another one lead?
 -- @local
 function Cluster:forget(name, surely)
+  self.changes = self.changes + 1
+  if surely then self.deposed[name] = self.changes end
   if self.leader_name == name then lead(self, nil) end
-  for pool in pairs(self.pools) do eviction.leader_lost(pool, name, surely) end
+end
+
+--- Does a channel lead to a node that is known not to be the leader any more?
+-- @tparam table channel
+-- @tparam number since `changes` when it was last known to be right
+-- @local
+function Cluster:has_left(channel, since)
+  local leader = self.leader_name
+  return leader and leader ~= channel.name and leader ~= channel.leader_name
+    or (self.deposed[channel.name] or since) > since
 end
 
 --- Called after a membership change: the leader and the members are asked for again.
 -- @local
 function Cluster:changed()
   self.leader_name, self.learned = nil, -math.huge
-end
-
---- Returns the search that is under way, or a new one. On a loop without coroutines each caller has
--- its own, as callers cannot wait for each other. So has one with whose request it would end.
--- @tparam table settings of the caller
--- @tparam boolean opens as for dqlite.leader.search
--- @treturn table
--- @local
-function Cluster:current_search(settings, opens)
-  local search, loop = self.search, self.loop
-  if loop.is_passing and loop.is_passing() then return searches.new(self, loop, settings, opens) end
-  if search and not search.over then search:end_if_lost() end
-  if not search or search.over or not loop.start then
-    self.search = searches.new(self, loop, settings, opens)
-  end
-  return self.search
-end
-
---- Returns the nodes that the failover watch asks.
--- @treturn table list of names
--- @local
-function Cluster:names()
-  local names = {}
-  for _, each in ipairs(self.known) do
-    names[#names + 1] = each.address
-  end
-  return names
 end
 
 -- ---- connections and pools ----
@@ -268,7 +260,7 @@ local function use_loop(self, settings, loop)
   if settings.tls then tls.check_loop(settings, loop) end
   if self.loop then return end
   self.loop = loop
-  if loop.start then self.watch = failovers.new(self, loop, self.settings) end
+  if loop.start then self.failover = failovers.new(self, loop, self.settings) end
 end
 
 --- Binds the cluster to a loop at its first use. Raises if it is closed, bound to another loop or
@@ -299,8 +291,7 @@ function Cluster:for_loop(loop)
   if not home or home == loop then return self end
   local other = setmetatable({}, Cluster)
   for name, value in pairs(self) do other[name] = value end
-  other.home, other.loop, other.watch, other.search = loop, nil, nil, nil
-  other.pools = setmetatable({}, { __mode = "k" })
+  other.home, other.loop, other.failover, other.deposed = loop, nil, nil, {}
   return other
 end
 
@@ -400,7 +391,7 @@ end
 local function members_of(self)
   if self.members then return self.members end
   local err = self.store and read_store(self, self.settings)
-  if err or not self.known[1] then return nil, err or outcome.no_nodes() end
+  if err or not self.known[1] then return nil, err or not_found.no_nodes() end
   return self.known
 end
 
@@ -408,7 +399,7 @@ end
 
 local function connect_direct(address, settings)
   check_direct(address)
-  local wrong = member.refusal(address)
+  local wrong = addresses.refusal(address)
   if wrong then return nil, wrong end
   local channel, err = handshake.direct(address, settings)
   if not channel then return nil, err end

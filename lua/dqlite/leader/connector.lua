@@ -1,5 +1,5 @@
---- Connects to the leader of a cluster. All callers that look for the leader at the same time share
--- one search.
+--- Connects to the leader of a cluster: directly if there is only one node to ask, otherwise after
+-- a search (dqlite.leader.search).
 -- @module dqlite.leader.connector
 
 local channels = require "dqlite.protocol.channel"
@@ -8,9 +8,9 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local handshake = require "dqlite.protocol.handshake"
 local loops = require "dqlite.loop"
-local outcome = require "dqlite.leader.not_found"
 local probes = require "dqlite.leader.probe"
 local routes = require "dqlite.protocol.routes"
+local searches = require "dqlite.leader.search"
 
 local math = math
 
@@ -20,57 +20,52 @@ local PAUSE = 0.02 -- seconds until the next search, if the leader could not be 
 
 local FINAL = { sql = true, value = true, policy = true, protocol = true }
 
-local function dial_session(cluster, name, address, settings, deadline)
+local function open(cluster, name, address, settings, deadline)
   local channel, err = channels.new(cluster.loop, address, settings, name)
   if not channel then return nil, err end
-  local opened, told = cleanup.on_close(channel.close, handshake.session, channel,
+  local opened, told, named = cleanup.on_close(channel.close, handshake.session, channel,
     settings, deadline, cluster:wants_members())
-  if not opened then return nil, told end
-  local admitted, members = cluster:admit(channel, told)
-  if admitted and members then cluster:learn(members) end
-  return admitted, members
+  if not opened then return nil, told, named end
+  return cluster:admit(channel, told)
 end
 
-local function dial_asking(cluster, name, address, settings, deadline)
+local function ask(cluster, name, address, settings, deadline)
   local loop = cluster.loop
   local probe = probes.new(settings, name, address, loop)
-  local leader, is_self = probe:ask(math.min(deadline, loop.now() + settings.connect_timeout),
-    cluster:wants_members())
-  if leader and is_self then return cluster:admit(probe:take(), probe.members) end
+  local named, is_self = cleanup.on_close(probe.close, probe.ask, probe,
+    math.min(deadline, loop.now() + settings.connect_timeout), cluster:wants_members())
+  if named and is_self then return cluster:admit(probe:take(), probe.members) end
   probe:close()
-  if leader then
-    return nil, errors.new { kind = "not_leader", message = "the node no longer leads" }
-  end
-  return nil, is_self
+  if not named then return nil, is_self end
+  return nil, errors.new { kind = "not_leader", message = "the node does not lead" }, named
 end
 
--- Connects to a node that is believed to lead.
+-- Connects to one node. Returns a channel if it leads; otherwise nil, the error, and whom it names.
 local function dial(cluster, name, settings, opens, deadline)
-  local address, err = routes.find(settings, name)
-  if not address then return nil, err end
-  if not opens then return dial_asking(cluster, name, address, settings, deadline) end
-  return dial_session(cluster, name, address, settings, deadline)
+  local address, refusal = routes.find(settings, name)
+  if not address then return nil, refusal end
+  local channel, told, named = (opens and open or ask)(cluster, name, address, settings, deadline)
+  if channel then
+    cluster:found(name, told)
+  elseif not FINAL[told.kind] and cluster.leader_name == name then
+    cluster:forget(name)
+  end
+  return channel, told, named
 end
 
--- Forgets the leader and pauses before the next search. Returns false if there is no time for one.
-local function again(cluster, leader, deadline)
-  local pause = loops.jitter(PAUSE)
-  cluster:forget(leader)
-  if cluster.loop.now() + pause >= deadline then return false end
-  local broken = loops.pause(cluster.loop, pause)
-  if broken then errors.misuse(broken) end
-  return true
-end
-
-local function search(cluster, settings, opens, deadline)
-  local searched = opens and outcome.can_hand_over(cluster.loop, settings) -- does it open it?
+local function search(cluster, settings, opens, deadline, first)
+  local loop = cluster.loop
   while true do
-    local channel, leader, err =
-      cluster:current_search(settings, searched):join(deadline, settings, searched)
-    if not channel and not leader then return nil, err end
-    if not channel then channel, err = dial(cluster, leader, settings, opens, deadline) end
-    if channel then return channel end
-    if FINAL[err.kind] or not again(cluster, leader, deadline) then return nil, err end
+    local channel, leader, err = searches.join(cluster, settings, opens, deadline, first)
+    if channel or err then return channel, err end
+    if leader then
+      channel, err = dial(cluster, leader, settings, opens, deadline)
+      local pause = loops.jitter(PAUSE)
+      if channel or FINAL[err.kind] or loop.now() + pause >= deadline then return channel, err end
+      local broken = loops.pause(loop, pause)
+      if broken then errors.misuse(broken) end
+    end
+    first = nil
   end
 end
 
@@ -85,9 +80,16 @@ function connector.channel(cluster, settings, opens, deadline)
   local refused = opens and core.database_refusal(settings.database)
   if refused then return nil, errors.new { kind = "value", message = refused } end
   if settings.direct then return handshake.direct(cluster.lone, settings, deadline) end
-  local channel, err = search(cluster, settings, opens, deadline)
+  local channel, err, named
+  if cluster:is_alone() and not searches.of(cluster) then
+    channel, err, named = dial(cluster, cluster.lone, settings, opens, deadline)
+    if not (channel or searches.PASSING[err.kind]) then return nil, err end
+  end
+  if not channel then
+    channel, err = search(cluster, settings, opens, deadline, err and { err = err, named = named })
+  end
   if not channel then return nil, err end
-  channel:attend(cluster.watch, settings)
+  channel:attend(cluster.failover, settings)
   if cluster.unsaved then cluster:save() end
   return channel
 end

@@ -6,7 +6,7 @@
 local errors = require "dqlite.error"
 local fork = require "dqlite.util.fork"
 local loops = require "dqlite.loop"
-local member = require "dqlite.util.address"
+local addresses = require "dqlite.util.address"
 local members = require "dqlite.util.node_list"
 local stores = require "dqlite.store"
 local tls = require "dqlite.config.tls"
@@ -37,7 +37,7 @@ function endpoints.problem(where)
       .. " a store or a cluster, not to " .. given)
   end
   for _, address in ipairs(list or {}) do
-    local wrong = member.refusal(address)
+    local wrong = addresses.refusal(address)
     if wrong then return wrong end
   end
 end

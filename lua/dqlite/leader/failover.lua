@@ -6,7 +6,7 @@
 -- if an answer is missing that should have come at once, the same node is asked over a new
 -- connection.
 --
--- Each cluster has one watch, which costs nothing while answers come in time.
+-- Each cluster has one such object, which costs nothing while answers come in time.
 -- @module dqlite.leader.failover
 
 local channels = require "dqlite.protocol.channel"
@@ -21,10 +21,10 @@ local error, ipairs, pairs, setmetatable = error, ipairs, pairs, setmetatable
 
 local failovers = {}
 
-local Watch = {}
-Watch.__index = Watch
+local Failover = {}
+Failover.__index = Failover
 
-Watch.OVERDUE = 0.25 -- seconds without an answer until the watch begins
+Failover.OVERDUE = 0.25 -- seconds without an answer until it begins
 
 -- Seconds between two requests to a node: at first, and once this has lasted for LONG seconds. A
 -- node that does not answer within PATIENCE seconds is asked again.
@@ -32,8 +32,8 @@ local PAUSE, LONG_PAUSE, LONG, PATIENCE = 0.025, 0.25, 15, 1
 
 local NODES = 10 -- most nodes that are asked
 
---- Makes a watch.
--- @tparam table cluster with `names()`, `forget(name, surely)` and `found(name)`
+--- Makes the object of a cluster.
+-- @tparam table cluster with `known` and `found(name)`
 -- @tparam table loop
 -- @tparam table settings
 -- @treturn table
@@ -44,7 +44,7 @@ function failovers.new(cluster, loop, settings)
     settings = settings,
     calls = setmetatable({}, { __mode = "k" }), -- channel -> its overdue answer, see `begin`
     round = nil, -- the requests to other nodes, while answers are overdue
-  }, Watch)
+  }, Failover)
 end
 
 -- ---- the verdict ----
@@ -134,14 +134,14 @@ local function pause(self, round)
   loops.pause(self.loop, loops.jitter(seconds))
 end
 
-local mind
+local add_node
 
 local function ask_once(self, round, probe)
   local leader, is_self = probe:ask(self.loop.now() + PATIENCE)
   if round.over then return end
   round.named[probe.name] = leader
   if not leader or leader == "" then return end
-  if not is_self then return mind(self, round, leader) end
+  if not is_self then return add_node(self, round, leader) end
   judge(self, round, leader)
   give_up_silent(self, round, leader)
 end
@@ -157,7 +157,7 @@ local function ask_on(self, round, probe)
 end
 
 -- Begins to ask one more node.
-function mind(self, round, name)
+function add_node(self, round, name)
   if round.known[name] or round.count >= NODES then return end
   round.known[name] = true
   local address = routes.find(self.settings, name)
@@ -183,8 +183,8 @@ local function begin(self)
     count = 0,
   }
   self.round = round
-  for _, name in ipairs(self.cluster:names()) do
-    if not round.over then mind(self, round, name) end
+  for _, each in ipairs(self.cluster.known) do
+    if not round.over then add_node(self, round, each.address) end
   end
 end
 
@@ -193,23 +193,16 @@ end
 --- Begins to look for a new leader, because an answer is overdue.
 -- @tparam table channel
 -- @tparam number deadline of the waiting call, of the loop's now()
-function Watch:begin(channel, deadline)
+function Failover:begin(channel, deadline)
   self.calls[channel] = { deadline = deadline, since = self.loop.now() - self.OVERDUE }
   if not self.round then begin(self) end
 end
 
 --- Ends that for one channel, whose call no longer waits.
 -- @tparam table channel
-function Watch:finish(channel)
+function Failover:finish(channel)
   self.calls[channel] = nil
   if self.round and not is_needed(self) then stop(self) end
-end
-
---- Records that a channel has ended with an error: its node may no longer lead.
--- @tparam table channel
--- @tparam table err
-function Watch:lost(channel, err)
-  self.cluster:forget(channel.name, err.kind == "not_leader")
 end
 
 return failovers

@@ -5,7 +5,7 @@
 
 local errors = require "dqlite.error"
 local lists = require "dqlite.util.node_list"
-local member = require "dqlite.util.address"
+local addresses = require "dqlite.util.address"
 local probes = require "dqlite.leader.probe"
 local routes = require "dqlite.protocol.routes"
 
@@ -54,7 +54,7 @@ end
 -- @treturn boolean
 function identity.has_name(nodes)
   for _, each in ipairs(nodes) do
-    if member.is_name(each.address) then return true end
+    if addresses.is_name(each.address) then return true end
   end
   return false
 end
@@ -73,7 +73,7 @@ end
 local function vote(cluster, name, members)
   local with, against = 1, 0
   for _, each in ipairs(cluster.known) do
-    local theirs = not member.same(each.address, name) and members_at(cluster, each.address)
+    local theirs = not addresses.same(each.address, name) and members_at(cluster, each.address)
     if theirs and identity.differ(theirs, members) then
       against = against + 1
     elseif theirs then

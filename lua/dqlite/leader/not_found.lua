@@ -1,44 +1,20 @@
---- The result of a search for the leader: which waiter gets the session, and the error if no leader
--- was found.
+--- The errors of a search that has found no leader: what each node has answered, and whether a
+-- quorum is missing.
 -- @module dqlite.leader.not_found
 
 local errors = require "dqlite.error"
+local lists = require "dqlite.util.node_list"
 
 local math, table, ipairs = math, table, ipairs
 
-local outcome = {}
+local not_found = {}
 
 local NODES_SHOWN, REASON_SHOWN = 20, 200 -- in the error message: nodes, and bytes for each
 local SILENT = 0.25 -- seconds without an answer after which a node counts as silent
 
-local SHARED = { "database", "create", "max_message_size", "redirect", "translate", "dial" }
-
---- Can a search hand its connection to a caller? Under nginx it runs in a timer, and a socket that
--- the program's function `dial` makes there is of no use to a request.
--- @tparam table loop
--- @tparam table settings
--- @treturn boolean
-function outcome.can_hand_over(loop, settings)
-  return not (settings.dial and loop.outlive)
-end
-
---- Can this waiter use the session that the search opens?
--- @tparam table search
--- @tparam table waiter
--- @treturn boolean
-function outcome.suits(search, waiter)
-  if search.opens ~= waiter.opens then return false end
-  if not outcome.can_hand_over(search.loop, search.settings) then return false end
-  if search.settings == waiter.settings then return true end
-  for _, name in ipairs(SHARED) do
-    if search.settings[name] ~= waiter.settings[name] then return false end
-  end
-  return true
-end
-
 --- Returns the error for a search without any node to ask.
 -- @treturn table
-function outcome.no_nodes()
+function not_found.no_nodes()
   return errors.new { kind = "no_leader", message = "there is no node to ask: the store is empty" }
 end
 
@@ -54,8 +30,8 @@ local function reasons(search, now)
       break
     end
     local says = node.says
-    if node.busy and not (says and now - node.asked < SILENT) then
-      says = ("no answer for %.1f s"):format(now - node.asked)
+    if node.is_asked and not (says and now - node.asked_at < SILENT) then
+      says = ("no answer for %.1f s"):format(now - node.asked_at)
     end
     list[i] = shorten(errors.visible(node.name)) .. ": " .. shorten(says or "was not asked yet")
   end
@@ -69,8 +45,10 @@ local function count_voters(search, now)
   for _, node in ipairs(search.nodes) do
     if not known or node.role == "voter" then
       voters = voters + 1
-      local silent = node.busy and now - node.asked > SILENT
-      if node.answers and not silent and not node.waits then answering = answering + 1 end
+      local silent = node.is_asked and now - node.asked_at > SILENT
+      -- a machine without data lists itself while it waits for the others
+      local waits = node.members and node.members[1] and not lists.is_cluster(node.members)
+      if node.answers and not silent and not waits then answering = answering + 1 end
     end
   end
   return voters, answering, known
@@ -91,23 +69,10 @@ local function quorum(search, now)
     answering, voters, answering == 1 and "answers" or "answer", needed)
 end
 
--- The error if a single node did not answer, or if reading the store took all of the time.
-local function unanswered(node)
-  return errors.new {
-    kind = "timeout",
-    message = node and "no answer in time" or "the deadline passed before any node was asked",
-    address = node and node.address,
-    fatal = true,
-    retryable = true,
-  }
-end
-
 --- Returns the error for a search that has found no leader so far.
 -- @tparam table search
 -- @treturn table
-function outcome.of(search)
-  local first = search.nodes[1]
-  if not first or search:is_lone() and not first.has_answered then return unanswered(first) end
+function not_found.error(search)
   local now = search.loop.now()
   return errors.new {
     kind = "no_leader",
@@ -118,4 +83,4 @@ function outcome.of(search)
   }
 end
 
-return outcome
+return not_found

@@ -1,365 +1,350 @@
---- A search for the leader, shared by all callers that wait for it. Nodes are asked one after the
--- other, with a short delay, or at once if an answer does not help; so a node that hangs holds up
--- nobody. A node that another one names as the leader is asked, too, and has to confirm it. The
--- connection that finds the leader becomes the session. Nodes that know no leader are asked again,
--- with pauses, as long as a caller waits.
+--- The search for the leader. Nodes are asked one after the other without waiting for the answers,
+-- so a node that hangs holds up nobody. A node that another one names as the leader is asked next.
+-- All are asked again, with pauses, as long as a caller waits. The search runs in a coroutine of
+-- its own, and all callers of a cluster share it.
 --
--- One of the callers that wait is the driver, which runs the search. When it gives up early,
--- the next caller takes over.
---
--- The first request to a node also opens the database, since the leader answers that at once. Later
--- requests are LEADER alone (dqlite.leader.probe), and the first of these comes with CLUSTER: a
--- standby knows the other nodes but not the leader; a spare that never had another role knows
--- neither.
+-- The first request to a node also opens the database, so that the connection which finds the
+-- leader can be used at once. Later ones only ask who leads (dqlite.leader.probe), and the first of
+-- these also for the members: a standby knows them, but not the leader.
 -- @module dqlite.leader.search
 
+local addresses = require "dqlite.util.address"
+local channels = require "dqlite.protocol.channel"
 local cleanup = require "dqlite.util.cleanup"
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
+local handshake = require "dqlite.protocol.handshake"
 local lists = require "dqlite.util.node_list"
 local loops = require "dqlite.loop"
-local member = require "dqlite.util.address"
-local nodes = require "dqlite.leader.candidate"
-local outcome = require "dqlite.leader.not_found"
+local not_found = require "dqlite.leader.not_found"
+local probes = require "dqlite.leader.probe"
+local routes = require "dqlite.protocol.routes"
 
 local math, table, error, ipairs, setmetatable = math, table, error, ipairs, setmetatable
 
 local searches = {}
 
-local Search = {}
-Search.__index = Search
-
 local STAGGER = 0.025 -- seconds until the next node is asked as well
-local PROBES = 10 -- most nodes that are asked at the same time
+local AT_ONCE = 10 -- most nodes that are asked at the same time
 
---- Makes a search. It begins when the first caller joins it.
--- @tparam table cluster with `known_nodes(settings)`, `wants_members()`, `learn(members)`,
--- `admit(channel, members)`, `found(name)` and `forget(name)`
--- @tparam table loop
--- @tparam table settings of the first caller, from dqlite.config.options
--- @tparam boolean opens open the database?
--- @treturn table
-function searches.new(cluster, loop, settings, opens)
-  return setmetatable({
-    cluster = cluster,
-    loop = loop,
-    settings = settings,
-    opens = opens,
-    began = loop.now(),
-    deadline = 0, -- the latest deadline of all waiters
-    patience = 0, -- the longest `connect_timeout` of all waiters
-    waiters = {},
-    driver = false, -- the waiter that runs the search; the search itself in a timer of nginx
-    home = nil, -- what runs the driver, from the loop's home()
-    prepared = false, -- have the first nodes been added?
-    nodes = {}, -- in the order in which they became known
-    known = {}, -- the same nodes by name
-    refusal = nil, -- the error of the last address that the policy refused
-    in_flight = 0, -- requests in progress
-    own_probe = false, -- the node that the driver itself is asking
-    next_start = 0, -- when the next request may begin
-    news = false, -- the condition that a driver waits for: a request has ended
-    over = false,
-    failed = nil, -- the error that it has ended with
-    has_raised = false, -- was an error raised in a coroutine of the search?
-    raised = nil, -- that error
-  }, Search)
-end
+-- Seconds between two requests to a node. For one that answers, they grow slowly, since most
+-- elections end within a second and all within ten. For others they double.
+local SHORTEST, LONGEST, GROWTH = 0.01, 0.5, 1 / 400
+
+-- When nodes are due at first: all in the past, so this only gives their order.
+local FIRST = { leader = -5, voter = -4, unknown = -3, standby = -2, spare = -1 }
+
+--- The kinds of errors that end by themselves when a leader is elected.
+searches.PASSING = { no_leader = true, not_leader = true }
+
+local under_way = setmetatable({}, { __mode = "k" }) -- cluster -> its search
 
 -- ---- the end ----
 
--- Wakes all waiters. It can be called again to complete what was left when memory ran out.
-local function finish(self)
-  self.over = true
-  local waiters = self.waiters
-  for i = 1, #waiters do
-    waiters[i].done = true
-    if waiters[i].cond then waiters[i].cond:signal() end
-  end
-  for i = #waiters, 1, -1 do waiters[i] = nil end
-  for i = 1, #self.nodes do self.nodes[i]:close() end
-  if self.news then self.news:signal() end
+local function hang_up(node)
+  if node.probe then node.probe:close() end
+  if node.channel then node.channel:close() end
+  node.probe, node.channel = nil, nil
 end
 
-local function fail(self, err)
-  if self.over then return end
-  self.failed = err
-  finish(self)
+-- Can be called again to complete what was left when memory ran out.
+local function finish(self, err)
+  if not self.is_over then self.is_over, self.err = true, err or false end
+  if under_way[self.cluster] == self then under_way[self.cluster] = nil end
+  for _, node in ipairs(self.nodes) do hang_up(node) end
+  self.news:signal()
+  for _, waiter in ipairs(self.waiters) do waiter.cond:signal() end
 end
 
--- Gives the session to one waiter with matching settings. The others connect to the leader.
+-- The connection goes to a caller whose settings it has. The others connect to the leader.
 local function succeed(self, node, channel, members)
-  self.cluster:found(node.name)
-  if members then self.cluster:learn(members) end
-  local user
+  self.cluster:found(node.name, members)
+  self.leader = node.name
   for _, waiter in ipairs(self.waiters) do
-    waiter.leader = node.name
-    if not user and outcome.suits(self, waiter) then user = waiter end
+    if waiter.wants_channel then
+      waiter.channel = channel
+      return finish(self)
+    end
   end
-  if user then user.channel = channel else channel:close() end
+  channel:close()
   finish(self)
 end
 
 -- ---- nodes ----
 
--- Returns the node that has the same address to dial, under another name.
-local function find_twin(self, node)
-  for _, each in ipairs(self.nodes) do
-    if each.address == node.address then return each end
+-- Returns the node with this name, or with the same address; nil if there are too many.
+local function node_of(self, name, role)
+  if self.by_name[name] or #self.nodes >= lists.ASKED then return self.by_name[name] end
+  local address, refusal = routes.find(self.settings, name)
+  for _, twin in ipairs(self.nodes) do
+    if address and twin.address == address then return twin end
   end
-end
-
--- Adds a node to ask. Returns nil if there are too many.
-local function add(self, name, role, leads)
-  if #self.nodes >= lists.ASKED then return nil end
-  local node = nodes.new(self.settings, name, role, leads)
-  local twin = node.address ~= name and node.address and find_twin(self, node)
-  if twin then return twin end
-  self.nodes[#self.nodes + 1], self.known[name] = node, node
+  local node = {
+    name = name,
+    role = role, -- nil if it is not known
+    address = address, -- to dial
+    refusal = refusal, -- the error if it must not be dialled
+    due = address and FIRST[role or "unknown"] or math.huge, -- when it is asked next
+    pause = SHORTEST, -- after the last request that it has not answered
+    opens = true, -- does the next request open the database?
+    channel = nil, -- of such a request, while it is under way
+    probe = nil, -- for the others
+    is_asked = false, -- is a request under way?
+    asked_at = nil, -- when the last one began
+    answers = false, -- has it answered the last one?
+    names = nil, -- whom it has named as the leader then; "" for nobody
+    says = refusal and refusal.message, -- the result in words
+    members = nil, -- that it has listed
+  }
+  self.nodes[#self.nodes + 1], self.by_name[name] = node, node
   return node
 end
 
---- Adds nodes that the user, a store or another node has named, up to a limit.
--- @tparam table list of address, role
--- @tparam[opt] string leader name of the leader, if known
-function Search:learn(list, leader)
-  for i = 1, #list do
-    local name, role = list[i].address, list[i].role
-    local node = self.known[name] or add(self, name, role, name == leader)
+local function add_all(self, list)
+  for _, each in ipairs(list) do
+    local node = node_of(self, each.address, each.role)
     if not node then return end
-    if node.role ~= role then node:take_role(role) end
+    node.role = each.role or node.role
   end
 end
 
---- Is there only one node to ask, which the user has given as a single address?
--- @treturn boolean
-function Search:is_lone()
-  return self.cluster.lone and #self.nodes == 1
+-- Has a node asked next that is said to lead.
+local function favour(self, name)
+  local node = node_of(self, name)
+  if not node then return end
+  if not node.address then
+    self.refusal = node.refusal.kind == "policy" and node.refusal or self.refusal
+  elseif not node.is_asked then
+    node.due, node.opens = FIRST.leader, true
+  end
 end
 
--- Does the policy refuse a named leader, while every node that may be dialled has been asked in
--- vain?
-local function is_refused(self)
-  if not self.refusal or self.in_flight > 0 then return false end
+-- ---- asking one node ----
+-- Both ways return a channel if the node leads, and the members if it has listed them. Otherwise
+-- they return nil, the error if there is one, and whom the node has named.
+
+local function open(self, node)
+  local channel, wrong = channels.new(self.loop, node.address, self.settings, node.name)
+  if not channel then return nil, wrong end
+  node.channel = channel
+  local opened, told, named = handshake.session(channel, self.settings, self.deadline,
+    self.cluster:wants_members(), self.patience)
+  node.channel = nil
+  if opened then return self.cluster:admit(channel, told) end
+  return nil, told, named
+end
+
+local function probe(self, node)
+  local lacks_members = not (node.members and lists.is_cluster(node.members))
+  node.probe = node.probe or probes.new(self.settings, node.name, node.address, self.loop)
+  local asking = node.probe
+  local named, is_self = asking:ask(math.min(self.deadline, node.asked_at + self.patience),
+    lacks_members)
+  if not named then
+    hang_up(node)
+    return nil, is_self
+  end
+  node.members = asking.members
+  if lacks_members and lists.is_cluster(node.members) and not self.is_over then
+    self.cluster:learn(node.members)
+    add_all(self, node.members)
+  end
+  if is_self and not self.opens then return self.cluster:admit(asking:take(), node.members) end
+  return nil, nil, is_self and node.name or named
+end
+
+-- Has every node that may be dialled answered or failed at least once?
+local function has_asked_all(self)
   for _, node in ipairs(self.nodes) do
-    if not node.refused and node.tries == 0 then return false end
+    if node.is_asked or node.address and not node.asked_at then return false end
   end
   return true
 end
 
--- Asks the node that was named as the leader. A name that is not a valid address counts as the
--- failure of the node that gave it.
-local function follow(self, node, hint, failed)
-  local valid, reason = member.address(hint)
-  if not valid then
-    node:say("it names no leader that could be dialled: " .. reason)
-    return
-  end
-  local named = self.known[hint] or add(self, hint, nil, false)
-  if not named then return end
-  if named.refused and named.refused.kind == "policy" then self.refusal = named.refused end
-  named:hint(named == node and not failed)
-end
-
--- ---- probes ----
-
--- A node that leads but refuses a request will go on refusing. A single node that has never
--- answered is given up at once, unless a caller allows it more time than it had.
-local function is_final(self, node, err, deadline)
-  if err.kind == "sql" or err.kind == "value" then return true end
-  return self:is_lone() and not node.has_answered and node.patience == self.patience
-    and self.loop.now() < deadline
-end
-
--- Ends the search because the leader has refused the request. Waiters with other settings, which it
--- may accept, are told who leads.
-local function refuse(self, node, err)
-  for _, waiter in ipairs(self.waiters) do
-    if err.kind == "sql" and not outcome.suits(self, waiter) then waiter.leader = node.name end
-  end
-  fail(self, err)
-end
-
-local function note(self, node, deadline, err, hint)
+local function note_answer(self, node, err, named)
   local now = self.loop.now()
-  local named = self.known[hint]
-  node:note(now, err, hint, named and named.tries > 0 and not named.busy and not named.answers)
-  self.next_start = now
-  self.cluster:forget(node.name)
-  if hint and hint ~= "" then follow(self, node, hint, err ~= nil) end
-  if err and is_final(self, node, err, deadline) then
-    refuse(self, node, err)
-  elseif is_refused(self) then
-    fail(self, self.refusal)
+  node.answers, node.opens = not err or searches.PASSING[err.kind] or false, false
+  node.pause = node.answers and SHORTEST + (now - self.began) * GROWTH or 2 * node.pause
+  node.due, self.next_start = now + loops.jitter(math.min(node.pause, LONGEST)), now
+  node.says = err and err.message or named == "" and "the node knows no leader"
+    or "the leader is " .. errors.visible(named)
+  if named and named ~= "" then
+    local is_valid, reason = addresses.check(named)
+    if not is_valid then node.says = "it names no leader that could be dialled: " .. reason end
+    if is_valid and named ~= node.names then favour(self, named) end
+  end
+  node.names = named
+end
+
+local function ask(self, node)
+  if self.is_over then return end -- it has ended before this coroutine began
+  local channel, told, named = (self.opens and node.opens and open or probe)(self, node)
+  node.is_asked, self.asking = false, self.asking - 1
+  if self.is_over then return channel and channel:close() end
+  if channel then return succeed(self, node, channel, told) end
+  if self.cluster.leader_name == node.name then self.cluster:forget(node.name) end
+  note_answer(self, node, told, named)
+  if told and (told.kind == "sql" or told.kind == "value") then -- asking again would not help
+    finish(self, told)
+  elseif self.refusal and has_asked_all(self) then
+    finish(self, self.refusal)
   end
 end
 
-local function probe(self, node, deadline)
-  if self.over then return end -- the search has ended before this coroutine began
-  local channel, told, hint = node:ask(self, deadline)
-  self.in_flight, self.own_probe = self.in_flight - 1, false
-  if self.over then
-    if channel then channel:close() end
-  elseif channel then
-    succeed(self, node, channel, told)
-  else
-    note(self, node, deadline, told, hint)
-  end
-end
+-- ---- asking all ----
 
--- Runs a function in a coroutine of its own. If it raises, every caller gets the error.
-local function run_beside(self, start, fn, node, deadline)
-  start(function()
-    local ok, err = coroutines.pcall(fn, self, node, deadline)
-    if not ok then
-      if not self.over then self.has_raised, self.raised = true, err end
-      finish(self)
-    end
-    if self.news then self.news:signal() end
+-- Runs a function in a coroutine of its own, if the loop has them. Its error is raised in all
+-- callers.
+local function start(self, fn, node)
+  if not self.loop.start then return fn(self, node) end
+  self.loop.start(function()
+    local ok, err = coroutines.pcall(fn, self, node)
+    if not ok and not self.is_over then self.has_raised, self.raised = true, err end
+    if not ok then finish(self) end
+    if node then self.news:signal() end
   end)
 end
 
--- The driver itself asks a single node, which saves a coroutine.
-local function start(self, node, now)
-  node:begin(now, self.patience)
-  self.in_flight, self.next_start = self.in_flight + 1, now + STAGGER
-  if self.loop.start and #self.nodes > 1 then
-    return run_beside(self, self.loop.start, probe, node, self.deadline)
+-- Returns the node to ask next, and when.
+local function next_node(self)
+  local first
+  for _, node in ipairs(self.nodes) do
+    if not node.is_asked and (not first or node.due < first.due) then first = node end
   end
-  self.own_probe = node
-  probe(self, node, self.driver.deadline)
+  if not first or self.asking >= AT_ONCE then return nil, math.huge end
+  return first, math.max(first.due, self.next_start)
 end
 
--- ---- the whole ----
-
--- Waits for a request to end. If none is in progress, there is only the time to wait for.
-local function wait_for_news(self, now, wake)
-  if self.in_flight == 0 then return loops.pause(self.loop, wake - now) end
-  self.news = self.news or loops.cond(self.loop)
+local function rest(self, now, wake)
+  if not self.loop.start then return loops.pause(self.loop, wake - now) end
   local _, kind, reason = self.news:wait(wake)
   return kind == "misuse" and reason
 end
 
-local function rest(self, now)
-  local wake = nodes.next_due(self.nodes)
-  if wake == math.huge and self.in_flight == 0 then -- no node may be dialled
-    return fail(self, self.nodes[1].refused)
-  end
-  if wake < self.next_start then wake = self.next_start end
-  if self.in_flight >= PROBES then wake = math.huge end
-  wake = math.min(wake, self.driver.deadline)
-  if wake <= now then return end
-  local broken = wait_for_news(self, now, wake)
-  if broken then errors.misuse(broken) end
-end
-
-local function prepare(self)
-  local list, leader, unread = self.cluster:known_nodes(self.settings)
-  self.prepared = true
-  self:learn(list, leader)
-  if #self.nodes == 0 then fail(self, unread or outcome.no_nodes()) end
-end
-
--- Runs the search until it is over or the driver's deadline has passed.
-local function drive(self)
-  if not self.prepared then prepare(self) end
-  while not self.over do
-    local now = self.loop.now()
-    if now >= self.driver.deadline then return end
-    local may_start = self.in_flight < PROBES and now >= self.next_start
-    local node = may_start and nodes.first_due(self.nodes, now)
-    if node then start(self, node, now) else rest(self, now) end
-  end
-end
-
-local function drive_to_the_end(self)
-  drive(self)
-  fail(self, outcome.of(self))
-end
-
--- ---- those who wait ----
-
--- Gives up the request that this driver was making. The next driver repeats it.
-local function stop_driving(self)
-  local node = self.own_probe
-  self.driver = false
-  if not node then return end
-  self.in_flight, self.own_probe = self.in_flight - 1, false
-  node:close()
-end
-
--- Ends a wait early: the search goes on for the others, and one of them drives it.
-local function leave(waiter)
-  local self = waiter.search
-  if self.driver == waiter then stop_driving(self) end
-  if waiter.channel then waiter.channel:close() end
-  for i, each in ipairs(self.waiters) do
-    if each == waiter then table.remove(self.waiters, i) end
-  end
-  if self.over then return finish(self) end
-  local next_one = self.waiters[1]
-  if not next_one then return fail(self, outcome.of(self)) end
-  if not self.driver then next_one.cond:signal() end
-end
-
-local function wait(waiter)
-  local self = waiter.search
-  while not waiter.done and self.loop.now() < waiter.deadline do
-    if self.driver then
-      waiter.cond = waiter.cond or loops.cond(self.loop)
-      local _, kind, reason = waiter.cond:wait(waiter.deadline)
-      if kind == "misuse" then errors.misuse(reason) end
-    elseif self.loop.outlive then
-      self.driver = self
-      run_beside(self, self.loop.outlive, drive_to_the_end)
+local function run(self)
+  while not self.is_over do
+    local now, node, due = self.loop.now(), next_node(self)
+    if now >= self.deadline then return finish(self, not_found.error(self)) end
+    if due <= now then
+      node.is_asked, node.asked_at, self.asking = true, now, self.asking + 1
+      self.next_start = now + STAGGER
+      start(self, ask, node)
+    elseif due == math.huge and self.asking == 0 then -- no node may be dialled
+      finish(self, self.nodes[1].refusal)
     else
-      self.driver, self.home = waiter, self.loop.home and self.loop.home()
-      drive(self)
-      self.driver = false
+      local broken = rest(self, now, math.min(due, self.deadline))
+      if broken then errors.misuse(broken) end
     end
   end
 end
 
---- Ends the search if its driver will never go on, because its cqueues controller was closed.
-function Search:end_if_lost()
-  local home = self.driver and self.home
-  if home and self.loop.is_over(home) then fail(self, outcome.of(self)) end
+-- ---- callers ----
+
+local function new(cluster, settings, opens)
+  local loop = cluster.loop
+  return {
+    cluster = cluster,
+    loop = loop,
+    home = loop.home and loop.home(), -- the controller of cqueues that runs it
+    settings = settings, -- of the first caller
+    opens = opens,
+    began = loop.now(),
+    deadline = 0, -- the latest of all callers
+    patience = 0, -- their longest `connect_timeout`
+    waiters = {},
+    nodes = {},
+    by_name = {},
+    asking = 0, -- requests under way
+    next_start = 0, -- when the next one may begin
+    news = loops.cond(loop), -- signalled when one has ended
+    refusal = false, -- the error if the policy has refused a node that is said to lead
+    is_over = false,
+    leader = false, -- its name, once it is found
+    err = false, -- otherwise
+    has_raised = false,
+    raised = false,
+  }
 end
 
---- Waits for the result of the search. Runs the search if no other caller does.
--- @tparam number deadline in terms of the loop's now()
+--- Returns the search that a caller can join, if one is under way.
+-- @tparam table cluster
+function searches.of(cluster)
+  local self, loop = under_way[cluster], cluster.loop
+  if self and self.home and loop.is_over(self.home) then finish(self) end
+  return under_way[cluster]
+end
+
+local function leave(waiter)
+  local self = waiter.search
+  for i = #self.waiters, 1, -1 do
+    if self.waiters[i] == waiter then table.remove(self.waiters, i) end
+  end
+  if not self.waiters[1] then finish(self) end
+end
+
+local function give_up(waiter)
+  if waiter.channel then waiter.channel:close() end
+  leave(waiter)
+end
+
+local function wait(waiter, list, first)
+  local self, loop = waiter.search, waiter.search.loop
+  if list then
+    local leader = self.cluster:known_leader()
+    if leader and not first then favour(self, leader) end
+    add_all(self, list)
+    if first then
+      self.nodes[1].asked_at = loop.now()
+      note_answer(self, self.nodes[1], first.err, first.named)
+    end
+    -- under nginx, a search that ends with a request is of no use to others
+    local is_shared = loop.start and not (loop.is_passing and loop.is_passing())
+    if is_shared then under_way[self.cluster] = self end
+    start(self, run)
+  end
+  while not self.is_over and loop.now() < waiter.deadline do
+    local _, kind, reason = waiter.cond:wait(waiter.deadline)
+    if kind == "misuse" then errors.misuse(reason) end
+  end
+end
+
+--- Waits for the search that is under way, or begins one.
+-- @tparam table cluster of dqlite.cluster, bound to its loop
 -- @tparam table settings of the caller
--- @tparam boolean opens open a session with the database?
--- @treturn table|nil a channel to the leader, with a session if `opens`
+-- @tparam boolean opens open the database?
+-- @tparam number deadline in terms of the loop's now()
+-- @tparam[opt] table first if the only known node was just asked: its `err`, and whom it `named`
+-- @treturn table|nil a channel to the leader
 -- @treturn string|nil the leader's name
--- @treturn table|nil the error, if there is neither
-function Search:join(deadline, settings, opens)
-  local waiter = {
-    search = self,
-    cond = false, -- signalled when the search has ended, or when it needs a new driver
-    deadline = deadline,
-    settings = settings,
-    opens = opens,
-    done = false,
-    channel = nil,
-    leader = nil,
-  }
+-- @treturn table|nil the error. All three are nil if only the search of another caller has failed
+function searches.join(cluster, settings, opens, deadline, first)
+  local self, list = searches.of(cluster), nil
+  if not self then
+    local unread
+    list, unread = cluster:known_nodes(settings)
+    local is_empty = not (list[1] or cluster:known_leader())
+    if is_empty then return nil, nil, unread or not_found.no_nodes() end
+    self = searches.of(cluster) -- another caller may have begun while a store was read
+    if self then list = nil end
+  end
+  -- under nginx, a socket that the program's function makes in a timer is of no use to a request
+  local is_usable = not (settings.dial and cluster.loop.outlive)
+  self = self or new(cluster, settings, opens and is_usable)
+  local waiter = { search = self, cond = loops.cond(self.loop), deadline = deadline,
+    wants_channel = is_usable and self.settings == settings and self.opens == opens,
+    channel = false }
   self.waiters[#self.waiters + 1] = waiter
   self.deadline = math.max(self.deadline, deadline)
   self.patience = math.max(self.patience, settings.connect_timeout)
-  local ok, raised = coroutines.pcall(cleanup.on_close, leave, wait, waiter)
+  local ok, raised = coroutines.pcall(cleanup.on_close, give_up, wait, waiter, list, first)
   if not ok then
-    leave(waiter)
+    give_up(waiter)
     error(raised, 0)
   end
-  if not waiter.done then
-    local err = outcome.of(self)
-    leave(waiter)
-    return nil, nil, err
-  end
+  local err = not self.is_over and not_found.error(self) or self.settings == settings and self.err
+  leave(waiter)
   if self.has_raised then error(self.raised, 0) end
-  if waiter.leader then return waiter.channel, waiter.leader end
-  return nil, nil, self.failed
+  return waiter.channel or nil, self.leader or nil, err or nil
 end
 
 return searches

@@ -4,7 +4,7 @@
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local library = require "dqlite.node.library"
-local member = require "dqlite.util.address"
+local addresses = require "dqlite.util.address"
 
 local string, tonumber = string, tonumber
 
@@ -64,7 +64,7 @@ end
 
 --- Returns an address at which other machines can reach a node, in its one spelling.
 function address.of_member(text)
-  local wrong = member.unreachable(text)
+  local wrong = addresses.unreachable(text)
   if wrong then return refused(wrong, text) end
   local kind, host, port = address.parse(text)
   if not kind then return nil, host end
@@ -101,7 +101,7 @@ end
 --- Returns the address to advertise and the one to listen on, in libdqlite's form. Without `bind`,
 -- a node with a name listens on all addresses, and port 0 is replaced by a port that is free now.
 function address.resolve(text, bind)
-  local wrong = member.unreachable(text)
+  local wrong = addresses.unreachable(text)
   if wrong then return refused(wrong, text) end
   local kind, host, port = address.parse(text)
   if not kind then return nil, host end

@@ -91,7 +91,7 @@ end
 -- @treturn table|nil
 function checkout.take_ready(pool)
   if pool.own.setup or not pool.loop then return nil end
-  local slot = pool.slots:lend(pool.loop.now(), IDLE)
+  local slot = pool.slots:lend(pool.loop.now(), IDLE, pool.cluster.changes)
   if not slot then return nil end
   local conn = slot.conn
   local lease, counters = conn.lease, pool.counters
@@ -132,8 +132,8 @@ function checkout.run_user(fn, conn, deadline)
 end
 
 -- Is the connection usable, judging without a system call?
-local function is_sound(slot, now)
-  if slot.stale or now > slot.dies then return false end
+local function is_sound(pool, slot, now)
+  if now > slot.dies or eviction.is_stale(pool, slot) then return false end
   local stream = slot.channel.stream
   return stream and (not stream.is_of_use or stream:is_of_use())
 end
@@ -150,8 +150,10 @@ local function is_confirmed(pool, slot, now, deadline)
 end
 
 local function is_usable(pool, slot, now, deadline)
-  if not is_sound(slot, now) then return false end
-  local channel, idle = slot.channel, now - slot.since
+  if not is_sound(pool, slot, now) then return false end
+  -- after a change in the cluster, a connection is checked however recent its last use was
+  local channel, changes = slot.channel, pool.cluster.changes
+  local idle = slot.changes == changes and now - slot.since or math.huge
   local stream = channel.stream
   if idle <= IDLE then return true end
   if stream.listen then stream:listen() end
@@ -161,6 +163,7 @@ local function is_usable(pool, slot, now, deadline)
     is_alive = cleanup.on_close(drop, is_confirmed, pool, slot, now, deadline)
   end
   if not is_alive then pool.cluster:forget(channel.name) end
+  slot.changes = changes
   return is_alive
 end
 
@@ -177,7 +180,8 @@ local function dial(pool, slot, deadline)
     pool.observer:unconnected()
     return nil, err
   end
-  slot.channel, slot.stale = channel, false
+  slot.channel, slot.changes = channel, pool.cluster.changes
+  eviction.follow_leader(pool)
   -- a worker of nginx stops looking after a pool without connections
   if pool.loop.tend and not pool.is_tended then pool:bind() end
   local now = pool.loop.now()
@@ -288,8 +292,8 @@ end
 function checkout.take(pool, began, deadline)
   local slot, now = take(pool, began, deadline, loops.running())
   if not slot then return nil, now end
-  local was_used = slot.conn and now - slot.since <= IDLE
-  if was_used and is_sound(slot, now) then return slot end
+  local was_used = slot.conn and now - slot.since <= IDLE and slot.changes == pool.cluster.changes
+  if was_used and is_sound(pool, slot, now) then return slot end
   local ok, filled, failed = pcall(fill, pool, slot, deadline)
   if ok and filled and not pool.slots.closed then return slot end
   eviction.drop(pool, slot)
@@ -337,7 +341,7 @@ end
 function checkout.put(pool, slot, conn)
   local slots, now = pool.slots, pool.loop.now()
   slot.conn = conn
-  if slots.closed or slot.stale or now > slot.dies then
+  if slots.closed or now > slot.dies or eviction.is_stale(pool, slot) then
     eviction.drop(pool, slot)
   else
     slots:put(slot, now)
@@ -350,6 +354,7 @@ local function is_cleaned(pool, slot, conn)
   if cleanup.on_close(drop, clean, pool, conn) then return true end
   local channel = conn.channel
   if channel.cause then pool.cluster:forget(channel.name, channel.cause.kind == "not_leader") end
+  eviction.follow_leader(pool)
   return false
 end
 

@@ -38,37 +38,24 @@ local function is_any()
   return true
 end
 
-local function is_stale(slot)
-  return slot.stale
-end
-
-local function is_dead(slot)
-  return not slot.channel.stream or not slot.channel.stream:alive()
-end
-
---- Drops the connections to all nodes but the leader.
+--- Is a slot's connection known to lead to a node that is not the leader any more?
 -- @tparam table pool
--- @tparam string name of the leader
-function eviction.leader_found(pool, name)
-  for slot in pairs(pool.slots.all) do
-    if slot.channel and slot.channel.leader_name ~= name then slot.stale = true end
-  end
-  drop_idle(pool, is_stale)
+-- @tparam table slot with a channel
+function eviction.is_stale(pool, slot)
+  local cluster = pool.cluster
+  return slot.changes ~= cluster.changes and cluster:has_left(slot.channel, slot.changes)
 end
 
---- Checks or drops the connections to a node that may not lead any more.
+--- Drops the idle connections to a former leader, if the cluster has learned of a change. Those in
+-- use are dropped when they come back.
 -- @tparam table pool
--- @tparam string name of the node
--- @tparam boolean surely did the node say so itself? Otherwise its connections are only checked
-function eviction.leader_lost(pool, name, surely)
-  if not surely then
-    drop_idle(pool, is_dead)
-    return pool.slots:doubt(name)
-  end
-  for slot in pairs(pool.slots.all) do
-    if slot.channel and slot.channel.name == name then slot.stale = true end
-  end
-  drop_idle(pool, is_stale)
+function eviction.follow_leader(pool)
+  if pool.changes == pool.cluster.changes then return end
+  pool.changes = pool.cluster.changes
+  drop_idle(pool, function(slot)
+    local stream = slot.channel.stream
+    return eviction.is_stale(pool, slot) or not (stream and stream:alive())
+  end)
 end
 
 local LOST = "a connection of the pool was collected without release"
@@ -131,12 +118,13 @@ function eviction.trim(pool, most, now)
   end
 end
 
---- Drops connections that are too old. Also drops those that were idle for too long, down to
--- `min_size`.
+--- Drops connections that are too old, or lead to a former leader. Also drops those that were idle
+-- for too long, down to `min_size`.
 -- @tparam table pool
 -- @tparam number now of the loop
 function eviction.sweep(pool, now)
   local slots, patience = pool.slots, pool.own.idle_timeout
+  eviction.follow_leader(pool)
   if now < slots.due then return end
   local oldest = slots:oldest()
   while oldest and slots.size > pool.own.min_size and now - oldest.since > patience do

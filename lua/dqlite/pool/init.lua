@@ -51,6 +51,7 @@ function pools.new(cluster, settings, own)
     cache = false, -- of dqlite.pool.cache, once it is needed
     kept = false, -- of dqlite.pool.keepalive, if the program does not see the pool
     is_tended = false, -- does the loop look after it?
+    changes = 0, -- those of the cluster, when its idle connections were last checked against them
     retry_at = 0, -- when it may make connections that nobody has asked for
     slots = nil, -- of dqlite.pool.slots: its connections
     patience = own.acquire_timeout or settings.timeout, -- seconds that an acquire may take

@@ -61,7 +61,6 @@ local function leave_loop(pool)
     errors.misuse(("%d connections of the pool are in use outside of the loop that runs here: give"
       .. " them back first, or make a pool for each loop"):format(pool.slots.size))
   end
-  pool.cluster.pools[pool] = nil
   pool.loop = nil
 end
 
@@ -134,7 +133,6 @@ function lifetime.bind(pool)
   local loop = loops.select(pool.settings.loop)
   pool.cluster = pool.cluster:for_loop(loop)
   pool.cluster:bind(pool.settings, loop)
-  pool.cluster.pools[pool] = true
   pool.slots:bind(loop)
   pool.loop = loop
   pool.sharing, pool.shares_from = sharing.of(pool)

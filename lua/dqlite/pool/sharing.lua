@@ -73,7 +73,7 @@ end
 -- The connection was lost while an earlier answer was read.
 local function lose(ticket, conn)
   local cause = conn.channel.cause
-  request.suspect(conn, ticket.text) -- a crash may lose the answers ahead of the read that caused it
+  request.suspect(conn, ticket.text) -- a crash may lose the answers ahead of its cause
   conclude(ticket, "again", nil, errors.lost(cause and cause.kind or "closed",
     "the connection was lost before the answer", { address = conn.address, sql = ticket.text }))
 end
@@ -90,7 +90,8 @@ end
 local function goes_on(self, lane)
   local conn, slots = lane.conn, self.pool.slots
   return self.lane == lane and (slots.waiting == 0 or lane.since - lane.began < PATIENCE)
-    and not slots.closed and not conn.lease.slot.stale and conn.channel.stream
+    and not slots.closed and conn.channel.stream
+    and not eviction.is_stale(self.pool, conn.lease.slot)
 end
 
 -- Sends the queued reads, at most MOST without an answer.

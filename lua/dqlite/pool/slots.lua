@@ -8,7 +8,7 @@
 
 local loops = require "dqlite.loop"
 
-local math, error, pairs, pcall, setmetatable = math, error, pairs, pcall, setmetatable
+local math, error, pcall, setmetatable = math, error, pcall, setmetatable
 
 local slots = {}
 
@@ -129,9 +129,8 @@ local function add(self, owner)
     since = 0, -- when its connection was made, or came back
     overdue = overdue(self), -- while it is reserved: when its owner counts as gone
     request = false, -- the request of nginx with which its use ends
-    is_doubted = false, -- must it be checked, since its node has lost another one?
+    changes = 0, -- those of the cluster, when its connection was last known to reach the leader
     is_passing = false, -- does its connection end with a request of nginx?
-    stale = false, -- must it be closed when it comes back?
     owner = owner, -- the coroutine that has reserved it, or uses it for a call
     calling = false, -- is the owner running a function of the program?
     runner = setmetatable({}, WEAK), -- [1]: the coroutine of a function that uses it
@@ -256,12 +255,13 @@ end
 --- Takes the slot that was given back last, if its connection can be used without a check.
 -- @tparam number now of the loop
 -- @tparam number patience seconds for which it may have been idle
+-- @tparam number changes of the cluster
 -- @treturn table|nil the slot
-function Slots:lend(now, patience)
+function Slots:lend(now, patience, changes)
   local n = self.idle_count
   local slot = self.idle[n]
   if not slot or slot.is_passing or now - slot.since > patience then return nil end
-  if self.has_left or now >= self.due then return nil end
+  if self.has_left or now >= self.due or slot.changes ~= changes then return nil end
   self.idle[n], self.idle_count, self.used_count = false, n - 1, self.used_count + 1
   slot.turn, slot.state = slot.turn + 1, "used"
   return slot
@@ -272,16 +272,6 @@ end
 function Slots:looked_through(due)
   for i = 1, self.idle_count do due = math.min(due, self.idle[i].dies) end
   self.due = due
-end
-
---- Has the connections to a node checked before their next use, however recent the last one was.
--- @tparam string name of the node
-function Slots:doubt(name)
-  for slot in pairs(self.all) do
-    if slot.channel and slot.channel.name == name then
-      slot.since, slot.is_doubted = 0, slot.state ~= "idle"
-    end
-  end
 end
 
 --- Returns the slot that was idle longest, without taking it.
@@ -323,21 +313,22 @@ end
 -- @tparam table slot
 -- @tparam number now of the loop
 function Slots:put(slot, now)
-  slot.since, slot.is_doubted = slot.is_doubted and 0 or now, false
-  leave_request(slot)
-  local waiter = first_waiter(self)
+  slot.since = now
+  if slot.request then leave_request(slot) end
+  local waiter = self.waiting > 0 and first_waiter(self)
   if waiter then return hand_over(self, slot, waiter) end
   local n = self.idle_count + 1
   self.idle[n] = slot -- which may need memory
   self.idle_count = n
   slot.owner = false
   if slot.dies < self.due then self.due = slot.dies end
-  set_state(self, slot, "idle")
+  if slot.state == "used" then self.used_count = self.used_count - 1 end
+  slot.state = "idle"
 end
 
 --- Frees a slot whose connection is gone. A waiting caller gets it, to make another connection.
 function Slots:free(slot)
-  slot.conn, slot.channel, slot.stale, slot.calling, slot.left = false, false, false, false, false
+  slot.conn, slot.channel, slot.calling, slot.left = false, false, false, false
   leave_request(slot)
   local waiter = not self.closed and first_waiter(self)
   if waiter then return hand_over(self, slot, waiter) end

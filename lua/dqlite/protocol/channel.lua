@@ -62,13 +62,13 @@ function channels.new(loop, address, settings, name)
     filter = false, -- what encrypts its bytes, unless nginx does
     -- These start as false, not nil: assigning them later then needs no memory, even in LuaJIT.
     dialling = false, -- the stream that is being connected
-    watch = false, -- looks for a new leader while an answer is overdue (dqlite.leader.failover)
-    settings = false, -- those of its user, for the watch
+    failover = false, -- looks for a new leader while an answer is overdue (dqlite.leader.failover)
+    settings = false, -- those of its user, for that
     confirming = false, -- is it being asked whether it still works?
-    silent = false, -- did the watch find that it does not?
+    silent = false, -- did it find that it does not?
     observer = false, -- is told when the channel ends (dqlite.config.events)
     leader_name = nil, -- the node's own name, if it has said that it leads
-    overtaken = nil, -- name of the new leader that the watch has found
+    overtaken = nil, -- name of the new leader that `failover` has found
     core = core.session(settings.max_message_size),
     stream = false, -- set from dial to close
     only_waits = false, -- the stream only waits; the session itself sends and receives
@@ -167,7 +167,6 @@ function Channel:fail(kind, reason, about)
     self:close(err)
     return err
   end
-  if self.watch then self.watch:lost(self, err) end
   if self.draining then return err end
   if drain.is_worth_while(self, kind) then
     drain.abandon(self, err)
@@ -185,7 +184,7 @@ local function broken_wait(self, kind, reason, about)
   errors.misuse(reason)
 end
 
---- Sends or receives through the stream. While an answer is overdue, the watch asks the other
+--- Sends or receives through the stream. While an answer is overdue, `failover` asks the other
 -- nodes who leads.
 -- @param stream
 -- @tparam string method "recv" or "send"
@@ -193,17 +192,17 @@ end
 -- @tparam[opt] number patience when the answer counts as overdue; 0: it is overdue already
 -- @return what the method returns
 function Channel:wait(stream, method, deadline, patience)
-  local watch, session = self.watch, self.core
-  if not watch then return stream[method](stream, session, deadline) end
-  patience = patience or self.loop.now() + watch.OVERDUE
+  local failover, session = self.failover, self.core
+  if not failover then return stream[method](stream, session, deadline) end
+  patience = patience or self.loop.now() + failover.OVERDUE
   if patience >= deadline then return stream[method](stream, session, deadline) end
   if patience > 0 then
     local done, kind, reason = stream[method](stream, session, patience, deadline)
     if done or kind ~= "timeout" then return done, kind, reason end
   end
-  watch:begin(self, deadline)
+  failover:begin(self, deadline)
   local done, kind, reason = stream[method](stream, session, deadline)
-  watch:finish(self)
+  failover:finish(self)
   return done, kind, reason
 end
 
@@ -283,15 +282,8 @@ function Channel:failure(about)
     write = about and about.write or false,
     one_statement = about and about.one_statement,
   })
-  if err.fatal then self:lose(err) end
+  if err.fatal then self:close(err) end
   return err
-end
-
---- Closes the channel because of an error that the server has returned.
--- @tparam table err
-function Channel:lose(err)
-  if self.watch then self.watch:lost(self, err) end
-  self:close(err)
 end
 
 Channel.drain, Channel.quit, Channel.forsake = drain.drain, drain.quit, drain.forsake
@@ -307,7 +299,7 @@ function Channel:close(cause)
   self.stream = false
   self.owner = false
   if self.abandoned then self.abandoned = nil end
-  self.watch = false
+  self.failover = false
   self.core:close()
   if stream then self:tell() end
 end
@@ -321,11 +313,11 @@ function Channel:tell()
   observer:closed(self)
 end
 
---- Sets the watch that looks for a new leader while an answer is overdue.
--- @tparam table|nil watch of dqlite.leader.failover
+--- Sets the object that looks for a new leader while an answer is overdue.
+-- @tparam table|nil failover of dqlite.leader.failover
 -- @tparam table settings of the channel's user
-function Channel:attend(watch, settings)
-  self.watch, self.settings = watch or false, settings
+function Channel:attend(failover, settings)
+  self.failover, self.settings = failover or false, settings
 end
 
 --- Records that the node has said that it leads.

@@ -67,7 +67,7 @@ end
 local function read_opening(channel, settings, dialled, deadline, wants_members)
   local leader, err = requests.read_leader(channel, dialled)
   if not leader then return nil, err end
-  if leader == "" then return nil, no_leader(channel) end
+  if leader == "" then return nil, no_leader(channel), "" end
   if not (settings.direct or routes.is_self(channel, settings, leader)) then
     return nil, other_leader(channel, leader), leader
   end
@@ -100,7 +100,7 @@ end
 -- @treturn true|nil
 -- @treturn table|nil the error, such as "no_leader" or "not_leader"; after true, the nodes of the
 -- cluster if the node has sent them
--- @treturn string|nil the leader's address, as the node names it
+-- @treturn string|nil the leader's address, as the node names it; "" if it knows none
 function handshake.session(channel, settings, deadline, wants_members, patience)
   patience = patience or settings.connect_timeout
   local dialled = math.min(deadline, channel.loop.now() + patience)

@@ -4,7 +4,7 @@
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local member = require "dqlite.util.address"
+local addresses = require "dqlite.util.address"
 local policy = require "dqlite.policy"
 
 local pcall, type = pcall, type
@@ -37,7 +37,7 @@ function routes.find(settings, name)
   local address, problem = name, nil
   if settings.translate then address, problem = translated(settings, name) end
   if not address then return nil, refused(name, problem) end
-  local valid, reason = member.address(address)
+  local valid, reason = addresses.check(address)
   if not valid then return nil, refused(address, reason) end
   if settings.redirect then
     local allowed, err = policy.ask(settings.redirect, address)
@@ -57,7 +57,7 @@ end
 -- @tparam string name
 -- @treturn boolean
 function routes.is_at(channel, settings, name)
-  return member.same(name, channel.name) or member.same(name, channel.address)
+  return addresses.same(name, channel.name) or addresses.same(name, channel.address)
     or peer_of(channel) == name
     or settings.translate ~= nil and translated(settings, name) == channel.address
 end

@@ -8,7 +8,7 @@ local ip = require "dqlite.util.ip"
 
 local math, rawget, require, tostring, type = math, rawget, require, tostring, type
 
-local member = {}
+local addresses = {}
 
 local LARGEST = "18446744073709551615" -- 2^64 - 1
 local EXACT = 2 ^ 53
@@ -40,7 +40,7 @@ end
 -- or an int64_t or uint64_t of LuaJIT
 -- @treturn string|nil decimal digits
 -- @treturn string|nil what is wrong with it
-function member.id(value)
+function addresses.id(value)
   local digits = digits_of(value)
   if not digits or not digits:find "^%d+$" or digits:find "^0%d" then
     return nil, "an id is a whole number from 0 to 2^64 - 1, or such a number as a string"
@@ -55,7 +55,7 @@ end
 -- @param value "voter", "standby" (or "stand-by") or "spare"
 -- @treturn string|nil one of the first three
 -- @treturn string|nil what is wrong with it
-function member.role(value)
+function addresses.role(value)
   if type(value) == "string" and ROLES[value] then return ROLES[value] end
   return nil, 'a role is "voter", "standby" or "spare"'
 end
@@ -65,7 +65,7 @@ end
 -- 256 bytes without blanks and control characters
 -- @treturn string|nil the same
 -- @treturn string|nil what is wrong with it
-function member.address(value)
+function addresses.check(value)
   if value == accepted then return value end
   if type(value) ~= "string" then return nil, "an address is a string, not a " .. type(value) end
   local kind, reason, port = core.parse_address(value)
@@ -78,7 +78,7 @@ end
 --- Returns what is wrong with an address under which other nodes should know a node.
 -- @tparam string address that can be dialled
 -- @treturn string|nil nil if nothing is wrong
-function member.unreachable(address)
+function addresses.unreachable(address)
   if address:find "^0%.0%.0%.0:" or address:find "^%[::%]:" then
     return "no other machine can reach 0.0.0.0 or [::], which are for `bind_address`: give the"
       .. " address that the others use"
@@ -88,8 +88,8 @@ end
 --- Returns the error for an address that cannot be dialled.
 -- @param value as the user has given it
 -- @treturn table|nil an error of kind "value"; nil if the address is valid
-function member.refusal(value)
-  local valid, reason = member.address(value)
+function addresses.refusal(value)
+  local valid, reason = addresses.check(value)
   if valid then return nil end
   return errors.new {
     kind = "value",
@@ -110,7 +110,7 @@ end
 -- one spelling for numbers and ports. Two names of one host stay different.
 -- @tparam string address
 -- @treturn string the same text, if it is a socket's path or no address
-function member.canonical(address)
+function addresses.canonical(address)
   local kind, host, port = core.parse_address(address)
   if kind ~= "tcp" then return address end
   host = canonical_host(host)
@@ -120,7 +120,7 @@ end
 --- Has an address a host name?
 -- @tparam string address
 -- @treturn boolean
-function member.is_name(address)
+function addresses.is_name(address)
   return address:find "^[^%[@/:]*%a" ~= nil
 end
 
@@ -128,17 +128,17 @@ end
 -- @tparam string a
 -- @tparam string b
 -- @treturn boolean
-function member.same(a, b)
-  return a == b or member.canonical(a) == member.canonical(b)
+function addresses.same(a, b)
+  return a == b or addresses.canonical(a) == addresses.canonical(b)
 end
 
 local function read_table(value)
   local id, address, role = rawget(value, "id"), rawget(value, "address"), rawget(value, "role")
   if address == nil then return nil, "the address is missing" end
-  local valid, wrong = member.address(address)
+  local valid, wrong = addresses.check(address)
   local read, wrong_id, wrong_role = { address = valid }, nil, nil
-  if id ~= nil then read.id, wrong_id = member.id(id) end
-  if role ~= nil then read.role, wrong_role = member.role(role) end
+  if id ~= nil then read.id, wrong_id = addresses.id(id) end
+  if role ~= nil then read.role, wrong_role = addresses.role(role) end
   wrong = wrong or wrong_id or wrong_role
   if wrong then return nil, wrong end
   return read
@@ -149,9 +149,9 @@ end
 -- missing; other fields are ignored
 -- @treturn table|nil a new table: id (or nil), address, role (or nil)
 -- @treturn string|nil what is wrong with it
-function member.read(value)
+function addresses.read(value)
   if type(value) == "string" then
-    local address, wrong = member.address(value)
+    local address, wrong = addresses.check(value)
     if not address then return nil, wrong end
     return { address = address }
   end
@@ -161,4 +161,4 @@ function member.read(value)
   return read_table(value)
 end
 
-return member
+return addresses

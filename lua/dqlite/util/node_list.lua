@@ -2,7 +2,7 @@
 -- @module dqlite.util.node_list
 
 local errors = require "dqlite.error"
-local member = require "dqlite.util.address"
+local addresses = require "dqlite.util.address"
 
 local ipairs, next, rawget, type = ipairs, next, rawget, type
 
@@ -36,7 +36,7 @@ local function about(i, value, reason)
 end
 
 --- Reads a list of nodes. If several have the same address, only the first is taken.
--- @param list of values that member.read takes
+-- @param list of values that addresses.read takes
 -- @treturn table|nil a new list of new tables: id (or nil), address, role
 -- @treturn string|nil what is wrong with it
 function members.read(list)
@@ -45,9 +45,9 @@ function members.read(list)
   if not count then return nil, wrong end
   local read, seen = {}, {}
   for i = 1, count do
-    local each, reason = member.read(rawget(list, i))
+    local each, reason = addresses.read(rawget(list, i))
     if not each then return nil, about(i, rawget(list, i), reason) end
-    local key = member.canonical(each.address)
+    local key = addresses.canonical(each.address)
     if not seen[key] then
       seen[key] = true
       read[#read + 1] = each

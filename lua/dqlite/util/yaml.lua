@@ -6,7 +6,7 @@
 -- @module dqlite.util.yaml
 
 local errors = require "dqlite.error"
-local member = require "dqlite.util.address"
+local addresses = require "dqlite.util.address"
 local members = require "dqlite.util.node_list"
 
 local table, ipairs = table, ipairs
@@ -22,10 +22,10 @@ local ROLES = { ["0"] = "voter", ["1"] = "standby", ["2"] = "spare" }
 local NUMBERS = { voter = 0, standby = 1, spare = 2 }
 
 local READ = {
-  id = member.id,
-  address = member.address,
+  id = addresses.id,
+  address = addresses.check,
   role = function(text)
-    local role = member.role(ROLES[text] or text)
+    local role = addresses.role(ROLES[text] or text)
     return role, not role and "a Role is 0 (voter), 1 (stand-by) or 2 (spare)" or nil
   end,
 }

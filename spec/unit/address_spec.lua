@@ -1,34 +1,35 @@
 local core = require "dqlite.core"
 local ip = require "dqlite.util.ip"
-local member = require "dqlite.util.address"
+local addresses = require "dqlite.util.address"
 local members = require "dqlite.util.node_list"
 
 describe("an id", function()
   it("is a string of decimal digits within 64 bits", function()
     for _, id in ipairs { "0", "1", "3297041220608546238", "9223372036854775807",
       "9223372036854775808", "18446744073709551615" } do
-      assert.equal(id, member.id(id))
+      assert.equal(id, addresses.id(id))
     end
   end)
 
   it("may be a whole number", function()
     assert.same({ "0", "7", "9007199254740992" },
-      { member.id(0), member.id(7), (member.id(2 ^ 53)) })
+      { addresses.id(0), addresses.id(7), (addresses.id(2 ^ 53)) })
     if core.integers then
-      assert.equal("9223372036854775807", member.id(math.maxinteger))
+      assert.equal("9223372036854775807", addresses.id(math.maxinteger))
     end
   end)
 
   if rawget(_G, "jit") then
     it("may be a 64-bit integer of LuaJIT", function()
       local ffi = require "ffi"
-      assert.equal("18446744073709551615", member.id(ffi.cast("uint64_t", ffi.new("int64_t", -1))))
-      assert.equal("5", member.id(ffi.new("int64_t", 5)))
-      assert.is_nil((member.id(ffi.new("int64_t", -5))))
-      assert.equal("9223372036854775808", member.id(ffi.new("uint64_t", 2 ^ 63)))
-      assert.is_nil((member.id(ffi.new("int", 5))))
+      assert.equal("18446744073709551615",
+        addresses.id(ffi.cast("uint64_t", ffi.new("int64_t", -1))))
+      assert.equal("5", addresses.id(ffi.new("int64_t", 5)))
+      assert.is_nil((addresses.id(ffi.new("int64_t", -5))))
+      assert.equal("9223372036854775808", addresses.id(ffi.new("uint64_t", 2 ^ 63)))
+      assert.is_nil((addresses.id(ffi.new("int", 5))))
       local named = ffi.metatype(ffi.typeof "struct { int n; }", { __tostring = error })
-      assert.is_nil((member.id(named())))
+      assert.is_nil((addresses.id(named())))
     end)
   end
 
@@ -36,26 +37,26 @@ describe("an id", function()
     for _, value in ipairs { "", "-1", "+1", "01", "00", " 1", "1 ", "1.0", "1e3", "0x10", "1\0",
       "18446744073709551616", "99999999999999999999", ("9"):rep(1000), -1, 1.5, -0.5, 1e300,
       math.huge, -math.huge, 0 / 0, 2 ^ 53 + 2, 2 ^ 63, 2 ^ 64, true, {}, print } do
-      local id, reason = member.id(value)
+      local id, reason = addresses.id(value)
       assert.is_nil(id, tostring(value))
       assert.matches("an id is", reason)
     end
-    assert.is_nil((member.id(nil)))
-    if core.integers then assert.is_nil((member.id(math.mininteger))) end
+    assert.is_nil((addresses.id(nil)))
+    if core.integers then assert.is_nil((addresses.id(math.mininteger))) end
   end)
 end)
 
 describe("a role", function()
   it("has one of three names", function()
-    assert.equal("voter", member.role "voter")
-    assert.equal("standby", member.role "standby")
-    assert.equal("standby", member.role "stand-by")
-    assert.equal("spare", member.role "spare")
+    assert.equal("voter", addresses.role "voter")
+    assert.equal("standby", addresses.role "standby")
+    assert.equal("standby", addresses.role "stand-by")
+    assert.equal("spare", addresses.role "spare")
   end)
 
   it("is refused otherwise", function()
     for _, value in ipairs { "", "Voter", "stand by", 0, true, {} } do
-      assert.same({ nil, 'a role is "voter", "standby" or "spare"' }, { member.role(value) })
+      assert.same({ nil, 'a role is "voter", "standby" or "spare"' }, { addresses.role(value) })
     end
   end)
 end)
@@ -64,14 +65,14 @@ describe("an address", function()
   it("must be one that can be dialled", function()
     for _, address in ipairs { "127.0.0.1:9001", "db:1", "[::1]:65535", "[fe80::1%eth0]:1",
       "/run/dqlite.sock", "@abstract", ("h"):rep(251) .. ":9001" } do
-      assert.equal(address, member.address(address))
+      assert.equal(address, addresses.check(address))
     end
   end)
 
   it("is refused otherwise", function()
     for _, value in ipairs { "", "h", "h:", "h:0", "h:65536", "h:-1", ":1", "::1:1", "[::1]",
       "h:1 ", "h\n:1", "h\0:1", "h\27:1", ("h"):rep(252) .. ":9001", "@", 9001, true, {} } do
-      local address, reason = member.address(value)
+      local address, reason = addresses.check(value)
       assert.is_nil(address, tostring(value))
       assert.is_string(reason)
     end
@@ -83,7 +84,7 @@ describe("an address", function()
       ["a:1,b:1"] = "one host:port", ["::1:9001"] = "one host:port.*in brackets: %[::1%]:9001",
       ["h:1/database"] = "the port is not a number", ["h:123456"] = "the port is above 65535",
     } do
-      assert.matches(reason, (select(2, member.address(address))))
+      assert.matches(reason, (select(2, addresses.check(address))))
     end
   end)
 
@@ -106,12 +107,12 @@ describe("an address", function()
       ["@Abstract"] = "@Abstract",
       ["no address"] = "no address",
     } do
-      assert.equal(form, member.canonical(written))
+      assert.equal(form, addresses.canonical(written))
     end
-    assert.is_true(member.same("A:1", "a.:01"))
-    assert.is_true(member.same("[::ffff:1.2.3.4]:1", "1.2.3.4:1"))
-    assert.is_false(member.same("a:1", "a:2"))
-    assert.is_false(member.same("/a", "/A"))
+    assert.is_true(addresses.same("A:1", "a.:01"))
+    assert.is_true(addresses.same("[::ffff:1.2.3.4]:1", "1.2.3.4:1"))
+    assert.is_false(addresses.same("a:1", "a:2"))
+    assert.is_false(addresses.same("/a", "/A"))
   end)
 end)
 
