@@ -3,7 +3,7 @@
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local must = require "dqlite.config.check"
+local must = require "dqlite.util.check"
 local policy = require "dqlite.policy"
 local tls = require "dqlite.config.tls"
 

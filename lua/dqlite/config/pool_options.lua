@@ -2,7 +2,7 @@
 -- @module dqlite.config.pool_options
 
 local errors = require "dqlite.error"
-local must = require "dqlite.config.check"
+local must = require "dqlite.util.check"
 local options = require "dqlite.config.options"
 
 local math, pairs, type = math, pairs, type

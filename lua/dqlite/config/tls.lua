@@ -6,7 +6,7 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local ip = require "dqlite.util.ip"
 local loops = require "dqlite.loop"
-local must = require "dqlite.config.check"
+local must = require "dqlite.util.check"
 local secure = require "dqlite.loop.tls"
 
 local pairs, tostring, type = pairs, tostring, type

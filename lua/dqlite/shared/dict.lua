@@ -10,7 +10,7 @@ local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local entries = require "dqlite.shared.entries"
 local errors = require "dqlite.error"
-local must = require "dqlite.config.check"
+local must = require "dqlite.util.check"
 local options = require "dqlite.config.options"
 
 local math, setmetatable, tonumber, tostring, type = math, setmetatable, tonumber, tostring, type

@@ -17,7 +17,7 @@ local core = require "dqlite.core"
 local entries = require "dqlite.shared.entries"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
-local must = require "dqlite.config.check"
+local must = require "dqlite.util.check"
 local options = require "dqlite.config.options"
 
 local math, setmetatable, type = math, setmetatable, type

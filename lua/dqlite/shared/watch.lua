@@ -5,7 +5,7 @@
 local errors = require "dqlite.error"
 local examined = require "dqlite.client.statement_info".examined
 local loops = require "dqlite.loop"
-local must = require "dqlite.config.check"
+local must = require "dqlite.util.check"
 local options = require "dqlite.config.options"
 
 local math, error, pairs, setmetatable, type = math, error, pairs, setmetatable, type

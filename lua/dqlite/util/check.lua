@@ -1,6 +1,6 @@
 --- Checks of option values. Each function returns nil if the value is valid, otherwise a text that
 -- says what it must be.
--- @module dqlite.config.check
+-- @module dqlite.util.check
 
 local policy = require "dqlite.policy"
 
