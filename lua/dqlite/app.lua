@@ -24,8 +24,7 @@ local clusters = require "dqlite.cluster"
 local errors = require "dqlite.error"
 local fork = require "dqlite.util.fork"
 local loops = require "dqlite.loop"
-local must = require "dqlite.util.check"
-local options = require "dqlite.config.options"
+local check = require "dqlite.util.check"
 local phases = require "dqlite.loop.phases"
 local stores = require "dqlite.store"
 local tls = require "dqlite.config.tls"
@@ -44,19 +43,19 @@ local FORMING = 60 -- seconds in which the other machines may start
 local CLOSING = 5 -- seconds to hand over the role
 
 local OPTIONS = {
-  dir = must.text,
-  address = must.text,
-  bind_address = must.text,
-  members = must.metatable,
-  voters = must.count,
-  standbys = must.count_or_none,
-  failure_domain = must.count_or_none,
-  latency = must.seconds,
-  statement_timeout = must.seconds_or_none,
-  transaction_size = must.count_or_none,
-  idle_in_transaction_timeout = must.seconds_or_none,
-  interpreter = must.text,
-  on_event = must.fn,
+  dir = check.text,
+  address = check.text,
+  bind_address = check.text,
+  members = check.table,
+  voters = check.count,
+  standbys = check.count_or_none,
+  failure_domain = check.count_or_none,
+  latency = check.seconds,
+  statement_timeout = check.seconds_or_none,
+  transaction_size = check.count_or_none,
+  idle_in_transaction_timeout = check.seconds_or_none,
+  interpreter = check.text,
+  on_event = check.fn,
   tls = tls.node_problem,
 }
 
@@ -137,14 +136,14 @@ end
 -- @tfield string dir
 local App = {}
 
-local function check(self)
+local function check_open(self)
   if not self.child then errors.misuse "the app is closed" end
   fork.check(self.process, "the app", "make one in this process, after the fork")
 end
 
 -- Returns the word and the text that the child has printed last.
 local function state_of(self)
-  check(self)
+  check_open(self)
   local said = self.child:state()
   if said then return said:match "^(%l+) (.*)$" end
   if self.child:restarts() < 2 then return "waiting", "the node starts" end
@@ -246,7 +245,7 @@ end
 -- @treturn true|nil
 -- @treturn dqlite.error|nil
 function App:handover(timeout)
-  check(self)
+  check_open(self)
   self.handovers = self.handovers + 1
   local number = tostring(self.handovers)
   self.child:tell("handover " .. number)
@@ -294,7 +293,7 @@ App.__close = App.close
 -- @treturn[nodiscard] App|nil
 -- @treturn dqlite.error|nil of kind "value" for an address, "unsupported" without an interpreter
 function apps.new(opts)
-  options.check(opts, OPTIONS)
+  check.options(opts, OPTIONS)
   if not (opts.dir and opts.address) then errors.misuse "an app needs `dir` and `address`" end
   local address, bind = addresses.of_member(opts.address)
   if address then address, bind = addresses.resolve(address, opts.bind_address) end

@@ -8,16 +8,16 @@
 -- @tfield {requests={[string]=Layout},responses={[string]=Layout}} messages for each name: its
 -- `number` and, for each schema version, the list of its fields
 
+local check = require "dqlite.util.check"
 local classes = require "dqlite.util.class"
 local core = require "dqlite.util.native".load "dqlite.core"
 local errors = require "dqlite.error"
 
-local pairs, pcall, setmetatable, tostring, type = pairs, pcall, setmetatable, tostring, type
+local pcall, setmetatable, type = pcall, setmetatable, type
 
 local wire = {}
 
 local DEFAULT_MAX = 64 * 1024 * 1024
-local FRAME_MAX = 1024 * 1024 * 1024
 
 --- The eight bytes that a client sends before its first request.
 -- @tfield string HANDSHAKE
@@ -41,18 +41,7 @@ end
 
 local Decoder = {}
 
-local function check_options(opts)
-  for name in pairs(opts) do
-    if name ~= "max" and name ~= "handshake" then
-      errors.misuse(("unknown option '%s'"):format(tostring(name)))
-    end
-  end
-  local max = opts.max
-  if max ~= nil and (type(max) ~= "number" or not (max >= 8 and max <= FRAME_MAX)) then
-    errors.misuse("option 'max' must be a number of bytes up to 1 GiB")
-  end
-  return opts
-end
+local DECODER = { max = check.frame_bytes, handshake = check.flag }
 
 --- Makes a decoder for a stream of messages.
 -- @tparam "request"|"response" direction
@@ -62,7 +51,7 @@ end
 -- @tparam[opt=67108864] int opts.max size of the largest frame in bytes
 -- @treturn Decoder
 function wire.decoder(direction, opts)
-  opts = check_options(opts or {})
+  opts = check.options(opts, DECODER)
   if direction ~= "request" and direction ~= "response" then
     errors.misuse("a decoder is for \"request\" or \"response\"")
   end

@@ -237,7 +237,7 @@ describe("resty.dqlite, on one node,", function()
       assert.same({ "nil", "text", "connect",
         [[connect takes a table, such as { host = "10.0.0.1", port = 9001 }]],
         "connect takes host and port, path, or cluster", "option 'port' must be a number",
-        "unknown option 'hosts'", "option 'ssl' must be a boolean",
+        "unknown option 'hosts'", "option 'ssl' must be true or false",
         "option 'pool_size' must be a positive whole number", "dqlite connects to an address",
         "nil" }, got)
     end)

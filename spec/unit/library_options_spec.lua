@@ -49,8 +49,7 @@ local function tables()
     ["dqlite.node.SnapshotOptions"] = option("SNAPSHOT", "dqlite.node.options"),
     ["dqlite.node.RecoverOptions"] = option("RECOVER", "dqlite.node.options"),
     ["dqlite.node.MemberOptions"] = option("MEMBER", "dqlite.node.options"),
-    ["resty.dqlite.ConnectOptions"] = union(option("OWN", "resty.dqlite.options"),
-      option("PASSED", "resty.dqlite.options"), option("IGNORED", "resty.dqlite.options")),
+    ["resty.dqlite.ConnectOptions"] = option("KNOWN", "resty.dqlite.options"),
   }
 end
 

@@ -40,17 +40,14 @@ describe("the option tls", function()
       },
     } do
       for _, value in ipairs(values) do
-        local wanted, name = tls.problem(value)
-        assert.is_string(wanted)
-        assert.equal(inside, name)
+        assert.matches(("^option 'tls%%.%s' must be"):format(inside), select(2, tls.problem(value)))
       end
     end
     for _, value in ipairs { "yes", 1, print } do assert.is_string((tls.problem(value))) end
   end)
 
   it("names unknown fields", function()
-    assert.matches("without 'server'", (tls.problem { server = "x" }))
-    assert.matches("without '1'", (tls.problem { "x" }))
+    assert.same({ nil, "unknown option 'tls.server'" }, { tls.problem { server = "x" } })
   end)
 
   it("raises at the line of the call", function()
@@ -59,7 +56,7 @@ describe("the option tls", function()
     assert.matches("tls_spec.lua:" .. line .. ": option 'tls.key' must be the name of a PEM file",
       message)
     assert.error_matches(function() dqlite.create_pool("127.0.0.1:1", { tls = { x = 1 } }) end,
-      "option 'tls' must be a table of .* without 'x'")
+      "unknown option 'tls.x'")
   end)
 
   it("excludes the option dial", function()

@@ -3,10 +3,11 @@
 -- @module dqlite.cluster.admin_checks
 
 local core = require "dqlite.core"
+local check = require "dqlite.util.check"
 local errors = require "dqlite.error"
 local addresses = require "dqlite.util.address"
 
-local math, pairs, tostring, type = math, pairs, tostring, type
+local math, tostring, type = math, tostring, type
 
 local checks = {}
 
@@ -47,7 +48,7 @@ function checks.weight(value)
   return math.floor(value)
 end
 
-local ADDED = { id = true, address = true, role = true }
+local ADDED = { id = check.anything, address = check.anything, role = check.anything }
 
 --- Checks the argument of `add`; raises if it is invalid.
 -- @treturn table id, address, role ("spare" if it was left out)
@@ -55,9 +56,7 @@ function checks.added(given)
   if type(given) ~= "table" then
     errors.misuse("add takes a table with id, address and role, not a " .. type(given))
   end
-  for name in pairs(given) do
-    if not ADDED[name] then errors.misuse(("unknown field '%s'"):format(tostring(name))) end
-  end
+  check.options(given, ADDED)
   local address, reason = checks.address(given.address)
   reason = reason or addresses.unreachable(address)
   if reason then errors.misuse(reason) end
@@ -69,28 +68,17 @@ end
 
 local DUMP_SIZE = 256 * 1024 * 1024 -- bytes of a dump into memory, by default
 
-local DUMP = { to = "string", max_size = "number", address = "string" }
+local function directory(value)
+  if type(value) ~= "string" or not value:find "^[^%z]+$" then return "the name of a directory" end
+end
+
+local DUMP = { to = directory, max_size = check.count_or_none, address = check.text }
 
 local function check_dump(database, opts)
   if type(database) ~= "string" then
     errors.misuse("the name of a database is a string, not a " .. type(database))
   end
-  if type(opts) ~= "table" then
-    errors.misuse("options are a table, not a " .. type(opts))
-  end
-  for name, value in pairs(opts) do
-    local wanted = DUMP[name]
-    if not wanted then errors.misuse(("unknown option '%s'"):format(tostring(name))) end
-    if type(value) ~= wanted then
-      errors.misuse(("option '%s' must be a %s"):format(name, wanted))
-    end
-  end
-  if opts.to == "" then errors.misuse("option 'to' must be a directory") end
-  if opts.to and opts.to:find "%z" then errors.misuse("option 'to' has a NUL in it") end
-  local size = opts.max_size
-  if size and not (size >= 0 and size % 1 == 0) then
-    errors.misuse("option 'max_size' must be a whole number of bytes")
-  end
+  check.options(opts, DUMP)
 end
 
 --- Checks the arguments of `dump`; raises if they are invalid.

@@ -1,44 +1,42 @@
 --- The options of pools, and of their calls.
 -- @module dqlite.config.pool_options
 
+local check = require "dqlite.util.check"
 local errors = require "dqlite.error"
-local must = require "dqlite.util.check"
 local options = require "dqlite.config.options"
 
 local math, pairs, type = math, pairs, type
-local check = options.check
-
 local pool_options = {}
 
 -- Options of the pool itself, in addition to those of its connections.
 local POOL = {
-  min_size = must.count_or_none,
-  max_size = must.count,
-  acquire_timeout = must.seconds,
-  idle_timeout = must.seconds,
-  max_lifetime = must.seconds,
-  init = must.fn,
-  setup = must.fn,
-  retries = must.count_or_none,
-  backlog = must.count_or_none,
-  max_cached = must.count,
-  debug = must.flag,
+  min_size = check.count_or_none,
+  max_size = check.count,
+  acquire_timeout = check.seconds,
+  idle_timeout = check.seconds,
+  max_lifetime = check.seconds,
+  init = check.fn,
+  setup = check.fn,
+  retries = check.count_or_none,
+  backlog = check.count_or_none,
+  max_cached = check.count,
+  debug = check.flag,
 }
 
 -- Options of a pool's fetch calls.
-local CACHED = { max_age = must.seconds, stale = must.seconds_or_none }
+local CACHED = { max_age = check.seconds, stale = check.seconds_or_none }
 
 -- Options of a call that do not change its answer.
 local SHAPELESS = { timeout = true, busy_timeout = true, idempotent = true }
 
-local ACQUIRE = { timeout = must.seconds }
+local ACQUIRE = { timeout = check.seconds }
 
-local MIGRATE = { timeout = must.seconds, dir = must.text }
+local MIGRATE = { timeout = check.seconds, dir = check.text }
 
 local POOL_TRANSACTION = {
-  timeout = must.seconds,
-  retries = must.count_or_none,
-  idempotent = must.flag,
+  timeout = check.seconds,
+  retries = check.count_or_none,
+  idempotent = check.flag,
 }
 for name, wanted in pairs(options.TRANSACTION) do POOL_TRANSACTION[name] = wanted end
 
@@ -60,13 +58,13 @@ pool_options.DEFAULTS = {
 -- @treturn table the settings of the pool, defaults included
 function pool_options.split(given)
   if given == nil then given = {} end
-  if type(given) ~= "table" then check(given, POOL) end
+  if type(given) ~= "table" then check.options(given, POOL) end
   local for_connections, own = {}, {}
   for name, value in pairs(given) do
     local into = POOL[name] and own or for_connections
     into[name] = value
   end
-  check(own, POOL)
+  check.options(own, POOL)
   for name, value in pairs(pool_options.DEFAULTS) do
     if own[name] == nil then own[name] = value end
   end
@@ -84,16 +82,14 @@ end
 -- @tparam[opt] table given `timeout`
 -- @treturn table
 function pool_options.acquire(given)
-  check(given or {}, ACQUIRE)
-  return given or {}
+  return check.options(given, ACQUIRE)
 end
 
 --- The options of `dqlite.migrate`.
 -- @tparam[opt] table given `timeout`, `dir`
 -- @treturn table
 function pool_options.migrate(given)
-  check(given or {}, MIGRATE)
-  return given or {}
+  return check.options(given, MIGRATE)
 end
 
 --- The options of a call with `max_age`.
@@ -111,7 +107,7 @@ function pool_options.cached(given)
       others[name] = value
     end
   end
-  check(own, CACHED)
+  check.options(own, CACHED)
   return others, own.stale or -1, is_common
 end
 
@@ -124,8 +120,7 @@ end
 -- @treturn number the retries
 -- @treturn boolean|nil is it `idempotent`?
 function pool_options.transaction(given, timeout, retries)
-  check(given or {}, POOL_TRANSACTION)
-  given = given or {}
+  given = check.options(given, POOL_TRANSACTION)
   return { mode = given.mode, on_error = given.on_error }, given.timeout or timeout,
     given.retries or retries, given.idempotent
 end

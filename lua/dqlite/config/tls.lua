@@ -2,14 +2,14 @@
 -- makes the handshake; under nginx, dqlite.loop.nginx_tls does.
 -- @module dqlite.config.tls
 
+local check = require "dqlite.util.check"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local ip = require "dqlite.util.ip"
 local loops = require "dqlite.loop"
-local must = require "dqlite.util.check"
 local secure = require "dqlite.loop.tls"
 
-local pairs, tostring, type = pairs, tostring, type
+local type = type
 local ngx = rawget(_G, "ngx")
 
 local tls = {}
@@ -51,7 +51,7 @@ local function plain_key(value)
 end
 
 local INSIDE = {
-  verify = must.flag,
+  verify = check.flag,
   server_name = host_name,
   ca = certificate,
   cert = certificate,
@@ -59,38 +59,34 @@ local INSIDE = {
 }
 
 local function problem_inside(value)
-  for name, each in pairs(value) do
-    if not INSIDE[name] then
-      local wanted = "a table of ca, cert, key, server_name and verify, without '%s'"
-      return wanted:format(tostring(name))
-    end
-    local wanted = INSIDE[name](each)
-    if wanted then return wanted, name end
-  end
-  if value.cert and not value.key then return "given along with 'tls.cert'", "key" end
-  if value.key and not value.cert then return "given along with 'tls.key'", "cert" end
+  local problem = check.problem(value, INSIDE, "tls.")
+  if problem or not value.cert == not value.key then return problem end
+  return ("option 'tls.%s' must be given along with 'tls.%s'"):format(
+    value.key and "cert" or "key", value.key and "key" or "cert")
 end
 
 --- Checks a value of the option.
 -- @param value
 -- @treturn string|nil what it must be
--- @treturn string|nil the field that is wrong, if the value is a table
+-- @treturn string|nil or a whole message, if the value is a table
 function tls.problem(value)
-  if type(value) == "table" then return problem_inside(value) end
+  if type(value) == "table" then return nil, problem_inside(value) end
   if type(value) ~= "boolean" then return "true, false or a table" end
 end
 
 --- Checks the option of a node, which connects to the others and is connected to.
 -- @param value
 -- @treturn string|nil what it must be
--- @treturn string|nil the field that is wrong, if the value is a table
+-- @treturn string|nil or a whole message, if the value is a table
 function tls.node_problem(value)
   if type(value) ~= "table" then return "a table of ca, cert and key" end
-  local wanted, name = problem_inside(value)
-  if wanted then return wanted, name end
   for each in ("ca cert key"):gmatch "%S+" do
-    if not value[each] then return "given, since nodes show each other their certificates", each end
+    if not value[each] then
+      return nil, ("option 'tls.%s' must be given, since nodes show each other their certificates")
+        :format(each)
+    end
   end
+  return nil, problem_inside(value)
 end
 
 -- ---- settings ----
@@ -161,7 +157,7 @@ end
 -- @tparam table settings whose `tls` is as the user has given it
 -- @tparam[opt] table base settings of the cluster, which its search and its watch use
 -- @treturn table|boolean the final `tls`
-function tls.settle(settings, base)
+function tls.settings(settings, base)
   local given = settings.tls
   if given then check_place(given, settings.loop) end
   if given and settings.dial then
@@ -169,11 +165,11 @@ function tls.settle(settings, base)
       .. " TLS itself")
   end
   if base and given == base.tls then return given end
-  local settled = normal(given)
-  if base and (settled or NONE).identity ~= tls.identity(base) then
+  local complete = normal(given)
+  if base and (complete or NONE).identity ~= tls.identity(base) then
     errors.misuse("option 'tls' must be the same for all of a cluster: make another cluster")
   end
-  return settled
+  return complete
 end
 
 --- Returns which of the own certificates, or their authorities, expires first.

@@ -1,6 +1,7 @@
 -- Checks tables of options. Each option has a checker, which returns the value in the form that
 -- node_core takes (decimal text for numbers), or nil and what it expected.
 
+local check = require "dqlite.util.check"
 local errors = require "dqlite.error"
 local node_problem = require "dqlite.config.tls".node_problem
 
@@ -100,9 +101,8 @@ local function role(value)
 end
 
 local function tls(value)
-  local expected, field = node_problem(value)
-  if not expected then return value end
-  return nil, field and ("a table whose '%s' is %s"):format(field, expected) or expected
+  local expected, problem = node_problem(value)
+  return not (expected or problem) and value or nil, expected, problem
 end
 
 -- Tables ------------------------------------------------------------------
@@ -113,25 +113,19 @@ local function shown(value)
   return type(value)
 end
 
--- Returns the checked values. Raises if an option is invalid or unknown.
-local function check(where, values, checkers)
-  if type(values) ~= "table" then
-    errors.misuse(string.format("%s: a table expected, got %s", where, type(values)))
-  end
-  local checked = {}
-  for name, value in pairs(values) do
-    local checker = checkers[name]
-    if not checker then
-      errors.misuse(string.format("%s: unknown option '%s'", where, tostring(name)))
+-- Returns the values as the node takes them. Raises if an option is invalid or unknown.
+local function convert(where, values, converters)
+  local converted, known = {}, {}
+  for name, each in pairs(converters) do
+    known[name] = function(value)
+      local good, expected, problem = each(value)
+      converted[name] = good
+      return expected and ("%s, got %s"):format(expected, shown(value)), problem
     end
-    local good, expected = checker(value)
-    if good == nil then
-      errors.misuse(string.format("%s: option '%s' must be %s, got %s",
-        where, name, expected, shown(value)))
-    end
-    checked[name] = good
   end
-  return checked
+  local problem = check.problem(values, known)
+  if problem then errors.misuse(where .. ": " .. problem) end
+  return converted
 end
 
 local function require_all(where, checked, names)
@@ -151,7 +145,7 @@ local SNAPSHOT = {
 -- The defaults and the rule are libdqlite's own (src/server.c).
 local function snapshot(value)
   local where = "dqlite.node.new: option 'snapshot'"
-  local checked = check(where, value, SNAPSHOT)
+  local checked = convert(where, value, SNAPSHOT)
   checked.threshold = checked.threshold or "1024"
   checked.trailing = checked.trailing or "8192"
   if tonumber(checked.trailing) < tonumber(checked.threshold) then
@@ -169,7 +163,7 @@ local function members(value)
   local checked = {}
   for i, member in ipairs(value) do
     local where = string.format("dqlite.node.recover: members[%d]", i)
-    checked[i] = check(where, member, MEMBER)
+    checked[i] = convert(where, member, MEMBER)
     require_all(where, checked[i], { "id", "address" })
     checked[i].role = checked[i].role or ROLES.voter
   end
@@ -203,14 +197,14 @@ options.VOTER = ROLES.voter
 
 function options.check_new(values)
   local where = "dqlite.node.new"
-  local checked = check(where, values, NEW)
+  local checked = convert(where, values, NEW)
   require_all(where, checked, { "address", "dir" })
   return checked
 end
 
 function options.check_recover(values)
   local where = "dqlite.node.recover"
-  local checked = check(where, values, RECOVER)
+  local checked = convert(where, values, RECOVER)
   require_all(where, checked, { "id", "address", "dir", "members" })
   return checked
 end

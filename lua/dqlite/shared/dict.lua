@@ -6,12 +6,11 @@
 -- strings, numbers and booleans. Times are seconds, by the clock of the leader's machine.
 -- @classmod dqlite.dict
 
+local check = require "dqlite.util.check"
 local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local entries = require "dqlite.shared.entries"
 local errors = require "dqlite.error"
-local must = require "dqlite.util.check"
-local options = require "dqlite.config.options"
 
 local math, setmetatable, tonumber, tostring, type = math, setmetatable, tonumber, tostring, type
 local now, random, sql = core.now, core.random, entries.sql
@@ -21,7 +20,7 @@ Dict.__name = "dqlite.dict"
 
 local dicts = {}
 
-local OPTIONS = { max_age = must.seconds, stale = must.seconds_or_none, idempotent = must.flag }
+local OPTIONS = { max_age = check.seconds, stale = check.seconds_or_none, idempotent = check.flag }
 local NEVER, WEAK = math.huge, { __mode = "v" }
 
 -- The name of the dictionary stands in the text: a pool finds a cached result faster by a single
@@ -45,8 +44,7 @@ function dicts.new(pool, name, opts)
   if type(name) ~= "string" or name:find("\0", 1, true) then
     errors.misuse "the name of a dictionary is a string without a NUL"
   end
-  opts = opts or {}
-  options.check(opts, OPTIONS)
+  opts = check.options(opts, OPTIONS)
   if opts.stale and not opts.max_age then errors.misuse "option 'stale' goes with max_age" end
   return setmetatable({
     pool = pool,

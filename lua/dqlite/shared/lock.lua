@@ -12,13 +12,12 @@
 -- A holder that asks again at once would always be ahead of those who wait. So the caller that has
 -- waited longest reserves the next turn, by an entry in a second dictionary.
 
+local check = require "dqlite.util.check"
 local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local entries = require "dqlite.shared.entries"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
-local must = require "dqlite.util.check"
-local options = require "dqlite.config.options"
 
 local math, setmetatable, type = math, setmetatable, type
 
@@ -27,7 +26,7 @@ Lock.__name = "dqlite.lock"
 
 local locks = {}
 
-local OPTIONS = { ttl = must.seconds, timeout = must.seconds_or_none }
+local OPTIONS = { ttl = check.seconds, timeout = check.seconds_or_none }
 local SHORTEST, LONGEST, TURN = 0.005, 0.1, 0.05 -- seconds between two tries; for who is next
 local TRY = 2 -- seconds that a try may take, however short `timeout` is
 local BRIEFLY = { timeout = 1 }
@@ -87,8 +86,7 @@ function locks.take(pool, loop, name, opts)
   if type(name) ~= "string" then
     errors.misuse("the name of a lock is a string, not a " .. type(name))
   end
-  opts = opts or {}
-  options.check(opts, OPTIONS)
+  opts = check.options(opts, OPTIONS)
   local self = setmetatable({
     pool = pool,
     loop = loop,

@@ -5,15 +5,14 @@
 local errors = require "dqlite.error"
 local examined = require "dqlite.client.statement_info".examined
 local loops = require "dqlite.loop"
-local must = require "dqlite.util.check"
-local options = require "dqlite.config.options"
+local check = require "dqlite.util.check"
 
 local math, error, pairs, setmetatable, type = math, error, pairs, setmetatable, type
 local metatable_of = debug.getmetatable
 
 local watch = {}
 
-local OPTIONS = { interval = must.seconds }
+local OPTIONS = { interval = check.seconds }
 local AT_ONCE = 1e-6 -- a `max_age` that no earlier answer meets
 local NAP = 0.5 -- seconds after which a watch looks whether it has to end
 
@@ -68,7 +67,7 @@ function watch.rows(pool, loop, text, params, opts)
   if params ~= nil and type(params) ~= "table" then
     errors.misuse "watch takes its parameters in a table, such as { 7 }"
   end
-  options.check(opts or {}, OPTIONS)
+  check.options(opts or {}, OPTIONS)
   params = copy(params or {})
   local interval, last, max_age = opts and opts.interval or 0.5, nil, AT_ONCE
   return function()

@@ -1,94 +1,135 @@
---- Checks of option values. Each function returns nil if the value is valid, otherwise a text that
--- says what it must be.
+--- Checks tables of options. A module lists the options that it takes in a table: name -> check. A
+-- check returns nil if a value is valid, otherwise a text that says what it must be.
 -- @module dqlite.util.check
 
-local policy = require "dqlite.policy"
+local errors = require "dqlite.error"
 
-local table, ipairs, type = table, ipairs, type
+local table, ipairs, pairs, tostring, type = table, ipairs, pairs, tostring, type
 
-local must = {}
+local check = {}
 
 local MIB = 1024 * 1024
 
-function must.seconds(value)
+-- Options that exist, but not for the call at hand.
+local ELSEWHERE = {
+  consistency = "is for a fetch call",
+  backlog = "is for nginx",
+  max_age = "is for the fetch calls of a pool, behind a table of parameters",
+  stale = "goes with max_age, in a fetch call of a pool",
+}
+
+--- Returns what is wrong with a table of options; nil if nothing is.
+-- @param given the user's options
+-- @tparam table known option name -> its check. That of a table of further options may return
+-- a whole message as its second result
+-- @tparam[opt] string prefix of the names in messages
+-- @treturn string|nil
+function check.problem(given, known, prefix)
+  if type(given) ~= "table" then
+    return ("options are a table, such as { timeout = 5 }, not a %s"):format(type(given))
+  end
+  for name, value in pairs(given) do
+    if not known[name] then
+      return (ELSEWHERE[name] and "option '%s%s' %s" or "unknown option '%s%s'")
+        :format(prefix or "", tostring(name), ELSEWHERE[name])
+    end
+    local wanted, inside = known[name](value)
+    if inside then return inside end
+    if wanted then return ("option '%s%s' must be %s"):format(prefix or "", name, wanted) end
+  end
+end
+
+--- Raises that as a mistake of the caller.
+-- @param given the user's options; nil for none
+-- @tparam table known as for `problem`
+-- @treturn table the options
+function check.options(given, known)
+  given = given or {}
+  local problem = check.problem(given, known)
+  if problem then errors.misuse(problem) end
+  return given
+end
+
+-- ---- checks of values ----
+
+function check.seconds(value)
   if type(value) ~= "number" or not (value > 0) then
     return "a positive number of seconds"
   end
 end
 
-function must.seconds_or_none(value)
+function check.seconds_or_none(value)
   if type(value) ~= "number" or not (value >= 0) then
     return "a number of seconds, 0 for none"
   end
 end
 
-function must.count_or_none(value)
+function check.count_or_none(value)
   if type(value) ~= "number" or value < 0 or value % 1 ~= 0 then
     return "a whole number, 0 for none"
   end
 end
 
-function must.bytes(value)
+function check.bytes(value)
   if type(value) ~= "number" or value < 8 or value % 1 ~= 0 then
     return "a whole number of bytes"
   end
 end
 
-function must.frame_bytes(value)
-  if must.bytes(value) or value > 1024 * MIB then
+function check.frame_bytes(value)
+  if check.bytes(value) or value > 1024 * MIB then
     return "a whole number of bytes up to 1 GiB"
   end
 end
 
-function must.count(value)
+function check.count(value)
   if type(value) ~= "number" or value < 1 or value % 1 ~= 0 then
     return "a positive whole number"
   end
 end
 
-function must.text(value)
+function check.text(value)
   if type(value) ~= "string" then return "a string" end
 end
 
-function must.flag(value)
+function check.number(value)
+  if type(value) ~= "number" then return "a number" end
+end
+
+function check.flag(value)
   if type(value) ~= "boolean" then return "true or false" end
 end
 
-function must.metatable(value)
+function check.table(value)
   if type(value) ~= "table" then return "a table" end
 end
 
-function must.fn(value)
+function check.fn(value)
   if type(value) ~= "function" then return "a function" end
-end
-
-function must.redirect(value)
-  local _, wanted = policy.of(value)
-  return wanted
 end
 
 local in_nginx = rawget(_G, "ngx") ~= nil
 
-function must.shared_dict(value)
+function check.shared_dict(value)
   if type(value) ~= "string" or not in_nginx then
     return "the name of a lua_shared_dict of nginx"
   end
 end
 
-local function under_nginx(check)
+local function under_nginx(problem)
   return function(value)
-    if in_nginx then return check(value) end
+    if in_nginx then return problem(value) end
     return "left out: only nginx keeps connections"
   end
 end
 
-must.kept_text = under_nginx(must.text)
-must.kept_count = under_nginx(must.count)
-must.kept_count_or_none = under_nginx(must.count_or_none)
+check.kept_text = under_nginx(check.text)
+check.kept_count = under_nginx(check.count)
+check.kept_count_or_none = under_nginx(check.count_or_none)
 
-function must.anything() end
+function check.anything() end
 
-function must.one_of(...)
+function check.one_of(...)
   local names = { ... }
   return function(value)
     for _, name in ipairs(names) do
@@ -99,21 +140,21 @@ function must.one_of(...)
 end
 
 local is_luajit = rawget(_G, "jit") ~= nil
-local int64_policy = must.one_of("string", "cdata", "number", "string-all")
+local int64_policy = check.one_of("string", "cdata", "number", "string-all")
 
-function must.int64(value)
+function check.int64(value)
   if value == "cdata" and not is_luajit then
     return "another policy: cdata needs LuaJIT"
   end
   return int64_policy(value)
 end
 
-function must.loop(value)
+function check.loop(value)
   if type(value) == "table" then
     if value.connect and value.now and value.sleep then return nil end
     return "a table with connect, now and sleep"
   end
-  return must.one_of("blocking", "luv", "nginx", "cqueues")(value)
+  return check.one_of("blocking", "luv", "nginx", "cqueues")(value)
 end
 
-return must
+return check

@@ -2,11 +2,12 @@
 -- pool for them.
 -- @module resty.dqlite.options
 
+local check = require "dqlite.util.check"
 local clusters = require "dqlite.cluster"
 local dqlite = require "dqlite"
 local options = require "dqlite.config.options"
 
-local math, pairs, setmetatable, tostring, type = math, pairs, setmetatable, tostring, type
+local math, pairs, setmetatable, type = math, pairs, setmetatable, type
 local concat, loaded, unpack = table.concat, package.loaded, table.unpack or rawget(_G, "unpack")
 
 local resty_options = {}
@@ -14,9 +15,9 @@ local resty_options = {}
 local DAY = 86400
 
 local OWN = {
-  host = "string", port = "number", path = "string", cluster = "table",
-  compact_arrays = "boolean", max_packet_size = "number",
-  ssl = "boolean", ssl_verify = "boolean", ssl_server_name = "string",
+  host = check.text, port = check.number, path = check.text, cluster = check.table,
+  compact_arrays = check.flag, max_packet_size = check.number,
+  ssl = check.flag, ssl_verify = check.flag, ssl_server_name = check.text,
 }
 
 local PASSED = {
@@ -24,21 +25,14 @@ local PASSED = {
   shared_dict = true, array_mt = true,
 }
 
--- Options of lua-resty-mysql that have no effect here: dqlite has no users, and texts are UTF-8.
-local IGNORED = { user = true, password = true, charset = true }
+-- These options of lua-resty-mysql have no effect: dqlite has no users, and texts are UTF-8.
+local KNOWN = { user = check.anything, password = check.anything, charset = check.anything }
+for name in pairs(PASSED) do KNOWN[name] = check.anything end
+for name, each in pairs(OWN) do KNOWN[name] = each end
 
 local function problem(opts)
-  if type(opts) ~= "table" then
-    return [[connect takes a table, such as { host = "10.0.0.1", port = 9001 }]]
-  end
-  for name, value in pairs(opts) do
-    local wanted = OWN[name]
-    if wanted and type(value) ~= wanted then
-      return ("option '%s' must be a %s"):format(name, wanted)
-    elseif not (wanted or PASSED[name] or IGNORED[name]) then
-      return ("unknown option '%s'"):format(tostring(name))
-    end
-  end
+  if type(opts) == "table" then return check.problem(opts, KNOWN) end
+  return [[connect takes a table, such as { host = "10.0.0.1", port = 9001 }]]
 end
 
 local function where_of(opts)
