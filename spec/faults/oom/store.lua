@@ -45,8 +45,8 @@ return {
     return stores.read { get = function() return { "a:1" } end }
   end, { { { address = "a:1" } } }),
   plain("store.write", function() return stores.write(stores.memory {}, { A, B }) end, { true }),
-  plain("policy.allow", function() return policy.allow { "a:1" } "A:1" end, { true }),
-  plain("policy.safe", function() return policy.safe {} "[64:ff9b::127.0.0.1]:1" end,
+  plain("policy.of", function() return policy.of { "a:1" } "A:1" end, { true }),
+  plain("policy.safe", function() return policy.safe {} "[::ffff:127.0.0.1]:1" end,
     { false, "it is a loopback address" }),
   {
     name = "policy.ask",
