@@ -231,7 +231,7 @@ end
 -- @local
 function errors.from_failure(code, text, about)
   local means, message = codes.explain(code, text, about)
-  local unknown = means.outcome == "unknown"
+  local unknown = means.effect == "unknown"
   return errors.new {
     kind = means.kind,
     message = message or errors.visible(text),
@@ -241,7 +241,7 @@ function errors.from_failure(code, text, about)
     address = about.address,
     sql = about.sql,
     fatal = means.fatal,
-    retryable = means.outcome == "refused" or unknown and not about.write,
+    retryable = means.effect == "refused" or unknown and not about.write,
     ambiguous = unknown and about.write,
   }
 end

@@ -120,7 +120,7 @@ local function receive(self, deadline)
   return message
 end
 
-local function settle(self)
+local function forget_write(self)
   if self.channel.core:outstanding() == 0 then self.write = false end
 end
 
@@ -135,7 +135,7 @@ function Session:receive(timeout)
     errors.misuse("no request is on its way")
   end
   local message, why = receive(self, deadline_of(self, timeout))
-  settle(self)
+  forget_write(self)
   if message then return message end
   return nil, why
 end
@@ -167,13 +167,13 @@ function Session:request(name, fields, timeout)
     if not message then return nil, err end
     if message.name == "FAILURE" then
       local failure = self.channel:failure(self)
-      settle(self)
+      forget_write(self)
       return nil, failure
     end
     if answer then append_rows(answer.rows, message.rows) end
     answer = answer or message
   until message.last
-  settle(self)
+  forget_write(self)
   if answer.rows then answer.rows.more = false end
   answer.last = true
   return answer

@@ -5,7 +5,7 @@
 --    local want = bare.run(session, "fetch", "SELECT a FROM t WHERE a = ?", 1)
 --    local requests = bare.taken(session)
 --    session:feed(frames)
---    local want, rows = core.resume(session)
+--    local want, rows = core.proceed(session)
 local core = require "dqlite.core"
 local options = require "dqlite.config.options"
 local scripted = require "spec.support.scripted"
@@ -82,7 +82,7 @@ function bare.prepared(session, text, id)
   bare.taken(session)
   session:feed(wire.encode("STMT",
     { schema = 1, stmt = id, params = info.params, tail = #text }))
-  assert(select(2, core.resume(session)) == what)
+  assert(select(2, core.proceed(session)) == what)
   return what
 end
 

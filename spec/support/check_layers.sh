@@ -211,7 +211,7 @@ rule 'requests for statements are written by src/lua/put.c alone' \
   $(except src/lua/put.c src/lua/*.[ch] src/host/*.[ch])
 rule 'one function sends statements' second '^(?!int dql_put).*\bdql_put\(' src/lua/*.c
 rule 'one file waits for their answers' \
-  uses '\bcore\.(resume|answer|salvage)\b|:await\(' \
+  uses '\bcore\.(proceed|answer|salvage)\b|:await\(' \
   $(except lua/dqlite/client/request.lua lua/dqlite/*.lua lua/dqlite/client/*.lua lua/resty/**/*.lua)
 rule 'libdqlite is known to src/node alone' \
   uses "$include(.*/)?dqlite\.h" src/{core,lua,host}/*.[ch]

@@ -323,7 +323,7 @@ describe("the answer to a PREPARE", function()
     core.run.prepare(session, what)
     session:take()
     session:feed(wire.encode("STMT", ...))
-    return what, core.resume(session)
+    return what, core.proceed(session)
   end
 
   it("contains the id of the statement", function()

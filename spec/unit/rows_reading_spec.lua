@@ -16,7 +16,7 @@ local function stream(session, ...)
   bare.run(session, "stream", "SELECT a")
   session:take()
   for _, rows in ipairs { ... } do session:feed(frame_of(rows)) end
-  local want, ticket = core.resume(session)
+  local want, ticket = core.proceed(session)
   assert.is_nil(want)
   session:leave(false)
   return ticket
@@ -242,7 +242,7 @@ describe("reading rows", function()
     bare.run(session, "execute", "DELETE FROM t")
     bare.taken(session)
     session:feed(wire.encode("RESULT", {}))
-    assert.same({ nil, { rows_affected = 0 } }, { core.resume(session) })
+    assert.same({ nil, { rows_affected = 0 } }, { core.proceed(session) })
     session:leave(false)
     assert.has_error(function() session:columns() end)
     for ticket = 0, 2 do nothing(session:next_row(ticket, null)) end

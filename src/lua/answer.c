@@ -301,7 +301,7 @@ static void take_behind(lua_State *L, struct dql_session *s, int kept)
 }
 
 /* Notes what a successful statement has done to the transaction. */
-static void conclude(struct dql_call *c, uint32_t flags)
+static void track_transaction(struct dql_call *c, uint32_t flags)
 {
   if (flags & DQL_BEGINS) c->maybe_open = c->surely_open = 1;
   if (flags & DQL_ENDS) c->maybe_open = c->surely_open = 0;
@@ -332,7 +332,7 @@ int dql_take_reply(lua_State *L, struct dql_session *s, int kept)
     take_failure(L, s);
   } else if (is_statement && !c->failed) {
     rc = take_answer(L, s, kept, DQL_SHAPE_OF(tag), flags);
-    if (!rc && s->reply.last) conclude(c, flags);
+    if (!rc && s->reply.last) track_transaction(c, flags);
   }
   if (is_statement && !rc) c->answered = s->reply.last ? 2 : 1;
   return rc;

@@ -201,7 +201,7 @@ static int put(lua_State *L, struct dql_session *s, int last,
     dql_push_numbering_of(L, kept + 1);
     takes.numbering = lua_gettop(L);
   }
-  if (st->is_trimmed || st->is_own) {
+  if (st->is_trimmed || st->is_explicit) {
     dql_push_text_of(L, kept + 1);
     text = dql_check_bytes(L, -1);
   } else {
@@ -307,9 +307,9 @@ static int go_on(lua_State *L, int is_next)
   return drive(L, s, 2);
 }
 
-/* resume(session) -> as run: continues a call after a wait. A third value,
+/* proceed(session) -> as run: continues a call after a wait. A third value,
  * true, says that the call has ended, because it was a single statement */
-static int call_resume(lua_State *L)
+static int call_proceed(lua_State *L)
 {
   int pushed = go_on(L, 0);
   struct dql_session *s = lua_touserdata(L, 1);
@@ -358,7 +358,7 @@ void dql_register_call(lua_State *L)
   add_calls(L, "call", call_begin);
   add_calls(L, "run", call_run);
   add_calls(L, "put", call_put);
-  add_function(L, "resume", call_resume);
+  add_function(L, "proceed", call_proceed);
   add_function(L, "answer", call_answer);
   add_function(L, "salvage", call_salvage);
 }

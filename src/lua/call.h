@@ -24,7 +24,7 @@ void dql_leave(struct dql_session *session, int failed);
 void dql_use_old_schema(struct dql_session *session);
 
 /* Adds to the table on the stack: `call`, `run` and `put`, tables with a
- * function for each kind of call; and `resume`, `answer` and `salvage`. */
+ * function for each kind of call; and `proceed`, `answer` and `salvage`. */
 void dql_register_call(lua_State *L);
 
 #pragma GCC visibility pop

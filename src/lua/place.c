@@ -67,9 +67,9 @@ static int is_yieldable(lua_State *L)
   return 1;
 }
 
-/* beside(n): tells that n coroutines of the blocking loop run beside the
+/* set_background(n): tells that n coroutines of the blocking loop run beside the
  * program */
-static int beside(lua_State *L)
+static int set_background(lua_State *L)
 {
   lua_Integer n = luaL_checkinteger(L, 1);
   lua_rawgetp(L, LUA_REGISTRYINDEX, KEY);
@@ -89,6 +89,6 @@ void dql_register_place(lua_State *L)
     lua_pushcfunction(L, is_yieldable);
     lua_setfield(L, -2, "is_yieldable");
   }
-  lua_pushcfunction(L, beside);
-  lua_setfield(L, -2, "beside");
+  lua_pushcfunction(L, set_background);
+  lua_setfield(L, -2, "set_background");
 }

@@ -23,7 +23,7 @@ int dql_has_no_loop(lua_State *L);
  * controller of cqueues may run the caller. */
 int dql_can_yield(lua_State *L);
 
-/* Adds `running` and `beside` to the table on the stack. */
+/* Adds `running` and `set_background` to the table on the stack. */
 void dql_register_place(lua_State *L);
 
 #pragma GCC visibility pop

@@ -321,9 +321,9 @@ static int session_transaction(lua_State *L)
   return 2;
 }
 
-/* conclude(maybe, surely): sets both after an error has told more about the
+/* set_transaction(maybe, surely): sets both after an error has told more about the
  * transaction */
-static int session_conclude(lua_State *L)
+static int session_set_transaction(lua_State *L)
 {
   struct dql_session *s = dql_session_of(L);
   s->call.maybe_open = (uint8_t)lua_toboolean(L, 2);
@@ -402,34 +402,35 @@ static int session_abandon(lua_State *L)
   return 1 + push_bool(L, 1);
 }
 
-const luaL_Reg dql_state_methods[] = {{"attach", session_attach},
-                                      {"ask", session_ask},
-                                      {"count", session_count},
-                                      {"enter", session_enter},
-                                      {"leave", session_leave},
-                                      {"is_busy", session_is_busy},
-                                      {"is_idle", session_is_idle},
-                                      {"has_written", session_has_written},
-                                      {"is_altered", session_is_altered},
-                                      {"accept", session_accept},
-                                      {"waiting", session_waiting},
-                                      {"trust", session_trust},
-                                      {"times", session_times},
-                                      {"patience", session_patience},
-                                      {"extend", session_extend},
-                                      {"next_call", session_next_call},
-                                      {"ahead", session_ahead},
-                                      {"in_doubt", session_in_doubt},
-                                      {"may_stall", session_may_stall},
-                                      {"is_unsent", session_is_unsent},
-                                      {"old_schema", session_old_schema},
-                                      {"server", session_server},
-                                      {"guard", session_guard},
-                                      {"live", session_live},
-                                      {"transaction", session_transaction},
-                                      {"conclude", session_conclude},
-                                      {"internal", session_internal},
-                                      {"scope", session_scope},
-                                      {"interrupt", session_interrupt},
-                                      {"abandon", session_abandon},
-                                      {NULL, NULL}};
+const luaL_Reg dql_state_methods[] = {
+    {"attach", session_attach},
+    {"ask", session_ask},
+    {"count", session_count},
+    {"enter", session_enter},
+    {"leave", session_leave},
+    {"is_busy", session_is_busy},
+    {"is_idle", session_is_idle},
+    {"has_written", session_has_written},
+    {"is_altered", session_is_altered},
+    {"accept", session_accept},
+    {"waiting", session_waiting},
+    {"trust", session_trust},
+    {"times", session_times},
+    {"patience", session_patience},
+    {"extend", session_extend},
+    {"next_call", session_next_call},
+    {"ahead", session_ahead},
+    {"in_doubt", session_in_doubt},
+    {"may_stall", session_may_stall},
+    {"is_unsent", session_is_unsent},
+    {"old_schema", session_old_schema},
+    {"server", session_server},
+    {"guard", session_guard},
+    {"live", session_live},
+    {"transaction", session_transaction},
+    {"set_transaction", session_set_transaction},
+    {"internal", session_internal},
+    {"scope", session_scope},
+    {"interrupt", session_interrupt},
+    {"abandon", session_abandon},
+    {NULL, NULL}};

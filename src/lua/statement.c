@@ -235,7 +235,7 @@ static int session_own(lua_State *L)
   lua_settop(L, 2);
   dql_getuservalue(L, 1);
   struct dql_statement *st = new_statement(L, 2);
-  st->is_own = 1;
+  st->is_explicit = 1;
   st->flags &= ~(uint32_t)DQL_CACHEABLE;
   lua_pushvalue(L, 4);
   lua_pushvalue(L, 4);

@@ -53,7 +53,7 @@ struct dql_statement {
   uint32_t flags;
   uint32_t id;
   uint8_t way;
-  uint8_t is_own; /* prepared by the user, who also closes it */
+  uint8_t is_explicit; /* prepared by the user, who also closes it */
   uint8_t is_trimmed; /* its text is sent without the blanks around it */
   uint8_t has_names;
   size_t params;

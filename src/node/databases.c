@@ -76,12 +76,12 @@ static int is_early(const char *name, const char *vfs)
 static int open_v2(const char *name, sqlite3 **db, int flags, const char *vfs)
 {
   struct dqn_client *client = dqn_current;
-  int is_own = !client || client->request != DQC_REQUEST_OPEN;
+  int is_internal = !client || client->request != DQC_REQUEST_OPEN;
   *db = NULL;
-  if (is_own && is_early(name, vfs)) return SQLITE_BUSY;
+  if (is_internal && is_early(name, vfs)) return SQLITE_BUSY;
   /* Each connection is used by one thread at a time. */
   int rc = sqlite3_open_v2(name, db, flags | SQLITE_OPEN_NOMUTEX, vfs);
-  if (rc || is_own) return rc;
+  if (rc || is_internal) return rc;
   client->db = *db;
   avoid_files(*db);
   dqn_watch(*db, client);

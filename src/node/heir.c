@@ -36,7 +36,7 @@
 #define SILENCE 600 /* more than a heartbeat: is the machine still there? */
 #define REPLY 200 /* for an acknowledgement */
 #define DOUBT 500 /* while a process ends, its sockets are closed one by one */
-#define SETTLE 25 /* for entries that are being stored */
+#define STORING 25 /* for entries that are being stored */
 #define STEP 300 /* a later heir gives each earlier one so much time */
 #define AGAIN 50 /* until an attempt without effect is repeated */
 #define CALM 500 /* after a change of the members, until they are greeted */
@@ -197,7 +197,7 @@ static void await_earlier(const struct attempt *attempt,
       is_slow = dqn_ask(attempt->peers->dial, attempt->peers->data, address,
                         &view) &&
                 dqn_now() > began + AGAIN;
-      poll(NULL, 0, SETTLE);
+      poll(NULL, 0, STORING);
     }
   }
 }
@@ -232,7 +232,7 @@ static void succeed(uv_work_t *work)
   struct dqn_view own;
   if (!is_waiting(attempt, &own)) return;
   if (!(attempt->is_silent ? is_lost : has_ended)(attempt, &own)) return;
-  poll(NULL, 0, SETTLE + rank_of(attempt, &own) * STEP);
+  poll(NULL, 0, STORING + rank_of(attempt, &own) * STEP);
   if (!is_waiting(attempt, &own)) return;
   await_earlier(attempt, &own);
   int64_t end = dqn_now() + LONGEST;
@@ -273,7 +273,7 @@ static void greet(uv_work_t *work)
     dqn_introduce(fd, peers->id, peers->address);
     for (int times = 0; times < 3; times++) {
       send(fd, message, sizeof message, MSG_NOSIGNAL);
-      poll(NULL, 0, SETTLE);
+      poll(NULL, 0, STORING);
     }
     close(fd);
   }

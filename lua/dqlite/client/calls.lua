@@ -147,16 +147,16 @@ end
 
 -- Runs a statement that C has not sent because others may have to go ahead of it. Options behind a
 -- table of parameters are in force already, so they are left out.
-local function run_ahead(conn, name, what, ...)
+local function run_ahead(conn, name, stmt, ...)
   if type((...)) == "table" and select("#", ...) > 1 then
-    return run_ahead(conn, name, what, (...))
+    return run_ahead(conn, name, stmt, (...))
   end
-  local info = request.info(conn, what)
+  local info = request.info(conn, stmt)
   local wrong = calls.refusal(conn, info, ...)
   if wrong then return nil, wrong end
   local ready, err = prelude.send(conn, info, ...)
   if not ready then return nil, err end
-  local value, failed = calls.run(conn, name, info, what, ...)
+  local value, failed = calls.run(conn, name, info, stmt, ...)
   if info.control then calls.end_handle(conn, info) end
   return value, failed
 end

@@ -67,7 +67,7 @@ local function new(channel, settings, observer, found)
     found = found,
     savepoints = 0, -- how many of dqlite.client.savepoint are open
     sql = nil, -- of the call under way, for events
-    doubtful = false, -- results of a pipeline whose ids may be those of earlier INSERTs
+    unchecked_ids = false, -- results of a pipeline whose ids may be those of earlier INSERTs
     public = nil, -- the object that the program gets
   }, State)
   conn.public = classes.public(conn, Connection,
@@ -375,8 +375,8 @@ end
 --- Begins or ends to collect results of INSERTs, until it is known whether their ids are their own.
 -- @tparam table|boolean list false: ends it
 -- @local
-function State:set_doubtful(list)
-  self.doubtful = list
+function State:set_unchecked_ids(list)
+  self.unchecked_ids = list
 end
 
 --- Sets a deadline for all calls.

@@ -29,11 +29,11 @@ end
 function failures.note(conn, info, err)
   local kind = info and info.kind
   if kind == "begin" and failures.says_open(err) then
-    conn.core:conclude(true, true)
+    conn.core:set_transaction(true, true)
   elseif kind and err.code == 1 and err.message == NONE[kind] then
-    conn.core:conclude(false, false)
+    conn.core:set_transaction(false, false)
   elseif err.kind ~= "busy" then
-    conn.core:conclude((conn.core:transaction()), false)
+    conn.core:set_transaction((conn.core:transaction()), false)
   end
 end
 

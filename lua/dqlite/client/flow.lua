@@ -76,7 +76,7 @@ local function send_and_receive(conn, run, most)
 end
 
 -- Reads the answers to what was sent behind the last statement.
-local function settle(conn)
+local function read_rest(conn)
   conn.core:ahead(false)
   if conn.channel.stream and conn.core:outstanding() > 0 then request.answer(conn) end
 end
@@ -95,7 +95,7 @@ function flow.run(conn, what, most, run)
   conn.core:ahead(true)
   local ok, err = pcall(send_and_receive, conn, run, most)
   channel:work(false)
-  if ok then return settle(conn) end
+  if ok then return read_rest(conn) end
   channel:fail("closed", what .. " was broken off")
   return { raised = err }
 end

@@ -15,32 +15,32 @@ local FIND = "SELECT wr = 0 AND type <> 'view' FROM pragma_table_list"
 --- Removes `last_insert_id` from an answer if the statement has given no id.
 -- @tparam table conn inside of a call
 -- @tparam table request dqlite.client.request
--- @param what the statement
+-- @param stmt the statement
 -- @tparam table answer whose id may be that of an earlier INSERT
-function inserts.settle_id(conn, request, what, answer)
-  local found = core.insert(request.info(conn, what).text)
+function inserts.check_id(conn, request, stmt, answer)
+  local found = core.insert(request.info(conn, stmt).text)
   local gives = 0
   if found.table and not found.updates then
     gives = request.run(conn, "fetchval", FIND, found.table, found.schema)
   end
   if gives ~= 1 then answer.last_insert_id = nil end
-  if gives and not found.updates then conn.core:gives_id(what, gives == 1) end
+  if gives and not found.updates then conn.core:gives_id(stmt, gives == 1) end
 end
 
 --- Collects such answers from now on: nothing can be asked while others are on their way.
 function inserts.keep_ids(conn)
-  conn:set_doubtful {}
+  conn:set_unchecked_ids {}
 end
 
---- Does what settle_id does for all answers since keep_ids.
+--- Does what check_id does for all answers since keep_ids.
 -- @tparam table conn
 -- @tparam table request dqlite.client.request
-function inserts.settle_ids(conn, request)
-  local doubtful = conn.doubtful
-  conn:set_doubtful(false)
-  for answer, what in pairs(doubtful or {}) do
+function inserts.check_ids(conn, request)
+  local unchecked_ids = conn.unchecked_ids
+  conn:set_unchecked_ids(false)
+  for answer, stmt in pairs(unchecked_ids or {}) do
     if conn.channel.stream then
-      inserts.settle_id(conn, request, what, answer)
+      inserts.check_id(conn, request, stmt, answer)
     else
       answer.last_insert_id = nil
     end

@@ -270,7 +270,7 @@ local function run(conn, settings, batch)
   inserts.keep_ids(conn)
   local broken = flow.run(conn, "a pipeline", most, self) or self.mistake
   if broken then return nil, broken end
-  inserts.settle_ids(conn, request)
+  inserts.check_ids(conn, request)
   if self.failure then
     fill(self)
     request.note(conn, self.failure)
@@ -297,7 +297,7 @@ local function perform(conn, settings, batch)
       ready, err = check(conn, info, params_of(info, batch.entries[i], batch.counts[i]))
     end
   end
-  if ready and batch.first.writes then ready, err = savepoints.settle(conn) end
+  if ready and batch.first.writes then ready, err = savepoints.find_open(conn) end
   if ready then ready, err = check_alone(conn, batch) end
   if not ready then return nil, err end
   return run(conn, settings, batch)

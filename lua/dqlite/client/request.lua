@@ -23,7 +23,7 @@ local math, error, pcall, select, type = math, error, pcall, select, type
 local request = {}
 
 local examined = sql.examined
-local wants, run, put, resume = core.wants, core.run, core.put, core.resume
+local wants, run, put, proceed = core.wants, core.run, core.put, core.proceed
 local READ, WRITE, AHEAD, LOST = wants.READ, wants.WRITE, wants.AHEAD, wants.LOST
 
 local PARSE_ERROR = 1005 -- DQLITE_PARSE
@@ -32,11 +32,11 @@ local PARSE_ERROR = 1005 -- DQLITE_PARSE
 
 --- Returns the info on a statement: what its text tells.
 -- @tparam table conn
--- @param what its text, or what `own` has returned for a prepared one
+-- @param stmt its text, or what `own` has returned for a prepared one
 -- @treturn table from dqlite.client.statement_info
-function request.info(conn, what)
-  if type(what) == "userdata" then return conn.statements[what] end
-  return examined[what]
+function request.info(conn, stmt)
+  if type(stmt) == "userdata" then return conn.statements[stmt] end
+  return examined[stmt]
 end
 
 --- Makes a statement with an id of its own, for which the call `prepare` has to run first.
@@ -44,39 +44,39 @@ end
 -- @tparam table info from dqlite.client.statement_info
 -- @return what stands for the statement in place of a text
 function request.own(conn, info)
-  local what = conn.core:own(info)
-  conn.statements[what] = info
-  return what
+  local stmt = conn.core:own(info)
+  conn.statements[stmt] = info
+  return stmt
 end
 
 --- Closes a statement of `own`: FINALIZE is sent with the next request.
-function request.disown(conn, what)
-  if not what or not conn.statements[what] then return end
-  conn.statements[what] = nil
-  conn.core:disown(what)
+function request.disown(conn, stmt)
+  if not stmt or not conn.statements[stmt] then return end
+  conn.statements[stmt] = nil
+  conn.core:disown(stmt)
 end
 
 --- Records that the node has closed the connection during a statement. If that is a read, and the
 -- node is not guarded, the read may have crashed it: see dqlite.client.wrong_values.
-function request.suspect(conn, what)
-  local info = request.info(conn, what)
+function request.suspect(conn, stmt)
+  local info = request.info(conn, stmt)
   if info and info.kind == "read" and not conn.core:guard() then
-    sql.suspect(type(what) == "string" and what or info.text, info)
+    sql.suspect(type(stmt) == "string" and stmt or info.text, info)
   end
 end
 
-local function text_of(conn, what)
-  if type(what) ~= "userdata" then return type(what) == "string" and what or nil end
-  local info = conn.statements[what]
+local function text_of(conn, stmt)
+  if type(stmt) ~= "userdata" then return type(stmt) == "string" and stmt or nil end
+  local info = conn.statements[stmt]
   return info and info.text
 end
 
 -- Returns what errors.from_failure and errors.lost need to know about a statement.
-local function about(conn, what)
-  local info = what and request.info(conn, what)
+local function about(conn, stmt)
+  local info = stmt and request.info(conn, stmt)
   return {
     address = conn.address,
-    sql = text_of(conn, what),
+    sql = text_of(conn, stmt),
     write = conn.core:in_doubt(),
     one_statement = true, -- never two in one text
     pragma = info and info.kind == "pragma",
@@ -141,11 +141,11 @@ end
 
 --- Begins a call; `finish` ends it, unless this has failed.
 -- @tparam table conn
--- @param what the statement, for events
+-- @param stmt the statement, for events
 -- @tparam[opt] number deadline of the loop's now(); else from the settings
 -- @treturn true|nil
 -- @treturn table|nil the error
-function request.begin(conn, what, deadline)
+function request.begin(conn, stmt, deadline)
   request.check_usable(conn)
   local channel = conn.channel
   local now = channel.loop.now()
@@ -159,19 +159,19 @@ function request.begin(conn, what, deadline)
   end
   conn.core:enter(now, deadline)
   request.restore(conn)
-  conn.sql = text_of(conn, what)
+  conn.sql = text_of(conn, stmt)
   if conn.observer and conn.observer.hook then conn.observer:started(conn.address, conn.sql) end
   return true
 end
 
 --- The same for a call with options.
 -- @tparam table conn
--- @param what the statement, for events
+-- @param stmt the statement, for events
 -- @tparam table settings of the call
 -- @treturn true|nil
 -- @treturn table|nil the error
-function request.begin_with(conn, what, settings)
-  local ready, err = request.begin(conn, what, conn.channel.loop.now() + settings.timeout)
+function request.begin_with(conn, stmt, settings)
+  local ready, err = request.begin(conn, stmt, conn.channel.loop.now() + settings.timeout)
   if ready and conn.configured ~= settings then conn:configure(settings) end
   return ready, err
 end
@@ -257,10 +257,10 @@ local decide = {}
 
 -- C cannot begin the call by itself: another coroutine's call is under way, rows are left
 -- unread, nobody can wait here, or the server has closed an idle connection.
-decide[wants.BEGIN] = function(conn, again, _, _, what, ...)
-  local ready, err = request.begin(conn, what)
+decide[wants.BEGIN] = function(conn, again, _, _, stmt, ...)
+  local ready, err = request.begin(conn, stmt)
   if not ready then return nil, nil, err end
-  return again(conn.core, what, ...)
+  return again(conn.core, stmt, ...)
 end
 
 decide[wants.TEXT] = function(conn, again, _, _, text, ...)
@@ -283,75 +283,75 @@ decide[wants.TEXT] = function(conn, again, _, _, text, ...)
   return again(conn.core, text, ...)
 end
 
-decide[wants.OPTIONS] = function(conn, again, _, _, what, params, opts, ...)
+decide[wants.OPTIONS] = function(conn, again, _, _, stmt, params, opts, ...)
   if select("#", ...) > 0 then
     return nil, nil, request.mistake "only options can follow a table of parameters"
   end
-  if opts == nil then return again(conn.core, what, params) end
+  if opts == nil then return again(conn.core, stmt, params) end
   local ok, settings = pcall(options.call, opts, conn.settings, "fetch")
   if not ok then return nil, nil, { raised = settings } end
   conn:configure(settings)
   conn.core:extend(request.within(conn, conn.core:times() + settings.timeout))
   if settings.consistency then return AHEAD end
-  return again(conn.core, what, params)
+  return again(conn.core, stmt, params)
 end
 
-decide[wants.FAILURE] = function(conn, again, code, text, what, ...)
+decide[wants.FAILURE] = function(conn, again, code, text, stmt, ...)
   if again == run.prepare and code == PARSE_ERROR and conn.core:old_schema() then
-    return again(conn.core, what)
+    return again(conn.core, stmt)
   end
-  local info = request.info(conn, what)
-  local err = errors.from_failure(code, text, about(conn, what))
+  local info = request.info(conn, stmt)
+  local err = errors.from_failure(code, text, about(conn, stmt))
   if err.fatal then conn.channel:close(err) end
   failures.note(conn, info, err)
   if err.kind == "busy" and lock.waits_for_itself(conn) then
     return nil, nil, request.mistake(OWN_LOCK)
   end
   if not (again and info and lock.wait(conn, info, err)) then return nil, nil, err end
-  return again(conn.core, what, ...)
+  return again(conn.core, stmt, ...)
 end
 
-decide[wants.REFUSAL] = function(conn, _, kind, reason, what)
+decide[wants.REFUSAL] = function(conn, _, kind, reason, stmt)
   if kind == "misuse" then return nil, nil, request.mistake(reason) end
   if kind == "rows" then
-    kind, reason = "value", request.info(conn, what).verb .. " yields no rows: use execute"
+    kind, reason = "value", request.info(conn, stmt).verb .. " yields no rows: use execute"
   end
   return nil, nil, errors.new {
     kind = kind,
     message = errors.visible(reason),
     address = kind ~= "value" and conn.address or nil,
-    sql = text_of(conn, what),
+    sql = text_of(conn, stmt),
     ambiguous = kind == "policy" and conn.core:in_doubt(), -- what it has written stays
   }
 end
 
 -- Returns the error of a statement whose answer will not come.
-local function lose(conn, kind, reason, what)
+local function lose(conn, kind, reason, stmt)
   local channel = conn.channel
   local is_ours = not channel.stream or channel.silent or conn.core:is_unsent()
-  if what and kind == "closed" and not is_ours then request.suspect(conn, what) end
-  return channel:fail(kind, reason, about(conn, what))
+  if stmt and kind == "closed" and not is_ours then request.suspect(conn, stmt) end
+  return channel:fail(kind, reason, about(conn, stmt))
 end
 
-decide[LOST] = function(conn, _, kind, reason, what)
+decide[LOST] = function(conn, _, kind, reason, stmt)
   if not kind then return nil, nil, conn.channel:ended() end -- before anything was sent
   local is_whole, value = core.salvage(conn.core)
   if is_whole then -- the statement was answered, only what was sent behind it was not
     conn.channel:fail(kind == "misuse" and "closed" or kind, reason)
     return nil, value
   end
-  if kind ~= "misuse" then return nil, nil, lose(conn, kind, reason, what) end
+  if kind ~= "misuse" then return nil, nil, lose(conn, kind, reason, stmt) end
   reason = fork.refusal(conn.channel.process, "the connection") or reason
-  conn.channel:fail("closed", "the call was broken off by a foreign resume", about(conn, what))
+  conn.channel:fail("closed", "the call was broken off by a foreign resume", about(conn, stmt))
   return nil, nil, request.mistake(reason)
 end
 
 -- The id in an answer may be that of an earlier INSERT (dqlite.client.inserts).
-decide[wants.ID] = function(conn, again, answer, _, what)
+decide[wants.ID] = function(conn, again, answer, _, stmt)
   if again then
-    inserts.settle_id(conn, request, what, answer)
-  elseif conn.doubtful then
-    conn.doubtful[answer] = what -- until nothing is on its way any more
+    inserts.check_id(conn, request, stmt, answer)
+  elseif conn.unchecked_ids then
+    conn.unchecked_ids[answer] = stmt -- until nothing is on its way any more
   end
   return nil, answer
 end
@@ -362,11 +362,11 @@ end
 local function wait_long(conn, want, deadline, patience)
   local channel, stream = conn.channel, conn.channel.stream
   if not stream then return LOST end
-  local method = want == WRITE and "send" or channel.only_waits and "await" or "recv"
+  local method = want == WRITE and "send" or channel.core_does_io and "await" or "recv"
   local done, kind, reason = channel:wait(stream, method, deadline, patience)
   -- after a timeout C reads once more: the answer may have come meanwhile
   if not done and (kind ~= "timeout" or method ~= "await") then return LOST, kind, reason end
-  return resume(conn.core)
+  return proceed(conn.core)
 end
 
 --- Waits for what a call wants, and goes on with it.
@@ -374,12 +374,12 @@ end
 -- @tparam number want READ or WRITE
 -- @tparam number deadline of the loop's now()
 -- @tparam[opt] number patience time of the loop from which on the answer is overdue
--- @return as `resume` of src/lua/call.c
+-- @return as `proceed` of src/lua/call.c
 function request.wait(conn, want, deadline, patience)
   local stream = conn.channel.stream
-  if want == READ and patience and stream and conn.channel.only_waits then
+  if want == READ and patience and stream and conn.channel.core_does_io then
     local woken, kind, reason = stream:await(nil, patience)
-    if woken then return resume(conn.core) end
+    if woken then return proceed(conn.core) end
     if kind ~= "timeout" then return LOST, kind, reason end
     patience = 0
   end
@@ -457,13 +457,13 @@ end
 
 --- Reads the next answer, where several are on their way, or the next frame of a result.
 -- @tparam table conn
--- @param what the statement that it is of
+-- @param stmt the statement that it is of
 -- @tparam[opt] boolean doubt what `put` has answered for it
 -- @return as run
-function request.answer(conn, what, doubt)
+function request.answer(conn, stmt, doubt)
   local want, first, second = core.answer(conn.core, doubt)
   if not want then return first end
-  return request.go_on(conn, false, want, first, second, what)
+  return request.go_on(conn, false, want, first, second, stmt)
 end
 
 return request

@@ -70,7 +70,7 @@ end
 -- @return what the last try that had time returns; raises what it raises
 function retry.loop(loop, fn, deadline, retries, is_due, observer)
   local tries, before, try = 0, nil, nil
-  local function conclude(ok, ...)
+  local function after_try(ok, ...)
     local problem, second = ...
     if ok then problem = problem == nil and second or nil end
     if before ~= nil and is_late(problem) then return nil, before end
@@ -85,7 +85,7 @@ function retry.loop(loop, fn, deadline, retries, is_due, observer)
   end
   function try()
     tries = tries + 1
-    return conclude(pcall(fn, tries))
+    return after_try(pcall(fn, tries))
   end
   return try()
 end

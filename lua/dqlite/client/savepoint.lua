@@ -26,7 +26,7 @@ end
 --- Finds out whether a transaction is open, if the flags do not tell.
 -- @treturn true|nil
 -- @treturn table|nil the error
-function scope.settle(conn)
+function scope.find_open(conn)
   local maybe_open, surely_open = conn.core:transaction()
   if surely_open or not maybe_open then return true end
   local opened, err = scope.open(conn, "BEGIN", "join")
@@ -60,7 +60,7 @@ end
 local function release(conn, name)
   local released, err = request.run_internal(conn, "execute", "RELEASE " .. name)
   if not released then return nil, err end
-  conn.core:conclude(true, true)
+  conn.core:set_transaction(true, true)
   conn:set_savepoints(conn.savepoints - 1)
   return released
 end

@@ -38,7 +38,7 @@ end
 local function run_one(conn, info, opened)
   local sure, done, err = true, nil, nil
   -- outside of a transaction, a savepoint opens one
-  if info.kind == "savepoint" then sure, err = savepoints.settle(conn) end
+  if info.kind == "savepoint" then sure, err = savepoints.find_open(conn) end
   local was_open = conn.core:transaction()
   if sure then sure, err = prelude.send(conn, info) end
   if sure then done, err = calls.run(conn, "execute", info, info.text) end

@@ -223,7 +223,7 @@ function transaction.begin(conn, mode)
     conn = conn,
     level = false, -- until it has begun
     done = false, -- committed or rolled back
-    doubtful = false, -- the answer to its COMMIT was lost
+    is_ambiguous = false, -- the answer to its COMMIT was lost
     public = nil, -- the object that the program gets
   }
   tx.public = classes.public(tx, Transaction, {})
@@ -239,7 +239,7 @@ end
 function Transaction:commit()
   local tx = check_handle(self, "commit")
   local done, err = commit(tx.conn, tx.level)
-  tx.done, tx.doubtful = done ~= nil, err and err.ambiguous or false
+  tx.done, tx.is_ambiguous = done ~= nil, err and err.ambiguous or false
   if not done then return nil, err end
   return true
 end
@@ -250,7 +250,7 @@ end
 -- too, unless its COMMIT was `ambiguous`
 function Transaction:rollback()
   local tx = check_handle(self, "rollback")
-  if tx.doubtful then
+  if tx.is_ambiguous then
     tx.done = true
     return nil, tx.conn.channel:ended()
   end

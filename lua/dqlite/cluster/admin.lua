@@ -300,9 +300,9 @@ function admin.add(cluster, given)
   local assigned, failed = assign(cluster, deadline - reserve, id, role)
   if assigned then return true end
   local removed = change(cluster, deadline, "REMOVE", { id = id }, may_leave)
-  local outcome = removed and "not added" or "added, but not as a " .. role
+  local state = removed and "not added" or "added, but not as a " .. role
   return nil, errors.with(failed, {
-    message = ("node %s was %s: %s"):format(id, outcome, failed.message),
+    message = ("node %s was %s: %s"):format(id, state, failed.message),
     retryable = false,
     ambiguous = not removed,
   })

@@ -124,7 +124,7 @@ Restore.__index = Restore
 function Restore:step(act)
   local number = self.steps + 1
   self.steps = number
-  return exactly_once.settle(self.pool, function(conn)
+  return exactly_once.until_known(self.pool, function(conn)
     local mark, err = find_mark(conn)
     if err then return nil, err end
     local is_ours = mark and mark.id == self.id

@@ -5,7 +5,7 @@ local ipairs, pairs = ipairs, pairs
 
 local codes = {}
 
--- The meaning of each code. `outcome` is "refused" if the statement was certainly not
+-- The meaning of each code. `effect` is "refused" if the statement was certainly not
 -- applied, and "unknown" if it may have been: then a read can be retried, and a write is ambiguous.
 -- Codes are never masked: 10250 is not 10.
 local REFUSED, UNKNOWN = "refused", "unknown"
@@ -16,12 +16,12 @@ local CODES = {
   [3] = { name = "SQLITE_PERM", kind = "sql" },
   [4] = { name = "SQLITE_ABORT", kind = "sql" },
   [516] = { name = "SQLITE_ABORT_ROLLBACK", kind = "sql" },
-  [5] = { name = "SQLITE_BUSY", kind = "busy", outcome = REFUSED },
-  [6] = { name = "SQLITE_LOCKED", kind = "busy", outcome = REFUSED },
+  [5] = { name = "SQLITE_BUSY", kind = "busy", effect = REFUSED },
+  [6] = { name = "SQLITE_LOCKED", kind = "busy", effect = REFUSED },
   [7] = { name = "SQLITE_NOMEM", kind = "sql" },
   [8] = { name = "SQLITE_READONLY", kind = "sql" },
-  [9] = { name = "SQLITE_INTERRUPT", kind = "sql", outcome = UNKNOWN, fatal = true },
-  [10] = { name = "SQLITE_IOERR", kind = "sql", outcome = UNKNOWN, fatal = true },
+  [9] = { name = "SQLITE_INTERRUPT", kind = "sql", effect = UNKNOWN, fatal = true },
+  [10] = { name = "SQLITE_IOERR", kind = "sql", effect = UNKNOWN, fatal = true },
   [11] = { name = "SQLITE_CORRUPT", kind = "sql" },
   [12] = { name = "SQLITE_NOTFOUND", kind = "sql" },
   [13] = { name = "SQLITE_FULL", kind = "sql" },
@@ -47,11 +47,11 @@ local CODES = {
 -- Codes of dqlite, for which SQLite has the text of another one.
 local IO_ERROR = "disk I/O error"
 for _, code in ipairs { 8202, 10250 } do
-  CODES[code] = { name = "SQLITE_IOERR_NOT_LEADER", kind = "not_leader", outcome = REFUSED,
+  CODES[code] = { name = "SQLITE_IOERR_NOT_LEADER", kind = "not_leader", effect = REFUSED,
     fatal = true, io_error = "the node does not lead any more" }
 end
 for _, code in ipairs { 8458, 10506 } do
-  CODES[code] = { name = "SQLITE_IOERR_LEADERSHIP_LOST", kind = "not_leader", outcome = UNKNOWN,
+  CODES[code] = { name = "SQLITE_IOERR_LEADERSHIP_LOST", kind = "not_leader", effect = UNKNOWN,
     fatal = true, io_error = "the node has lost the leadership" }
 end
 
@@ -75,28 +75,28 @@ for code, names in pairs {
   for name in names:gmatch "%S+" do
     extended = extended + 256
     CODES[extended] = { name = basic.name .. "_" .. name, kind = basic.kind,
-      outcome = basic.outcome, fatal = basic.fatal }
+      effect = basic.effect, fatal = basic.fatal }
   end
 end
 codes.all = CODES
 
 -- A session whose node has lost the leadership and regained it: its database is no longer open.
 local SESSION_GONE = { name = "SQLITE_NOTFOUND", kind = "not_leader",
-  outcome = REFUSED, fatal = true }
+  effect = REFUSED, fatal = true }
 
 -- If raft refuses an entry at once, 1.11.1 returns raft's own code. 7 is then RAFT_NOTLEADER, with
 -- the text that SQLite has for a finished statement. If memory runs out, the text is different.
 local REFUSED_BY_RAFT = { name = "RAFT_NOTLEADER", kind = "not_leader",
-  outcome = REFUSED, fatal = true }
+  effect = REFUSED, fatal = true }
 
 -- A leader older than 1.18 cannot write to its log, for example on a full disk. The statement was
 -- not begun.
-local WITHOUT_LOG = { name = "SQLITE_ERROR", kind = "not_leader", outcome = REFUSED, fatal = true }
+local WITHOUT_LOG = { name = "SQLITE_ERROR", kind = "not_leader", effect = REFUSED, fatal = true }
 
 -- 1.18 reports "nonempty statement tail" for a single statement that could not begin, mostly
 -- because another connection holds a lock. If the statement was prepared, it reports the lock
 -- itself. The statement has not run.
-local NOT_BEGUN = { name = "SQLITE_BUSY", kind = "busy", outcome = REFUSED,
+local NOT_BEGUN = { name = "SQLITE_BUSY", kind = "busy", effect = REFUSED,
   code = 5, message = "database is locked" }
 
 -- The text "not an error" is also returned for the query of a PRAGMA without rows, which has run.
@@ -110,7 +110,7 @@ local LOSES_ROWS = { name = "SQLITE_ROW", kind = "unsupported",
   message = "libdqlite 1.15 to 1.18.1 does not return the rows of this statement" }
 
 -- The node that should become the leader has not taken over in time.
-local NOT_TRANSFERRED = { name = "SQLITE_ERROR", kind = "busy", outcome = REFUSED }
+local NOT_TRANSFERRED = { name = "SQLITE_ERROR", kind = "busy", effect = REFUSED }
 
 local function meaning(code, text, about)
   if about.one_statement and code == 1 and text == "nonempty statement tail" then
@@ -134,7 +134,7 @@ end
 -- @tparam number code as it came
 -- @tparam string text as it came
 -- @tparam table about as of errors.from_failure
--- @treturn table `name`, `kind`, `outcome`, `fatal`; `code`, if it is another one
+-- @treturn table `name`, `kind`, `effect`, `fatal`; `code`, if it is another one
 -- @treturn string|nil the message, if the text would mislead
 function codes.explain(code, text, about)
   local means = meaning(code, text, about)

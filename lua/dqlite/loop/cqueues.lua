@@ -125,32 +125,32 @@ end
 
 -- Did the controller resume the coroutine, with an object that it was asked to poll? When it is
 -- reset, it passes nothing. If another coroutine is in between, that looks like a foreign resume.
-local function is_ours(cq, is_own, object, other, first)
-  local after, is_own_now = running()
-  if after ~= cq or is_own_now ~= is_own then return false end
-  if is_own then return true end
+local function is_ours(cq, is_direct, object, other, first)
+  local after, is_direct_now = running()
+  if after ~= cq or is_direct_now ~= is_direct then return false end
+  if is_direct then return true end
   return first ~= nil and (first == object or first == other or type(first) == "number")
 end
 
-local function outcome(cq, is_own, object, other, first)
+local function result_of_poll(cq, is_direct, object, other, first)
   if first == coroutines.REFUSED then return nil, "misuse", parking.reason_of(first) end
-  if is_ours(cq, is_own, object, other, first) then return true end
+  if is_ours(cq, is_direct, object, other, first) then return true end
   return nil, "misuse", FOREIGN
 end
 
 -- Waits for one or two objects, and for at most so many seconds (nil: no limit).
-local function poll_in(home, is_own, seconds, object, other)
+local function poll_in(home, is_direct, seconds, object, other)
   if finalizes ~= home and next(finalizing) then begin_finalizing(home) end
   local cq = home.controller[1]
-  return outcome(cq, is_own, object, other, poll(seconds, object, other))
+  return result_of_poll(cq, is_direct, object, other, poll(seconds, object, other))
 end
 
 -- Returns the home in which the caller can wait, and whether the controller resumes it directly.
 local function enter()
   local refused = refusal()
   if refused then return nil, refused end
-  local cq, is_own = running()
-  return home_of(cq), is_own
+  local cq, is_direct = running()
+  return home_of(cq), is_direct
 end
 
 local function patience(deadline)
@@ -172,14 +172,14 @@ end
 local scheduler = new_foreign { refusal = refusal }
 
 function scheduler:stand(wait) -- luacheck: ignore self
-  local home, is_own = enter()
-  if not home then return nil, "misuse", is_own end
+  local home, is_direct = enter()
+  if not home then return nil, "misuse", is_direct end
   local wanted, object = wait.wanted, object_of(wait)
   local thread, deadline = wait.thread, wait.limit
   wait.home, waiting[thread] = home, home
   repeat
     local seconds = deadline and patience(deadline) or nil
-    local done, kind, reason = poll_in(home, is_own, seconds, object)
+    local done, kind, reason = poll_in(home, is_direct, seconds, object)
     if not done then
       waiting[thread] = nil
       return nil, kind, reason

@@ -45,10 +45,10 @@ end
 function detect.controller()
   local cqueues = loaded.cqueues
   if not cqueues then return nil end
-  local running, is_own = cqueues.running()
+  local running, is_direct = cqueues.running()
   if not running then return nil end
   if is_inherited(running) then return nil, detect.CONTROLLER_REFUSAL end
-  return running, is_own
+  return running, is_direct
 end
 
 local host, process = nil, nil -- the host loop that takes a step, and forks() at its begin

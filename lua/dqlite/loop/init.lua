@@ -85,8 +85,8 @@ end
 -- Returns the loop that runs this coroutine. If one loop runs inside another, it is the inner one,
 -- as far as that can be detected.
 local function running_loop(is_luv)
-  local controller, is_own = detect.controller()
-  if controller and is_own then return "cqueues" end
+  local controller, is_direct = detect.controller()
+  if controller and is_direct then return "cqueues" end
   local host, is_stepping = detect.host()
   if is_stepping then return host end
   if is_luv then return "luv" end
@@ -123,7 +123,7 @@ end
 
 --- Returns a loop that can run functions beside the caller: the one that is running, or else luv's.
 -- @treturn table
-function loops.beside()
+function loops.concurrent()
   return loops.select(running_loop(detect.luv()) or detect.host() or "luv")
 end
 

@@ -194,8 +194,8 @@ assemble(luv, scheduler, Stream)
 
 --- Returns why the caller cannot wait here, or nil if it can.
 function luv.refusal()
-  local controller, is_own = detect.controller()
-  if controller and is_own then
+  local controller, is_direct = detect.controller()
+  if controller and is_direct then
     return "a controller of cqueues runs this coroutine, and the connection waits by luv: connect"
       .. " inside of the controller, or call inside of dqlite.spawn(fn)"
   end

@@ -203,7 +203,7 @@ local function take_read(self, session)
   return lost(self, reader.err)
 end
 
-local function receive_beside(self, session, deadline)
+local function receive_by_thread(self, session, deadline)
   keep_reading(self, deadline)
   local read, kind, reason = wait_for(self, has_read, deadline)
   if not read then return nil, kind, reason end
@@ -211,14 +211,14 @@ local function receive_beside(self, session, deadline)
 end
 
 local function receive(self, session, deadline, left)
-  if self.late or self.reader then return receive_beside(self, session, deadline) end
+  if self.late or self.reader then return receive_by_thread(self, session, deadline) end
   local patience = left < PLAIN and left or PLAIN
   if milliseconds(patience) ~= self.read_ms then set_timeouts(self, left, patience) end
   local data, err = self.sock:receiveany(READ_MOST)
   if data then return accept(self, session, data) end
   self.late = err == "timeout"
   if self.late and deadline > now() and not self.interruption then
-    return receive_beside(self, session, deadline)
+    return receive_by_thread(self, session, deadline)
   end
   return lost(self, err)
 end
@@ -228,7 +228,7 @@ local function has_sent_or_read(self)
 end
 
 -- Waits until the light thread has sent everything, or until an answer has arrived.
-local function send_beside(self, session, deadline)
+local function send_by_thread(self, session, deadline)
   if not self.sender.done then keep_reading(self, deadline) end
   local done, kind, reason = wait_for(self, has_sent_or_read, deadline)
   if not done then return nil, kind, reason end
@@ -241,11 +241,11 @@ end
 
 -- A send cannot be repeated once it has begun, so it gets the time of the whole call.
 local function send(self, session, deadline, left, limit)
-  if self.sender then return send_beside(self, session, deadline) end
+  if self.sender then return send_by_thread(self, session, deadline) end
   local bytes = session:take()
   if #bytes > SMALL or self.reader then
     start_sender(self, bytes, limit or deadline)
-    return send_beside(self, session, deadline)
+    return send_by_thread(self, session, deadline)
   end
   set_timeouts(self, left, left < PLAIN and left or PLAIN)
   local sent, err = self.sock:send(bytes)

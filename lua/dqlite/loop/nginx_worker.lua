@@ -25,7 +25,7 @@ local SOON = 0.01 -- the same, while requests take connections
 local READ_MOST = 64 * 1024
 local UNREAD_MOST = 256 * 1024 -- bytes; the server waits while a program takes its time with rows
 local PAGE = 4096 -- nginx reads into buffers of this size, or a multiple: a full one may not be all
-local PROMPT = 1 -- a woken coroutine goes on within so many seconds of `patience`
+local WAKE_TIME = 1 -- a woken coroutine goes on within so many seconds of `patience`
 local DAY = 86400
 
 -- ---- requests that end ----
@@ -85,7 +85,7 @@ local function is_in_first()
   local is_request, id = pcall(request_id)
   id = is_request and id or ngx.ctx
   first = first or { id = id, is_request = is_request, at = now() }
-  local is_its_timer = first.is_request and not is_request and now() < first.at + PROMPT
+  local is_its_timer = first.is_request and not is_request and now() < first.at + WAKE_TIME
   if id ~= first.id and not is_its_timer then first = false end
   return first ~= false
 end
@@ -191,7 +191,7 @@ local function tend_on()
   repeat
     local began = now()
     tend_all()
-    if began < watched_at + PROMPT then
+    if began < watched_at + WAKE_TIME then
       ngx.sleep(math.min(math.max(SOON, 50 * (now() - began)), TICK))
     else
       watching:wait(TICK)
@@ -389,7 +389,7 @@ end
 --- Lets nginx process what has happened to an idle connection. A timer runs after that. So does
 -- ngx.sleep(0), but without OpenResty's patches it writes to the error log.
 function Stream:listen()
-  if ngx.timer.at(0, function() wake(self) end) then self.woken:wait(PROMPT) end
+  if ngx.timer.at(0, function() wake(self) end) then self.woken:wait(WAKE_TIME) end
 end
 
 function Stream:alive()
@@ -407,7 +407,7 @@ end
 --- Is the coroutine gone that has waited? One that was woken may not have had its turn yet.
 function Stream:was_left()
   return self.waiting and self.woken:count() >= 0
-    and (not self.woken_at or patience - self.woken_at > PROMPT)
+    and (not self.woken_at or patience - self.woken_at > WAKE_TIME)
 end
 
 Stream.was_killed = Stream.was_left

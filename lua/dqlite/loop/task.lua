@@ -61,7 +61,7 @@ function tasks.start(loop, fn, ...)
   return task
 end
 
-local function outcome(task)
+local function results_of(task)
   local results = task.results
   if task.ok then return unpack(results, 1, results.n) end
   error(results[1], 0)
@@ -70,13 +70,13 @@ end
 --- See dqlite.spawn.
 -- @local
 function tasks.spawn(fn, ...)
-  return tasks.start(loops.beside(), fn, ...)
+  return tasks.start(loops.concurrent(), fn, ...)
 end
 
 --- Waits for the end of the task. Returns at once if it has ended.
 -- @return ... what its function returned; raises what that raised
 function Task:wait()
-  if self.ok ~= nil then return outcome(self) end
+  if self.ok ~= nil then return results_of(self) end
   if self.thread and self.thread == loops.running() then
     errors.misuse("a task that waits for itself would wait for ever")
   end
@@ -84,7 +84,7 @@ function Task:wait()
   local ended, _, broken = self.ended:wait()
   if not ended then errors.misuse(broken) end
   self.ended:signal() -- wakes the next waiter
-  return outcome(self)
+  return results_of(self)
 end
 
 function Task:__tostring()
@@ -97,7 +97,7 @@ local RUNNING = { cqueues = "controller of cqueues", host = "loop of a host" }
 --- See dqlite.run.
 -- @local
 function tasks.run(fn, ...)
-  local loop = loops.beside()
+  local loop = loops.concurrent()
   if loop.name ~= "luv" then
     errors.misuse(("dqlite.run starts luv's loop, which would freeze the %s that is running: use"
       .. " dqlite.spawn"):format(RUNNING[loop.name]))
@@ -112,7 +112,7 @@ function tasks.run(fn, ...)
   if task.ok == nil then
     errors.misuse("the function given to dqlite.run waits, and nothing is left to wait for")
   end
-  return outcome(task)
+  return results_of(task)
 end
 
 --- See dqlite.sleep.

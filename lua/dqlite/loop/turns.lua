@@ -31,7 +31,7 @@ local OURS = {}
 
 local function set_alive(n)
   turns.alive = n
-  core.beside(n)
+  core.set_background(n)
 end
 
 --- Is one of these coroutines running?
@@ -90,7 +90,7 @@ local function finish(wait)
 end
 
 -- Removes the waits that have ended. The others stay in their order.
-local function settle(now)
+local function remove_ended(now)
   local left = {}
   for _, wait in ipairs(waits) do
     if not wait.over and (wait.ready or wait.deadline and wait.deadline <= now) then
@@ -127,11 +127,11 @@ end
 -- Runs the coroutines, and then polls the sockets, unless a coroutine has ended the program's wait.
 local function turn(own)
   run_all()
-  settle(core.now())
+  remove_ended(core.now())
   if has_ended(own) then return end
   local list = sockets()
   core.poll(list, #list, patience(core.now()))
-  settle(core.now())
+  remove_ended(core.now())
 end
 
 -- ---- waiting ----

@@ -43,7 +43,7 @@ function sessions.of(db)
     of_coroutine = key ~= db, -- does it belong to one?
     conn = false, -- the connection that it needs exclusively
     has_begun = false, -- is a transaction open there?
-    outcome = OK, -- of the last call: an error, or a code that is none
+    status = OK, -- of the last call: an error, or a code that is none
     runs = 0, -- how many statements it has run
     statements = {}, -- its own, by those that it shares with other requests
     changes = 0, total_changes = 0, last_id = 0,
@@ -116,7 +116,7 @@ function Session:run(text, ...)
   else
     result, err = self.pool:query(text, ...)
   end
-  self.outcome = err or OK
+  self.status = err or OK
   if info.counts and self:code() ~= ERROR then count(self, info, result) end -- else it has not run
   if result then simplify(result) end
   return result
@@ -138,25 +138,25 @@ end
 
 -- ---- the last error ----
 
---- Sets the outcome of the last call.
--- @param outcome an error, or one of the codes OK, ROW and DONE
+--- Sets the status of the last call.
+-- @param status an error, or one of the codes OK, ROW and DONE
 -- @treturn number code
-function Session:note(outcome)
-  self.outcome = outcome
+function Session:note(status)
+  self.status = status
   return self:code()
 end
 
 --- Returns the error of the last call.
 -- @treturn dqlite.error|nil
 function Session:error()
-  return not MESSAGES[self.outcome] and self.outcome or nil
+  return not MESSAGES[self.status] and self.status or nil
 end
 
 --- Returns SQLite's code for the last call.
 -- @treturn number
 function Session:code()
   local err = self:error()
-  if not err then return self.outcome end
+  if not err then return self.status end
   local code = (err.code or 0) % 256
   if code > OK and code < ROW then return code end
   return (err.fatal or err.retryable) and IOERR or ERROR
@@ -165,7 +165,7 @@ end
 --- Returns SQLite's message for the last call.
 -- @treturn string
 function Session:message()
-  return MESSAGES[self.outcome] or self.outcome.message
+  return MESSAGES[self.status] or self.status.message
 end
 
 return sessions

@@ -29,7 +29,7 @@ function statements.new(db, text, temporary)
     info = info,
     bound = {}, -- values of its parameters
     session = false, -- in which it has run last
-    outcome = false, -- of that run, until `reset` or `finalize` has returned it
+    status = false, -- of that run, until `reset` or `finalize` has returned it
     result = false, -- of it, until the statement is reset
     at = 0, -- the row that was stepped to last
     names = {}, -- of the columns
@@ -46,7 +46,7 @@ end
 local function run(self)
   local session = sessions.of(self.db)
   local result = session:run(self.text, unpack(self.bound, 1, self.info.params))
-  self.session, self.outcome, self.runs = session, session.outcome, session.runs
+  self.session, self.status, self.runs = session, session.status, session.runs
   self.result, self.at = result or false, 0
   if not result then return false end
   self.names, self.types, self.has_run = result.columns or {}, result.types or {}, true
@@ -314,9 +314,9 @@ end
 --- Makes the next step run the statement again.
 -- @treturn int code of the last step if that has failed, otherwise OK
 function Statement:reset()
-  local outcome = self.outcome
-  self.outcome, self.result = false, false
-  return outcome and self.session:note(outcome) or OK
+  local status = self.status
+  self.status, self.result = false, false
+  return status and self.session:note(status) or OK
 end
 
 --- Is it open?

@@ -40,16 +40,16 @@ end
 -- @tparam number now of its loop
 -- @tparam number deadline likewise: to wait, to connect, and for `setup`
 -- @param limit deadline of all calls on the connection; false: none
--- @tparam boolean is_own is it for a call of the pool, which nobody else sees?
+-- @tparam boolean is_internal is it for a call of the pool, which nobody else sees?
 -- @treturn table|nil
 -- @treturn table|nil the error
 -- @treturn boolean|nil was there a connection that `setup` refused?
-function pool_calls.take(pool, now, deadline, limit, is_own)
+function pool_calls.take(pool, now, deadline, limit, is_internal)
   eviction.sweep(pool, now)
   local slot, err = checkout.take(pool, now, deadline)
   if not slot then return nil, err end
   local conn
-  conn, err = checkout.lease(pool, slot, is_own and not pool.own.setup, limit)
+  conn, err = checkout.lease(pool, slot, is_internal and not pool.own.setup, limit)
   if not (conn and pool.own.setup) then return conn, err end
   return set_up(pool, conn, deadline, limit)
 end
@@ -57,16 +57,16 @@ end
 --- Gives a connection back. Returns or raises what its use has returned or raised.
 -- @tparam table pool
 -- @tparam table conn
--- @tparam boolean is_own as for `take`
+-- @tparam boolean is_internal as for `take`
 -- @tparam boolean ok and what follows from pcall
-function pool_calls.give_back(pool, conn, is_own, ok, ...)
+function pool_calls.give_back(pool, conn, is_internal, ok, ...)
   -- `setup` may have kept the object: the next user gets another one
-  is_own = is_own and not pool.own.setup
+  is_internal = is_internal and not pool.own.setup
   if not ok then
-    pcall(checkout.give, pool, conn, is_own)
+    pcall(checkout.give, pool, conn, is_internal)
     error((...), 0)
   end
-  checkout.give(pool, conn, is_own)
+  checkout.give(pool, conn, is_internal)
   return ...
 end
 
@@ -82,10 +82,10 @@ function pool_calls.with(pool, conn, fn, ...)
 end
 
 -- Takes a connection for a call, and waits for one no longer than `acquire_timeout`.
-local function take(pool, now, deadline, is_own)
+local function take(pool, now, deadline, is_internal)
   local patience = pool.own.acquire_timeout
   local first = patience and math.min(deadline, now + patience) or deadline
-  return pool_calls.take(pool, now, first, deadline, is_own)
+  return pool_calls.take(pool, now, first, deadline, is_internal)
 end
 
 -- Returns the deadline of a call by its options. If these are wrong, the call itself raises an

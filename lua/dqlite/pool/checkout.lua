@@ -1,10 +1,19 @@
 --- Takes connections out of a pool and gives them back. Before its use, a connection is made or
 -- checked; after it, it is rolled back or dropped.
 --
--- A lease ties a connection in use to its slot: `pool`, `slot`, `turn` (of the slot, when the use
--- began), `acquired` (has the program taken the connection by `acquire`? With the option `debug`,
--- where). It is made together with the connection, so that nothing here needs memory while a slot
--- is in use.
+-- A pooled connection consists of:
+--
+-- * a slot (dqlite.pool.slots): its place in the pool, which outlives it;
+-- * a channel (dqlite.protocol.channel), with the stream that carries its bytes and the session in
+--   C that parses them;
+-- * a connection (dqlite.client.connection). Each user gets a new one, so that the last user cannot
+--   disturb the next. The pool's own calls (`is_internal`) keep the same one;
+-- * the lease of that connection, which leads back to the slot. A slot in use does not refer to its
+--   connection, so one that the program drops is collected, and its lease then frees the slot.
+--
+-- A lease has `pool`, `slot`, `turn` (of the slot, when the use began) and `acquired` (has the
+-- program called `acquire`? With the option `debug`, where). It is made together with the
+-- connection, so that nothing here needs memory while a slot is in use.
 -- @module dqlite.pool.checkout
 
 local cleanup = require "dqlite.util.cleanup"
@@ -33,7 +42,7 @@ local function collected(lease)
   local pool, slot = lease.pool, lease.slot
   if not slot or slot.turn ~= lease.turn or slot.state ~= "used" then return end
   if fork.is_inherited(pool.process) then return end
-  lease.slot, slot.left, pool.slots.has_left = false, lease, true
+  lease.slot, slot.leaked, pool.slots.has_leak = false, lease, true
   local channel, later = slot.channel, pool.loop.later_finalize
   if later then
     if pool.slots.waiting == 0 and not (channel and channel:is_open()) then return end
@@ -63,13 +72,13 @@ end
 -- freed when it is collected.
 -- @tparam table pool
 -- @tparam table slot from take
--- @tparam boolean is_own is it for a call of the pool, which nobody else sees?
+-- @tparam boolean is_internal is it for a call of the pool, which nobody else sees?
 -- @param limit deadline of its use; false: none
 -- @treturn table|nil the connection
 -- @treturn table|nil the error
-function checkout.lease(pool, slot, is_own, limit)
+function checkout.lease(pool, slot, is_internal, limit)
   local conn = slot.conn
-  if not is_own then
+  if not is_internal then
     if not pool.slots:hold(slot) then
       checkout.put(pool, slot, conn)
       return nil, unnoticed_error()
@@ -358,8 +367,8 @@ local function is_cleaned(pool, slot, conn)
   return false
 end
 
-local function put_back(pool, slot, conn, is_own)
-  if not is_own then
+local function put_back(pool, slot, conn, is_internal)
+  if not is_internal then
     conn = connection.renew(conn)
     prepare_lease(pool, conn)
   end
@@ -370,14 +379,14 @@ end
 --- Ends the use of a connection. Calling it again does nothing.
 -- @tparam table pool
 -- @tparam table conn
--- @tparam boolean is_own has nobody else seen it?
-function checkout.give(pool, conn, is_own)
+-- @tparam boolean is_internal has nobody else seen it?
+function checkout.give(pool, conn, is_internal)
   local lease = conn.lease
   local slot = lease.slot
   if pool.process ~= fork.current() then return conn.channel:close() end
   if pool.cache and conn.core:has_written() then pool.cache:outdate() end
   if not slot or lease.turn ~= slot.turn then return end
-  if is_own and is_ready(conn) then
+  if is_internal and is_ready(conn) then
     if conn.limit then conn:set_limit(false) end
     checkout.put(pool, slot, conn)
     lease.slot = false
@@ -386,7 +395,7 @@ function checkout.give(pool, conn, is_own)
   pool.slots:reserve(slot, loops.running())
   lease.slot = false
   local ok, put = true, false
-  if pool.slots:hold(slot) then ok, put = pcall(put_back, pool, slot, conn, is_own) end
+  if pool.slots:hold(slot) then ok, put = pcall(put_back, pool, slot, conn, is_internal) end
   if ok and put then return end
   if slot.turn == lease.turn then eviction.drop(pool, slot) end
   if not ok then error(put, 0) end

@@ -71,7 +71,7 @@ end
 -- Will the owner never give the slot back? Its coroutine will never go on, or it is the one that
 -- asks for a new slot, since there was no memory to give this one back.
 local function is_left(pool, slot, asker)
-  if slot.left or slot.request and slot.request:is_over() then return true end
+  if slot.leaked or slot.request and slot.request:is_over() then return true end
   if slot.channel and slot.channel:was_left() then return true end
   if slot.state == "reserved" and pool.is_tended and pool.loop.patience() > slot.overdue then
     return true
@@ -87,11 +87,11 @@ end
 -- @tparam table pool
 -- @tparam[opt] thread asker the coroutine, if it asks for a slot and so has none that it will use
 function eviction.reclaim(pool, asker)
-  pool.slots.has_left = false
+  pool.slots.has_leak = false
   for slot in pairs(pool.slots.all) do
     if slot.state ~= "idle" and is_left(pool, slot, asker) then
-      local lease = slot.left
-      slot.left = false
+      local lease = slot.leaked
+      slot.leaked = false
       eviction.drop(pool, slot)
       if lease and not pool.slots.closed then report(pool, lease) end
     end

@@ -83,9 +83,9 @@ end
 -- @tparam[opt] function prepare called with the connection ahead of each transaction; returns true,
 -- or nil and an error
 -- @return what `fn` returns, or nil and an error, which is `ambiguous` if a try is still in doubt
-function exactly_once.settle(pool, fn, seconds, is_due, prepare)
+function exactly_once.until_known(pool, fn, seconds, is_due, prepare)
   local applied = false -- did the last try get as far as its COMMIT?
-  local doubtful = false -- was the answer to the COMMIT of a try lost?
+  local is_ambiguous = false -- was the answer to the COMMIT of a try lost?
   local function try(conn)
     local done, err = fn(conn)
     applied = done ~= nil
@@ -101,12 +101,12 @@ function exactly_once.settle(pool, fn, seconds, is_due, prepare)
   local function may_repeat(problem)
     if not errors.is_error(problem) then return false end
     local lost = applied and problem.ambiguous
-    applied, doubtful = false, doubtful or lost
+    applied, is_ambiguous = false, is_ambiguous or lost
     return lost or is_due(problem) or problem.retryable and problem.kind ~= "pool"
   end
   local done, err = pool_calls.transact(pool, run, seconds, math.huge, may_repeat)
   -- an earlier try stays in doubt, whatever the last one has failed of
-  if doubtful and errors.is_error(err) then return nil, as_ambiguous(err) end
+  if is_ambiguous and errors.is_error(err) then return nil, as_ambiguous(err) end
   if done ~= nil then return done end
   return nil, err
 end
@@ -126,7 +126,7 @@ function exactly_once.run(pool, id, fn, opts)
     end
     return apply(conn, id, fn)
   end
-  return exactly_once.settle(pool, try, seconds, function(problem)
+  return exactly_once.until_known(pool, try, seconds, function(problem)
     is_new = is_new or is_missing(problem)
     return is_missing(problem)
   end)

@@ -126,7 +126,7 @@ function lifetime.bind(pool)
   fork.check(pool.process, "the pool", "make one in this process, after the fork")
   if pool.loop then
     pool.cluster:check_open()
-    if pool.slots.has_left then eviction.reclaim(pool) end
+    if pool.slots.has_leak then eviction.reclaim(pool) end
     if loops.can_wait(pool.loop) then return tend(pool) end
     leave_loop(pool)
   end
@@ -143,7 +143,7 @@ end
 --- Adds the numbers of connections and of waiting callers, see Pool:stats.
 function lifetime.add_stats(pool, stats)
   local slots = pool.slots
-  if slots.has_left and not fork.is_inherited(pool.process) then eviction.reclaim(pool) end
+  if slots.has_leak and not fork.is_inherited(pool.process) then eviction.reclaim(pool) end
   stats.size, stats.max_size, stats.min_size = slots.size, slots.most, pool.own.min_size
   stats.idle, stats.in_use, stats.waiting = slots.idle_count, slots.used_count, slots.waiting
   stats.connecting = slots.size - slots.idle_count - slots.used_count

@@ -184,9 +184,8 @@ function Step:advance(conn)
   return done and self.number, failed
 end
 
--- Statements of this module can run again if their answer is lost: they cannot stop a server,
--- though the pool does not know that.
-local function is_own(problem)
+-- Statements of this module can run again if their answer is lost, however long they have taken.
+local function is_repeatable(problem)
   local text = problem.sql
   return problem.fatal and (text == READ or text == TURN_OFF or text == ORPHANS)
 end
@@ -199,8 +198,8 @@ local function take_step(pool, list, names, deadline)
     needs_no_keys = false, -- must foreign keys be off?
     orphans = nil, -- if they are: how many rows violated them before
   }, Step)
-  local version, err = exactly_once.settle(pool, function(conn) return step:advance(conn) end,
-    deadline - pool.loop.now(), is_own, function(conn) return step:prepare(conn) end)
+  local version, err = exactly_once.until_known(pool, function(conn) return step:advance(conn) end,
+    deadline - pool.loop.now(), is_repeatable, function(conn) return step:prepare(conn) end)
   if version or not step.number or not errors.is_error(err) then return version, err end
   local name = names[step.number] or "migration " .. step.number
   return nil, errors.with(err, { message = ("%s: %s"):format(name, err.message) })

@@ -57,7 +57,7 @@ end
 
 -- ---- lanes ----
 
-local function conclude(ticket, state, value, err)
+local function wake(ticket, state, value, err)
   ticket.state, ticket.value, ticket.err = state, value, err
   ticket.cond:signal()
 end
@@ -67,14 +67,14 @@ end
 local function answer(ticket, value, err)
   local is_known = not err or errors.is_error(err) and err.kind ~= "busy"
   local is_final = is_known and not (err and err.fatal)
-  conclude(ticket, is_final and "done" or "again", value, is_known and err or nil)
+  wake(ticket, is_final and "done" or "again", value, is_known and err or nil)
 end
 
 -- The connection was lost while an earlier answer was read.
 local function lose(ticket, conn)
   local cause = conn.channel.cause
   request.suspect(conn, ticket.text) -- a crash may lose the answers ahead of its cause
-  conclude(ticket, "again", nil, errors.lost(cause and cause.kind or "closed",
+  wake(ticket, "again", nil, errors.lost(cause and cause.kind or "closed",
     "the connection was lost before the answer", { address = conn.address, sql = ticket.text }))
 end
 
@@ -102,7 +102,7 @@ local function send(self, lane)
     local _, err, is_unsent = request.put(lane.conn, ticket.name, ticket.text,
       unpack(ticket, 1, ticket.n))
     if err or is_unsent then
-      conclude(ticket, "again")
+      wake(ticket, "again")
     else
       lane.tickets[lane.sent + 1] = ticket
       ticket.state, ticket.lane, lane.sent = "sent", lane, lane.sent + 1
@@ -171,7 +171,7 @@ local function take(self, lane, first)
   if slot then
     lane.conn = checkout.lease(pool, slot, true, false)
   elseif first.state == "queued" then
-    conclude(first, "done", nil, err)
+    wake(first, "done", nil, err)
   end
   return err
 end
@@ -213,7 +213,7 @@ local function open_lane(self)
     pcall(run, self, lane)
     if self.lane ~= lane then return end
     self.lane = false
-    for ticket in first_of, self do conclude(ticket, "again") end -- they find out what is wrong
+    for ticket in first_of, self do wake(ticket, "again") end -- they find out what is wrong
   end)
 end
 

@@ -18,7 +18,7 @@ Slots.__index = Slots
 local WEAK = { __mode = "v" }
 
 -- Seconds of the loop's `patience` within which a coroutine that was woken goes on.
-local PROMPT = 1
+local WAKE_TIME = 1
 
 -- Seconds between two searches for slots that were left behind; the waiters take turns.
 local LOOK = 0.05
@@ -46,7 +46,7 @@ function slots.new(most, backlog, discard, reclaim)
     waiting = 0, -- number of waiters
     spare = false, -- a waiter that is free for the next wait; its `spare` is another one
     closed = false,
-    has_left = false, -- is any slot `left`?
+    has_leak = false, -- has any slot `leaked`?
     emptied = nil, -- set at the first use; signalled when all slots of a closed pool are gone
   }, Slots)
   self.waiters.next, self.waiters.previous = self.waiters, self.waiters
@@ -101,7 +101,7 @@ end
 -- Returns when the new owner of a slot must have gone on.
 local function overdue(self)
   local patience = self.loop.patience
-  return patience and patience() + PROMPT or math.huge
+  return patience and patience() + WAKE_TIME or math.huge
 end
 
 -- Begins a new use of a slot, which the previous owner loses.
@@ -135,7 +135,7 @@ local function add(self, owner)
     calling = false, -- is the owner running a function of the program?
     runner = setmetatable({}, WEAK), -- [1]: the coroutine of a function that uses it
     run = 0, -- the `turn` in which `runner` does so
-    left = false, -- the lease of a connection that was dropped in use
+    leaked = false, -- the lease of a connection that was dropped in use
   }
   self.all[slot] = true
   self.size = self.size + 1
@@ -261,7 +261,7 @@ function Slots:lend(now, patience, changes)
   local n = self.idle_count
   local slot = self.idle[n]
   if not slot or slot.is_passing or now - slot.since > patience then return nil end
-  if self.has_left or now >= self.due or slot.changes ~= changes then return nil end
+  if self.has_leak or now >= self.due or slot.changes ~= changes then return nil end
   self.idle[n], self.idle_count, self.used_count = false, n - 1, self.used_count + 1
   slot.turn, slot.state = slot.turn + 1, "used"
   return slot
@@ -328,7 +328,7 @@ end
 
 --- Frees a slot whose connection is gone. A waiting caller gets it, to make another connection.
 function Slots:free(slot)
-  slot.conn, slot.channel, slot.calling, slot.left = false, false, false, false
+  slot.conn, slot.channel, slot.calling, slot.leaked = false, false, false, false
   leave_request(slot)
   local waiter = not self.closed and first_waiter(self)
   if waiter then return hand_over(self, slot, waiter) end

@@ -71,7 +71,7 @@ function channels.new(loop, address, settings, name)
     overtaken = nil, -- name of the new leader that `failover` has found
     core = core.session(settings.max_message_size),
     stream = false, -- set from dial to close
-    only_waits = false, -- the stream only waits; the session itself sends and receives
+    core_does_io = false, -- the stream only waits; the session itself sends and receives
     owner = false, -- the coroutine whose call is in progress
     working = false, -- describes the call in progress while others are refused
     cause = nil, -- the error that ended it
@@ -118,7 +118,7 @@ function Channel:dial(deadline)
   end
   if stream.core_socket and not self.dialler then
     self.core:attach(stream:core_socket())
-    self.only_waits = stream.await ~= nil
+    self.core_does_io = stream.await ~= nil
   end
   return true
 end
@@ -373,7 +373,7 @@ function Channel:look(now)
   local was_idle = now - self.begun > IDLE
   self.begun = now
   if not was_idle or self.stream:alive() then return true end
-  local got, kind, reason = self.stream:recv(self.core, self.loop.now() + drain.PROMPT)
+  local got, kind, reason = self.stream:recv(self.core, self.loop.now() + drain.READ_TIME)
   if got then
     local _, wrong, detail = self.core:next()
     if not wrong then return true end -- a message of TLS, or bytes that the next request finds

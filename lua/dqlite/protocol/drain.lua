@@ -10,7 +10,7 @@ local loops = require "dqlite.loop"
 local math = math
 
 local drain = {
-  PROMPT = 0.25, -- seconds allowed to read bytes that have already arrived, on a busy machine
+  READ_TIME = 0.25, -- seconds allowed to read bytes that have already arrived, on a busy machine
 }
 
 -- Limits for reading an abandoned result, after which the connection is closed instead: bytes,
@@ -52,7 +52,7 @@ function drain.is_worth_while(self, kind)
   local goes_on = self.loop.background and not self.loop.stands_still
   if not (kind == "timeout" or goes_on) or not drain.are_due(self) then return false end
   if goes_on or session:pending() == 0 then return true end
-  stream:send(session, self.loop.now() + drain.PROMPT) -- the queued ROLLBACK
+  stream:send(session, self.loop.now() + drain.READ_TIME) -- the queued ROLLBACK
   return self.stream ~= false
 end
 

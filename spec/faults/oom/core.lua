@@ -39,7 +39,7 @@ end
 
 local function with_rows()
   local session = answered "stream" ()
-  local _, ticket = core.resume(session)
+  local _, ticket = core.proceed(session)
   session:leave(false)
   return session, ticket
 end
@@ -54,7 +54,7 @@ local NAMED = { { a = 1, b = "x" }, { a = 2, b = "y" } }
 -- Makes a scenario for the results of a call. Afterwards it must be possible to close the session.
 local function reads(name, want)
   local result = scenario("answer to " .. name, answered(name), function(session)
-    local wanted, value = core.resume(session)
+    local wanted, value = core.proceed(session)
     return wanted, value
   end, { nil, want, n = 2 })
   function result.after(_, session)
