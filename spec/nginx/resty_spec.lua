@@ -520,7 +520,7 @@ describe("resty.dqlite, on one node,", function()
         assert(db:connect(support.at { pool = "never used before" }))
         local ok, err = db:query "SELECT 1"
         return ok, err, now() - began, db:last_error().retryable]]
-      assert.truthy(got[2]:find("no answer", 1, true), got[2])
+      assert.matches("^timeout: ", got[2])
       local took = tonumber(got[3])
       assert.is_true(took >= 0.25 and took < 1.5, got[3])
       assert.same({ "nil", "true" }, { got[1], got[4] })

@@ -11,13 +11,18 @@ local coroutines = require "dqlite.util.coroutine"
 local parking = require "dqlite.loop.parking"
 
 local math, ipairs = math, ipairs
-local create, status = coroutine.create, coroutine.status
+
+-- nginx replaces these functions by its own, which do not work in init_worker.
+local function original(name)
+  return rawget(coroutine, "_" .. name) or coroutine[name]
+end
+local create, status = original "create", original "status"
 
 local turns = {
   alive = 0, -- how many coroutines there are
 }
 
-local running, yield, resume = coroutines.running, coroutine.yield, coroutine.resume
+local running, yield, resume = coroutines.running, original "yield", original "resume"
 
 local threads = {} -- all of these coroutines, as keys
 local runnable = {} -- those that can go on
