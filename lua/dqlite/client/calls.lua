@@ -21,7 +21,7 @@ local calls = {
 }
 
 local call, run = core.call, core.run
-local READ = core.wants.READ
+local wait, READ, WRITE = request.wait, core.wants.READ, core.wants.WRITE
 
 -- ---- refusals ----
 
@@ -170,8 +170,8 @@ end
 -- @param ... the statement, and its parameters as a user gives them
 -- @return what the caller gets
 function calls.go_on(conn, name, want, first, second, ...)
-  if want == READ then -- the usual case: only the answer is missing
-    want, first, second = request.wait(conn, want, first, second)
+  while want == READ or want == WRITE do -- the usual case: only the socket is waited for
+    want, first, second = wait(conn, want, first, second)
     if second == true then return first end
   end
   local value, err, is_ahead = request.go_on(conn, run[name], want, first, second, ...)

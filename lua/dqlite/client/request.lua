@@ -358,15 +358,14 @@ end
 
 -- ---- the loop ----
 
--- Waits through the channel, which looks for another leader when the answer is overdue.
-local function wait_long(conn, want, deadline, patience)
-  local channel, stream = conn.channel, conn.channel.stream
-  if not stream then return LOST end
-  local method = want == WRITE and "send" or channel.core_does_io and "await" or "recv"
-  local done, kind, reason = channel:wait(stream, method, deadline, patience)
-  -- after a timeout C reads once more: the answer may have come meanwhile
-  if not done and (kind ~= "timeout" or method ~= "await") then return LOST, kind, reason end
-  return proceed(conn.core)
+-- Waits through the channel, which looks for another leader meanwhile. After a timeout C reads once
+-- more: the answer may have come by then.
+local function wait_overdue(conn, deadline)
+  local channel = conn.channel
+  if not channel.stream then return LOST end
+  local done, kind, reason = channel:wait(channel.stream, "await", deadline, 0)
+  if done or kind == "timeout" then return proceed(conn.core) end
+  return LOST, kind, reason
 end
 
 --- Waits for what a call wants, and goes on with it.
@@ -376,14 +375,19 @@ end
 -- @tparam[opt] number patience time of the loop from which on the answer is overdue
 -- @return as `proceed` of src/lua/call.c
 function request.wait(conn, want, deadline, patience)
-  local stream = conn.channel.stream
-  if want == READ and patience and stream and conn.channel.core_does_io then
+  local channel = conn.channel
+  local stream = channel.stream
+  if not stream then return LOST end
+  local method = want == WRITE and "send" or channel.core_does_io and "await" or "recv"
+  if method == "await" and patience then -- the usual wait, until the answer is overdue
     local woken, kind, reason = stream:await(nil, patience)
     if woken then return proceed(conn.core) end
     if kind ~= "timeout" then return LOST, kind, reason end
-    patience = 0
+    return wait_overdue(conn, deadline)
   end
-  return wait_long(conn, want, deadline, patience)
+  local done, kind, reason = channel:wait(stream, method, deadline, patience)
+  if done or kind == "timeout" and method == "await" then return proceed(conn.core) end
+  return LOST, kind, reason
 end
 
 local wait = request.wait

@@ -22,6 +22,7 @@ local pool_calls = { shortcuts = {} }
 local BEGIN = core.wants.BEGIN -- Lua has to begin the call; nothing was sent
 
 local Connection = connection.class
+local go_on, take_ready, give_ready = calls.go_on, checkout.take_ready, checkout.give_ready
 
 -- ---- one call ----
 
@@ -139,15 +140,12 @@ local function refuse_control(info)
     .. " connection: use pool:transaction")
 end
 
--- Finishes a call that C has begun on a connection from take_ready.
-local function go_on(pool, name, conn, want, first, second, ...)
-  checkout.wait_with(conn)
-  local answer, err = pool_calls.give_back(pool, conn, true,
-    pcall(calls.go_on, conn, name, want, first, second, ...))
-  if answer ~= nil or err == nil then return answer end
+-- Gives a connection from take_ready back after its call has failed or raised, and repeats the call
+-- if that is possible.
+local function recover(pool, name, conn, ok, raised, err, ...)
+  pool_calls.give_back(pool, conn, true, ok, raised)
   local _, deadline = conn.core:times()
-  local once_more = is_idempotent((select(3, ...)))
-  return run(pool, deadline, err, true, once_more, Connection[name], ...)
+  return run(pool, deadline, err, true, is_idempotent((select(3, ...))), Connection[name], ...)
 end
 
 -- May the call share a connection, and is that worthwhile?
@@ -202,14 +200,17 @@ for _, name in ipairs(calls.NAMES) do
     if info.shares and self.slots.used_count >= self.shares_from and shares(self, info, ...) then
       return run_shared(self, self.loop.now() + self.settings.timeout, name, text, ...)
     end
-    local conn = checkout.take_ready(self)
+    local conn = take_ready(self)
     if conn then
-      local want, first, second = call(conn.core, text, ...)
-      if want and (want ~= BEGIN or loops.can_wait(self.loop)) then
-        return go_on(self, name, conn, want, first, second, text, ...)
+      local want, answer, err = call(conn.core, text, ...)
+      if want ~= BEGIN or loops.can_wait(self.loop) then
+        local ok = true
+        if want then ok, answer, err = pcall(go_on, conn, name, want, answer, err, text, ...) end
+        if not ok or err then return recover(self, name, conn, ok, answer, err, text, ...) end
+        give_ready(self, conn)
+        return answer
       end
       checkout.give(self, conn, true)
-      if not want then return first end
     end
     local deadline = deadline_of(self, type(params) == "table" and opts)
     return run(self, deadline, nil, true, is_idempotent(opts), Connection[name], text, ...)

@@ -28,6 +28,8 @@ local math, error, pairs, pcall = math, error, pairs, pcall
 
 local checkout = {}
 
+local running = loops.running
+
 -- Seconds without use after which a connection is checked first, which costs a system call.
 local IDLE = 0.005
 local QUIET = require "dqlite.protocol.channel".QUIET -- seconds after which the node is asked, too
@@ -95,32 +97,28 @@ function checkout.lease(pool, slot, is_internal, limit)
 end
 
 --- Takes the connection that came back last, for a call of the pool. Returns nil if it cannot be
--- used at once.
+-- used at once. If the coroutine ends during the call, the slot is freed.
 -- @tparam table pool
 -- @treturn table|nil
 function checkout.take_ready(pool)
-  if pool.own.setup or not pool.loop then return nil end
-  local slot = pool.slots:lend(pool.loop.now(), IDLE, pool.cluster.changes)
+  local loop = pool.loop
+  if not loop or pool.own.setup then return nil end
+  local slot = pool.slots:lend(loop.now(), IDLE, pool.cluster.changes)
   if not slot then return nil end
   local conn = slot.conn
   local lease, counters = conn.lease, pool.counters
-  slot.conn, lease.slot, lease.turn = false, slot, slot.turn
+  slot.conn, slot.owner, lease.slot, lease.turn = false, running(), slot, slot.turn
   counters.acquires = counters.acquires + 1
   return conn
 end
 
---- Must be called before a call on this connection waits: if its coroutine ends meanwhile, the slot
--- is freed.
-function checkout.wait_with(conn)
-  conn.lease.slot.owner = loops.running()
-end
-
---- The same for a function that uses the connection. The slot has a weak reference to the
--- coroutine, which can be collected if nobody resumes it any more.
+--- Must be called before a function of the program uses the connection: if its coroutine ends
+-- meanwhile, the slot is freed. The slot has a weak reference to the coroutine, which can be
+-- collected if nobody resumes it any more.
 function checkout.run_with(conn)
   conn.lease.acquired = false
   local slot = conn.lease.slot
-  slot.runner[1], slot.run = loops.running(), slot.turn
+  slot.runner[1], slot.run = running(), slot.turn
 end
 
 -- ---- taking a connection ----
@@ -299,7 +297,7 @@ end
 -- @treturn table|nil the slot
 -- @treturn table|nil the error
 function checkout.take(pool, began, deadline)
-  local slot, now = take(pool, began, deadline, loops.running())
+  local slot, now = take(pool, began, deadline, running())
   if not slot then return nil, now end
   local was_used = slot.conn and now - slot.since <= IDLE and slot.changes == pool.cluster.changes
   if was_used and is_sound(pool, slot, now) then return slot end
@@ -316,7 +314,7 @@ end
 -- @treturn true|nil
 -- @treturn table|nil the error
 function checkout.add(pool, deadline)
-  local slot = pool.slots:add(loops.running())
+  local slot = pool.slots:add(running())
   if not slot then return true end
   local ok, filled, failed = pcall(fill, pool, slot, deadline)
   if ok and filled then return checkout.put(pool, slot, slot.conn) end
@@ -392,13 +390,26 @@ function checkout.give(pool, conn, is_internal)
     lease.slot = false
     return
   end
-  pool.slots:reserve(slot, loops.running())
+  pool.slots:reserve(slot, running())
   lease.slot = false
   local ok, put = true, false
   if pool.slots:hold(slot) then ok, put = pcall(put_back, pool, slot, conn, is_internal) end
   if ok and put then return end
   if slot.turn == lease.turn then eviction.drop(pool, slot) end
   if not ok then error(put, 0) end
+end
+
+--- The same after a call on a connection from `take_ready` has succeeded.
+function checkout.give_ready(pool, conn)
+  local lease, slots = conn.lease, pool.slots
+  local slot, session = lease.slot, conn.core
+  if pool.cache and session:has_written() then pool.cache:outdate() end
+  local is_usual = slot and lease.turn == slot.turn and not slots.closed
+    and slot.changes == pool.cluster.changes and conn.channel.stream and session:is_idle()
+  if not is_usual then return checkout.give(pool, conn, true) end
+  slot.conn = conn
+  slots:put(slot, pool.loop.now())
+  lease.slot = false
 end
 
 return checkout
