@@ -48,8 +48,8 @@ live.each("the path of a call", function(server)
     it("is short", function()
       local output = subprocess.run(PROGRAM:format(server.address, server.database))
       local calls, files, connecting = output:match "^(%d+) calls in (%d+) files; (%d+) calls"
-      assert.is_true(tonumber(calls) <= 20 and tonumber(files) <= 7, output)
-      assert.is_true(tonumber(connecting) <= 94, output)
+      assert.is_true(tonumber(calls) <= 15 and tonumber(files) <= 7, output)
+      assert.is_true(tonumber(connecting) <= 78, output)
     end)
   end
 end)

@@ -72,9 +72,8 @@ local FRESH = 30 -- seconds after which the nodes are asked for again
 
 -- Makes a cluster. Returns nil and an error of kind "value" for a malformed address.
 local function new(where, settings, home)
-  local wrong = endpoints.problem(where)
+  local store, listed, wrong = endpoints.read(where)
   if wrong then return nil, wrong end
-  local store, listed = endpoints.read(where)
   return setmetatable({
     settings = settings,
     process = fork.current(), -- the only one that may use it

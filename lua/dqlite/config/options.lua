@@ -112,14 +112,6 @@ local function set_null(settings)
   return settings
 end
 
-local function merge(given, base)
-  local settings = {}
-  for name, value in pairs(base) do settings[name] = value end
-  for name, value in pairs(given) do settings[name] = value end
-  settings.__index = settings -- it is the metatable of the settings of its calls
-  return set_null(settings)
-end
-
 -- Under nginx, results get cjson's metatable for arrays, if cjson is loaded and has it. So even
 -- empty results are encoded as arrays.
 local function default_array_mt()
@@ -127,28 +119,25 @@ local function default_array_mt()
   return cjson and cjson.array_mt or nil
 end
 
-local function from_defaults(given)
-  local settings = merge(given, options.DEFAULTS)
+-- Returns the user's options over other settings, with TLS and the policy in the form that is used.
+local function complete(given, base)
+  local settings = {}
+  for name, value in pairs(base) do settings[name] = value end
+  for name, value in pairs(given) do settings[name] = value end
+  settings.__index = settings -- it is the metatable of the settings of its calls
   if settings.array_mt == nil then settings.array_mt = default_array_mt() end
-  return settings
-end
-
-local function with_tls(settings, base)
-  if settings.tls or base and base.tls then settings.tls = tls.settings(settings, base) end
-  return settings
+  if settings.redirect then settings.redirect = policy.of(settings.redirect) end
+  if settings.tls or base.tls then
+    settings.tls = tls.settings(settings, base ~= options.DEFAULTS and base or nil)
+  end
+  return set_null(settings)
 end
 
 --- Returns the settings of a connection. Raises for unknown names and invalid values.
 -- @tparam[opt] table given the user's options
 -- @treturn table all settings, defaults included
 function options.connect(given)
-  check.options(given or {}, CONNECT)
-  return with_tls(from_defaults(given or {}))
-end
-
-local function with_policy(settings)
-  if settings.redirect then settings.redirect = policy.of(settings.redirect) end
-  return settings
+  return complete(check.options(given, CONNECT), options.DEFAULTS)
 end
 
 -- ---- a cache ----
@@ -188,8 +177,7 @@ local NONE = {}
 function options.cluster(given)
   given = given or NONE
   if type(given) == "table" and is_recent(given) then return recent.settings end
-  check.options(given, CLUSTER)
-  local settings = with_policy(with_tls(from_defaults(given)))
+  local settings = complete(check.options(given, CLUSTER), options.DEFAULTS)
   remember(given, settings)
   return settings
 end
@@ -199,8 +187,7 @@ end
 -- @tparam table settings the cluster's
 -- @treturn table all settings
 function options.over(given, settings)
-  check.options(given, CONNECT)
-  return with_policy(with_tls(merge(given, settings), settings))
+  return complete(check.options(given, CONNECT), settings)
 end
 
 --- The options of `cluster:restore`.

@@ -26,29 +26,24 @@ local function is_store(where)
   return (kind == "table" or kind == "userdata") and type(where.get) == "function"
 end
 
---- Checks the argument. Raises if it has none of these types.
+--- Reads the argument. Raises if it has none of these types.
 -- @param where
+-- @treturn table|nil a store
+-- @treturn table|nil list of nodes
 -- @treturn table|nil an error of kind "value" for a malformed address
-function endpoints.problem(where)
+function endpoints.read(where)
+  if type(where) == "string" then return nil, { { address = where } }, addresses.refusal(where) end
   local list = list_of(where)
-  if not list and not is_store(where) then
+  if not list and is_store(where) then return where end
+  if not list then
     local given = type(where) == "table" and "this table" or type(where)
     errors.misuse('dqlite connects to an address such as "127.0.0.1:9001", a list of addresses,'
       .. " a store or a cluster, not to " .. given)
   end
-  for _, address in ipairs(list or {}) do
-    local wrong = addresses.refusal(address)
-    if wrong then return wrong end
+  for _, address in ipairs(list) do
+    local refusal = addresses.refusal(address)
+    if refusal then return nil, nil, refusal end
   end
-end
-
---- Returns the store or the nodes that the argument stands for.
--- @param where checked by `problem`
--- @treturn table|nil a store
--- @treturn table|nil list of nodes
-function endpoints.read(where)
-  local list = list_of(where)
-  if not list then return where end
   local nodes, wrong = members.read(list)
   if not nodes then errors.misuse("the list of addresses: " .. wrong) end
   return nil, nodes
