@@ -149,12 +149,6 @@ function Cluster:known_leader()
   return self.leaders and self.leaders:current() or self.leader_name
 end
 
---- Was a single address given, and is no other node known?
--- @local
-function Cluster:is_alone()
-  return self.lone and not self.known[2] and (self:known_leader() or self.lone) == self.lone
-end
-
 --- Is a node to be asked for the members, too? So are those with names, since a name may lead to a
 -- node of another cluster. The failover and the store need them now and then.
 -- @treturn boolean

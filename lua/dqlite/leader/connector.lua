@@ -53,6 +53,14 @@ local function dial(cluster, name, settings, opens, deadline)
   return channel, told, named
 end
 
+-- Is no other node known than the one whose address was given?
+local function is_alone(cluster, settings)
+  local lone, known = cluster.lone, cluster.known
+  local other = known[2] and known[2].address or cluster:known_leader() or lone
+  return not known[3] and (other == lone
+    or settings.translate and routes.find(settings, other) == routes.find(settings, lone))
+end
+
 local function search(cluster, settings, opens, deadline, first)
   local loop = cluster.loop
   while true do
@@ -81,7 +89,7 @@ function connector.channel(cluster, settings, opens, deadline)
   if refused then return nil, errors.new { kind = "value", message = refused } end
   if settings.direct then return handshake.direct(cluster.lone, settings, deadline) end
   local channel, err, named
-  if cluster:is_alone() and not searches.of(cluster) then
+  if cluster.lone and is_alone(cluster, settings) and not searches.of(cluster) then
     channel, err, named = dial(cluster, cluster.lone, settings, opens, deadline)
     if not (channel or searches.PASSING[err.kind]) then return nil, err end
   end

@@ -174,21 +174,22 @@ local function note_answer(self, node, err, named)
     if is_valid and named ~= node.names then favour(self, named) end
   end
   node.names = named
+  if err and (err.kind == "sql" or err.kind == "value") then -- asking again would not help
+    finish(self, err)
+  elseif self.refusal and has_asked_all(self) then
+    finish(self, self.refusal)
+  end
 end
 
 local function ask(self, node)
   if self.is_over then return end -- it has ended before this coroutine began
   local channel, told, named = (self.opens and node.opens and open or probe)(self, node)
-  node.is_asked, self.asking = false, self.asking - 1
   if self.is_over then return channel and channel:close() end
   if channel then return succeed(self, node, channel, told) end
+  if self.loop.now() >= self.deadline then return finish(self, not_found.error(self)) end
+  node.is_asked, self.asking = false, self.asking - 1
   if self.cluster.leader_name == node.name then self.cluster:forget(node.name) end
   note_answer(self, node, told, named)
-  if told and (told.kind == "sql" or told.kind == "value") then -- asking again would not help
-    finish(self, told)
-  elseif self.refusal and has_asked_all(self) then
-    finish(self, self.refusal)
-  end
 end
 
 -- ---- asking all ----
@@ -299,6 +300,7 @@ local function wait(waiter, list, first)
     end
     -- under nginx, a search that ends with a request is of no use to others
     local is_shared = loop.start and not (loop.is_passing and loop.is_passing())
+    if self.is_over then return end
     if is_shared then under_way[self.cluster] = self end
     start(self, run)
   end
@@ -341,7 +343,8 @@ function searches.join(cluster, settings, opens, deadline, first)
     give_up(waiter)
     error(raised, 0)
   end
-  local err = not self.is_over and not_found.error(self) or self.settings == settings and self.err
+  local is_mine = self.settings == settings or self.loop.now() >= deadline
+  local err = not self.is_over and not_found.error(self) or is_mine and self.err
   leave(waiter)
   if self.has_raised then error(self.raised, 0) end
   return waiter.channel or nil, self.leader or nil, err or nil
