@@ -1,6 +1,6 @@
 # Benchmarks. The Makefile includes this file.
 
-.PHONY: bench bench-nginx bench-check bench-instructions bench-programs
+.PHONY: bench bench-failover bench-nginx bench-check bench-instructions bench-programs
 lua54 := eval "$$($(MAKE) -s env LUA=lua5.4)" && lua5.4
 
 ## make bench              compare the clients; BENCH="--quick", "--json FILE", "--help"
@@ -8,6 +8,13 @@ bench: built
 	@$(SETUP) test bench
 	@$(MAKE) bench-programs
 	@$(lua54) bench/run.lua --build $(BUILD) $(BENCH)
+
+## make bench-failover     compare for how long writes pause when the leader's machine vanishes;
+##                         BENCH="--plot docs/failover.svg"
+bench-failover: built
+	@$(SETUP) test bench
+	@eval "$$($(MAKE) -s env LUA=lua5.4)" && \
+	  spec/support/with_network.sh lua5.4 bench/power_cut.lua $(BENCH)
 
 ## make bench-nginx        compare dqlite with Redis, MariaDB and PostgreSQL behind nginx;
 ##                         BENCH="--rounds N", "--help"

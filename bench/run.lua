@@ -7,7 +7,7 @@ local plan = require "bench.plan"
 local plot = require "bench.plot"
 local report = require "bench.report"
 
-local PLOT = "docs/ratios.svg" -- README.md and docs/performance.md show it
+local PLOT = "docs/ratios.svg" -- docs/performance.md shows it
 
 -- The parts of a run, in this order.
 local PARTS = {

@@ -6,6 +6,7 @@ local argparse = require "argparse"
 local client = require "bench.client"
 local machine = require "bench.machine"
 local markdown = require "bench.markdown"
+local pictures = require "bench.pictures"
 local place = require "bench.nginx.place"
 local scratch = require "spec.support.scratch"
 local statistics = require "bench.statistics"
@@ -25,6 +26,7 @@ local function read_options()
   parser:option("--seconds", "Of one measurement."):convert(tonumber):default "3"
   parser:option("--build", "Where make builds."):default "build"
   parser:option("--connections", "How many wrk opens."):convert(numbers):default "16,64"
+  parser:option("--plot", "Draw the bars of README.md in this file.")
   local options = parser:parse()
   options.locations = place.locations()
   return options
@@ -156,12 +158,32 @@ local function text_of(samples, options)
   return table.concat(lines, "\n")
 end
 
+local BARS = {
+  { name = "cached", label = "lua-dqlite, with max_age", is_ours = true },
+  { name = "pool", label = "lua-dqlite", is_ours = true },
+  { name = "redis", label = "Redis" },
+  { name = "pgmoon", label = "PostgreSQL" },
+}
+
+local function draw(samples, options)
+  local connections = options.connections[#options.connections]
+  for _, bar in ipairs(BARS) do
+    local list = assert(samples[connections][bar.name], "the picture needs " .. bar.name)
+    bar.value = statistics.median_of(list, "rate")
+  end
+  machine.write(options.plot, pictures.bars(BARS,
+    "Requests a second in nginx, each of which reads one value",
+    ("nginx, one server and %d connections share two cores; medians of %d rounds of make"
+      .. " bench-nginx."):format(connections, options.rounds)))
+end
+
 local function main()
   local options, here = read_options(), {}
   local ok, samples = xpcall(measure_all, debug.traceback, here, options)
   place.stop(here)
   if not ok then error(samples, 0) end
   print(text_of(samples, options))
+  if options.plot then draw(samples, options) end
 end
 
 main()

@@ -1,0 +1,85 @@
+-- Draws the two pictures of README.md, as SVG without scripts and fonts.
+local escape = require "bench.plot".escape
+local markdown = require "bench.markdown"
+
+local pictures = {}
+
+local WIDTH, MARGIN = 720, 16
+
+local STYLE = [[
+text{font:14px system-ui,sans-serif;fill:#1f2328}.card{fill:#fff}.bold{font-weight:600}
+.faint{fill:#59636e;font-size:12px}.end{text-anchor:end}.mid{text-anchor:middle}
+.ours{fill:#0969da}.other{fill:#8c959f}.axis{stroke:#d1d9e0}.kill{stroke:#cf222e;stroke-width:2}
+@media(prefers-color-scheme:dark){text{fill:#e6edf3}.card{fill:#0d1117}.faint{fill:#9198a1}
+.ours{fill:#58a6ff}.other{fill:#6e7681}.axis{stroke:#30363d}.kill{stroke:#f85149}}]]
+
+local function text(parts, x, y, class, words)
+  parts[#parts + 1] = ('<text x="%g" y="%g" class="%s">%s</text>'):format(x, y, class,
+    escape(words))
+end
+
+local function rect(parts, class, x, y, width, height)
+  parts[#parts + 1] = ('<rect class="%s" x="%.1f" y="%.1f" width="%.1f" height="%.1f"/>'):format(
+    class, x, y, width, height)
+end
+
+local function line(parts, class, x, y, to_x, to_y)
+  parts[#parts + 1] = ('<path class="%s" d="M%g %gL%g %g"/>'):format(class, x, y, to_x, to_y)
+end
+
+local function svg(parts, title, note, height)
+  text(parts, MARGIN, 26, "bold", title)
+  text(parts, MARGIN, height - 12, "faint", note)
+  return ('<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %d %d"'
+    .. ' role="img"><title>%s</title>\n<style>%s</style>\n<rect class="card" width="%d"'
+    .. ' height="%d" rx="6"/>\n%s\n</svg>\n'):format(WIDTH, height, WIDTH, height, escape(title),
+    STYLE, WIDTH, height, table.concat(parts, "\n"))
+end
+
+--- Draws a bar for each row.
+-- @tparam table rows `label`, `value`, `is_ours`
+-- @tparam string title
+-- @tparam string note below the picture
+function pictures.bars(rows, title, note)
+  local parts, most, left = {}, 0, 230
+  for _, row in ipairs(rows) do most = math.max(most, row.value) end
+  for i, row in ipairs(rows) do
+    local y, length = 14 + 30 * i, row.value / most * (WIDTH - left - 90)
+    text(parts, MARGIN, y + 15, "", row.label)
+    rect(parts, row.is_ours and "ours" or "other", left, y, length, 20)
+    text(parts, left + length + 8, y + 15, "", markdown.thousands(row.value // 1000 * 1000))
+  end
+  return svg(parts, title, note, 72 + 30 * #rows)
+end
+
+--- Draws how many writes were answered in each tenth of a second around a failure.
+-- @tparam table rows `label`, `is_ours`, `pause` (seconds without a write), and `counts`
+-- @tparam number before seconds from the first count to the failure
+-- @tparam string title
+-- @tparam string note below the picture
+function pictures.failover(rows, before, title, note)
+  local parts, left, lane, tall = {}, 190, 56, 40
+  local step, bottom = (WIDTH - left - MARGIN) / #rows[1].counts, 48 + lane * #rows
+  for i, row in ipairs(rows) do
+    local base, most = 48 + lane * i, math.max(table.unpack(row.counts))
+    text(parts, MARGIN, base - 22, "bold", row.label)
+    text(parts, MARGIN, base - 4, "", ("no write for %.1f s"):format(row.pause))
+    for tenth, count in ipairs(row.counts) do
+      local height = count / most * tall
+      if count > 0 then
+        rect(parts, row.is_ours and "ours" or "other", left + (tenth - 1) * step, base - height,
+          step - 1, height)
+      end
+    end
+    line(parts, "axis", left, base, WIDTH - MARGIN, base)
+  end
+  local zero = left + before * 10 * step
+  line(parts, "kill", zero, 42, zero, bottom + 4)
+  text(parts, zero + 6, 54, "faint", "the leader's machine loses its power")
+  for second = 0, (#rows[1].counts - 1) // 10 - before do
+    text(parts, zero + second * 10 * step, bottom + 18, "faint mid", second .. " s")
+  end
+  return svg(parts, title, note, bottom + 52)
+end
+
+return pictures
