@@ -161,8 +161,9 @@ setup:
 
 ## make demo               build, and run a cluster that loses its leader
 demo:
-	@$(SETUP) build
-	@$(MAKE) all
+	@echo "Installing what is missing, and building. This takes a minute the first time."
+	@log=$$({ $(SETUP) build && $(MAKE) all; } 2>&1) || { echo "$$log" >&2; exit 1; }
+	@echo
 	@eval "$$($(MAKE) -s env)" && $(LUA) examples/three_machines.lua
 
 ## make demo-nginx         build, and run a web page with a cluster of three nodes, until Ctrl-C

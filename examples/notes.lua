@@ -39,10 +39,9 @@ for line in io.lines() do
     for _, note in ipairs(notes) do print("    " .. note.text) end
   else
     -- inserting a note twice does no harm, so the pool may try again if the leader is lost
-    local before = pool:stats().latency.sum
     assert(pool:execute("INSERT OR IGNORE INTO notes VALUES (?, ?)", { line, number },
       { idempotent = true }))
-    say("has saved \"%s\" in %.3f s", line, pool:stats().latency.sum - before)
+    say("has saved \"%s\"", line)
   end
 end
 

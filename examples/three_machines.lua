@@ -18,13 +18,21 @@ local function type_at(i, line)
   machines[i]:flush()
 end
 
+-- Lua's own clock has whole seconds.
+local function now()
+  local date = io.popen "date +%s.%N"
+  local seconds = date:read "*n"
+  date:close()
+  return seconds
+end
+
 local cluster = assert(dqlite.cluster(addresses, { database = "notes" }))
 
 local function wait_for(what, is_there)
   local deadline = os.time() + 30
   while not is_there() do
     assert(os.time() < deadline, "there should be " .. what)
-    os.execute "sleep 0.05"
+    os.execute "sleep 0.01"
   end
 end
 
@@ -54,10 +62,12 @@ end
 local leader = assert(cluster:leader()).address:match "%d+$" - port
 local other = leader % 3 + 1
 print(("\nThe leader, machine %d, fails, and machine %d writes on:"):format(leader, other))
+local crashed = now()
 type_at(leader, "crash")
 machines[leader]:close()
 type_at(other, "nothing is lost")
 wait_for_notes(4)
+local waited = now() - crashed
 
 print(("\nMachine %d comes back, and has all of them:"):format(leader))
 start(leader)
@@ -66,3 +76,5 @@ wait_for_members()
 
 for i = 1, 3 do machines[i]:close() end
 os.execute(("rm -r /tmp/notes-%d-*"):format(port))
+
+print(("\nWhen the leader failed, the writers waited %.2f s. No note was lost."):format(waited))
