@@ -7,7 +7,13 @@ myst_heading_anchors = 4
 root_doc = "README"
 include_patterns = ["*.md", "docs/**", "examples/**", "build/reference/*/*"]
 html_theme = "furo"
-html_theme_options = {"light_css_variables": {"code-font-size": "75%"}}  # for 100 columns
+html_static_path = ["site.css"]
+html_css_files = ["site.css"]
+html_show_sourcelink = False
+html_show_sphinx = False
+copyright = "the authors of lua-dqlite, under the MIT license"
+pygments_style = "xcode"
+pygments_dark_style = "github-dark"
 html_title = "lua-dqlite"
 suppress_warnings = ["misc.highlighting_failure"]  # nginx.conf with Lua inside
 
