@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# release.sh VERSION DIR: makes what is published of a version that is committed and tagged: the
+# release.sh VERSION DIR: makes what is published of a version that is committed: its tag, the
 # tarball, the rockspecs, and rocks with the sources. `luarocks install --server=DIR` installs
 # them. It publishes nothing, and prints what is left to do.
 set -eu
@@ -16,8 +16,9 @@ grep -qF "VERSION \"$version\"" src/lua/version.h || fail 'src/lua/version.h has
 grep -qE "^## \[?${version//./\\.}\]?( |$)" CHANGELOG.md ||
   fail "CHANGELOG.md has no heading for $version"
 [ -z "$(git status --porcelain)" ] || fail 'there are changes that are not committed'
+git rev-parse -q --verify "refs/tags/$tag" >/dev/null || git tag "$tag"
 [ "$(git rev-parse -q --verify "$tag^{commit}")" = "$(git rev-parse HEAD)" ] ||
-  fail "the newest commit does not have the tag $tag"
+  fail "the tag $tag belongs to another commit than the newest"
 
 rm -rf "$dir"
 spec/packaging/dist.sh "$dir/lua-dqlite-$version.tar.gz"

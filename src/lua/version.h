@@ -4,6 +4,6 @@
 #ifndef DQL_VERSION_H
 #define DQL_VERSION_H
 
-#define DQL_VERSION "0.1.0"
+#define DQL_VERSION "1.0.0"
 
 #endif
