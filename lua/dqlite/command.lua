@@ -267,7 +267,7 @@ local function run(arguments)
 end
 
 -- If nobody reads the output any more, writing is to fail rather than end the command: an abandoned
--- result must be read to its end (docs/limits.md, Large results).
+-- result must be read to its end.
 local function ignore_sigpipe()
   local loaded, node_core = pcall(require, "dqlite.node_core")
   if loaded then node_core.ignore_sigpipe() end

@@ -50,7 +50,7 @@ local function print_rows(format, columns, next_row)
 end
 
 -- Runs a statement. Raises its error. In a transaction, rows are fetched as a whole, since the
--- server holds the write lock until the last one is read (docs/limits.md, Large results).
+-- server holds the write lock until the last one is read (docs/queries-and-types.md).
 local function run_statement(self, text)
   local conn, info = self.conn, statement_info.examine(text)
   local params = read_params(self.params, info)
