@@ -102,7 +102,7 @@ describe("a mistake in an administrative call", function()
     raises("'max_size'", function() object:dump("default", { max_size = 1.5 }) end)
     raises("'max_size'", function() object:dump("default", { max_size = -1 }) end)
     raises("'to'", function() object:dump("default", { to = 1 }) end)
-    raises("NUL", function() object:dump("default", { to = "a\0b" }) end)
+    raises("'to'", function() object:dump("default", { to = "a\0b" }) end)
     raises("a directory", function() object:dump("default", { to = "" }) end)
   end)
 

@@ -411,7 +411,7 @@ describe("a node with TLS", function()
     for _, name in ipairs { "ca", "cert", "key" } do
       local given = as "node"
       given[name] = nil
-      refuses(("'%s' is given"):format(name), { address = "127.0.0.1:0", tls = given })
+      refuses(("'tls%%.%s' must be given"):format(name), { address = "127.0.0.1:0", tls = given })
     end
   end)
 end)

@@ -45,7 +45,6 @@ live.each("a connection that was forgotten", function(server)
     opts.max_size = 1
     local pool = assert(dqlite.create_pool(front.address, opts))
     assert(pool:execute "CREATE TABLE t (a)")
-    assert.equal(0, pool:fetchval "SELECT count(*) FROM t")
     local function insert(conn) return conn:execute "INSERT INTO t VALUES (1)" end
     for i, case in ipairs {
       { idle = 2, silence = 1, call = insert },
@@ -53,6 +52,7 @@ live.each("a connection that was forgotten", function(server)
       { idle = 0, silence = 3, call = function() return pool:fetch "SELECT count(*) FROM t" end },
       { idle = 2, silence = 1, call = function() return pool:with(insert) end },
     } do
+      assert(pool:fetch "SELECT count(*) FROM t") -- which is then known to be quick
       front:reset()
       forget(case.idle, case.silence)
       local before = core.now()
