@@ -74,6 +74,13 @@ local function check_number(name, value, least)
   return number
 end
 
+-- Returns a value as a parameter. Where Lua has no integers, a large number must be marked as real.
+local function param_of(value)
+  if type(value) == "string" then return entries.string(value) end
+  local is_large = type(value) == "number" and not math.type and math.abs(value) >= 2 ^ 53
+  return is_large and core.real(value) or value
+end
+
 local function limit_of(count)
   count = check_number("max_count", count, 0)
   return count > 0 and count < 2 ^ 31 and math.ceil(count) or -1
@@ -200,8 +207,8 @@ local function store(self, text, opts, refusal, key, value, exptime, flags)
   if value == nil then
     count, err = remove(self, DELETE, { self.name, param })
   elseif TYPES[kind] and value == value then -- SQLite has no NaN
-    count, err = entries.write(self.pool, text, { self.name, param,
-      kind == "string" and entries.string(value) or value, kind, flags, exptime, random() }, opts)
+    count, err = entries.write(self.pool, text,
+      { self.name, param, param_of(value), kind, flags, param_of(exptime), random() }, opts)
   else
     err = "bad value type"
   end
@@ -258,9 +265,10 @@ local function increment(self, conn, key, value, init, init_ttl)
   if err then return nil, err end
   if row and row.ttl > 0 then
     if row.type ~= "number" then return nil, "not a number" end
-    conn:execute(INCR, self.name, key, value, random())
+    conn:execute(INCR, self.name, key, param_of(value), random())
   elseif init then
-    conn:execute(entries.SET, self.name, key, init + value, "number", 0, init_ttl, random())
+    conn:execute(entries.SET, self.name, key, param_of(init + value), "number", 0, init_ttl,
+      random())
   else
     return nil, "not found"
   end
