@@ -15,7 +15,7 @@ local members = {}
 for i = 1, 3 do members[i] = "127.0.0.1:" .. port + i end
 
 local app = assert(require "dqlite.app".new {
-  dir = ("/tmp/notes-%d-%d"):format(port, number),
+  dir = (arg[3] or "/tmp/notes") .. "-" .. number,
   address = members[number],
   members = members,
 })

@@ -3,14 +3,15 @@
 local dqlite = require "dqlite"
 
 local port = tonumber(os.getenv "PORT" or 9100) -- the machines use the next three ports
-os.execute(("rm -rf /tmp/notes-%d-*"):format(port))
+local dir = os.tmpname() -- their directories begin with this name
 
 io.stdout:setvbuf "line"
 local machines, addresses = {}, {}
 for i = 1, 3 do addresses[i] = "127.0.0.1:" .. port + i end
 
 local function start(i)
-  machines[i] = io.popen(("exec %s examples/notes.lua %d %d"):format(arg[-1], i, port), "w")
+  local command = ("exec %s examples/notes.lua %d %d %s"):format(arg[-1], i, port, dir)
+  machines[i] = io.popen(command, "w")
 end
 
 local function type_at(i, line)
@@ -75,6 +76,6 @@ type_at(leader, "")
 wait_for_members()
 
 for i = 1, 3 do machines[i]:close() end
-os.execute(("rm -r /tmp/notes-%d-*"):format(port))
+os.execute(("rm -r %s %s-[123]"):format(dir, dir))
 
 print(("\nWhen the leader failed, the writers waited %.2f s. No note was lost."):format(waited))
