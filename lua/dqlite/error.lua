@@ -246,20 +246,20 @@ function errors.from_failure(code, text, about)
   }
 end
 
--- Added to the message of a read that is not repeated, since it might stall the next node, too.
-local STALLING = "; a slow read costs a node that is not guarded its place as leader, so a pool"
-  .. " repeats this one only with `idempotent = true`"
+-- Added to the message of a statement that is not repeated, since it might harm the next node, too.
+local RISKY = "; it may have been the reason, as the node is not guarded, so a pool repeats it only"
+  .. " with `idempotent = true`"
 
 --- Makes the error for a request whose answer will never come.
 -- @tparam string kind "timeout", "closed" or "protocol"
 -- @tparam string message what happened
--- @tparam table about as in from_failure; also `leader` (the new leader) and `is_stalling` (may the
+-- @tparam table about as in from_failure; also `leader` (the new leader) and `is_risky` (may the
 -- request have been the reason?)
 -- @treturn table the error
 -- @local
 function errors.lost(kind, message, about)
-  local is_stalling = about.is_stalling and not about.write
-  if is_stalling then message = message .. STALLING end
+  local is_risky = about.is_risky and not about.write
+  if is_risky then message = message .. RISKY end
   return errors.new {
     kind = kind,
     message = message,
@@ -267,7 +267,7 @@ function errors.lost(kind, message, about)
     sql = about.sql,
     leader = about.leader,
     fatal = true,
-    retryable = not (about.write or is_stalling),
+    retryable = not (about.write or is_risky),
     ambiguous = about.write,
   }
 end

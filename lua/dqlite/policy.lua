@@ -38,14 +38,16 @@ local function kind_of_number(bytes)
   end
 end
 
+local LOCAL_NAMES = " localhost.localdomain localhost4 localhost4.localdomain4 localhost6"
+  .. " localhost6.localdomain6 ip6-localhost ip6-loopback "
+
 -- A resolver reads 127.1, 0x7f.1 and 2130706433 as numbers.
 local function kind_of_name(name)
   local last = name:match "[^.]*$"
   local is_odd = last:find "^%d+$" or last:find "^0x%x*$" or name:find "[^0-9a-z._-]"
     or ("." .. name .. "."):find("..", 1, true)
   if is_odd then return "neither a host name nor a number in its usual spelling" end
-  local is_local = last == "localhost" or name:find "^localhost%d?$" or name:find "^ip6%-lo"
-    or last:find "^localdomain%d?$"
+  local is_local = last == "localhost" or LOCAL_NAMES:find(" " .. name .. " ", 1, true)
   return is_local and LOOPBACK or NAME
 end
 

@@ -37,6 +37,8 @@ describe("a read during which the node has ended", function()
         wrong = "UPDATE bills SET paid = 'no'" },
       { text = "SELECT due FROM bills UNION ALL SELECT amount FROM bills -- end", params = {},
         column = "due", wrong = "UPDATE bills SET amount = 0.5" },
+      { text = 'SELECT due AS "union" /* it\'s */ -- all except\n FROM bills UNION SELECT \'a\'',
+        params = {}, column = "union", wrong = "UPDATE bills SET due = 0.5" },
     } do
       assert(connect():execute(case.wrong))
       live.fails("closed", connect():fetch(case.text, case.params))
@@ -63,6 +65,17 @@ describe("a read during which the node has ended", function()
       live.fails("unsupported", pool:fetchval(text, 2))
     end
     assert.equal(1, #three:followers())
+  end)
+
+  it("is not repeated by a pool if it is the RETURNING of a write", function()
+    local pool = assert(dqlite.create_pool(node.address, { database = database }))
+    assert(pool:execute "UPDATE bills SET due = 0.5")
+    local _, err = pool:transaction(function(conn)
+      return conn:fetch "UPDATE bills SET amount = 1 RETURNING due"
+    end)
+    assert.same({ false, 0 }, { err.retryable, pool:stats().retries })
+    pool:close(0)
+    if err.fatal then node:restart() end -- some versions refuse RETURNING
   end)
 
   it("runs again if the node has ended for another reason", function()

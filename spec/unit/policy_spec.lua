@@ -33,7 +33,8 @@ local PUBLIC = { "1.1.1.1:1", "9.255.255.255:1", "11.0.0.0:1", "100.63.255.255:1
   "172.32.0.1:1", "192.167.0.1:1", "192.169.0.1:1", "223.255.255.255:1", "[2001:db8::1]:1",
   "[2a00::1]:1", "[::ffff:1.1.1.1]:1", "32.1.0.0:1" }
 local NAMES = { "db.example.com:1", "db:1", "localhost.example.com:1", "notlocalhost:1", "10.db:1",
-  "0x7f.db:1", "db.1a:1", "xn--d1acufc.example:1", "a_b-c:1", "db.:1" }
+  "0x7f.db:1", "db.1a:1", "xn--d1acufc.example:1", "a_b-c:1", "db.:1",
+  "ip6-lo.example.com:1", "db1.localdomain:1", "localhost7:1" }
 
 describe("the safe policy", function()
   it("refuses the local machine", function()

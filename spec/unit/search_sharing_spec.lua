@@ -155,6 +155,22 @@ search.describe("a search that is shared", function()
     end)
   end)
 
+  it("a caller does not get the error of another one's database", function()
+    local leader = search.node()
+    local open = leader.source.answers.OPEN
+    leader.source.answers.OPEN = function()
+      leader.source.answers.OPEN = open
+      return { scripted.failure(14, "unable to open database file") }
+    end
+    local cluster = assert(dqlite.cluster { leader.address })
+    dqlite.run(function()
+      local first = dqlite.spawn(cluster.connect, cluster, { database = "wrong" })
+      local second = dqlite.spawn(cluster.connect, cluster)
+      search.fails("sql", first:wait())
+      search.reaches(leader, second:wait())
+    end)
+  end)
+
   it("a caller's policy also applies to a leader that another caller has found", function()
     local leader = search.node()
     local cluster = assert(dqlite.cluster { leader.address })

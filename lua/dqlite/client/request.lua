@@ -327,10 +327,15 @@ end
 
 -- Returns the error of a statement whose answer will not come.
 local function lose(conn, kind, reason, stmt)
-  local channel = conn.channel
+  local channel, facts = conn.channel, about(conn, stmt)
   local is_ours = not channel.stream or channel.silent or conn.core:is_unsent()
-  if stmt and kind == "closed" and not is_ours then request.suspect(conn, stmt) end
-  return channel:fail(kind, reason, about(conn, stmt))
+  if stmt and kind == "closed" and not is_ours then
+    request.suspect(conn, stmt)
+    -- the values that a write returns cannot be checked without writing
+    local info = request.info(conn, stmt)
+    facts.is_risky = conn.lease and info and info.returning and not conn.core:guard()
+  end
+  return channel:fail(kind, reason, facts)
 end
 
 decide[LOST] = function(conn, _, kind, reason, stmt)

@@ -23,18 +23,37 @@ local RIGHT = wrong_values.RIGHT
 -- right: other parameters may select the wrong one.
 local SUSPICION = 60
 
+local WRONG = "the column '%s' has a value that would stop the node that reads it (see `luadqlite"
+  .. " check`)"
+local UNCHECKED = "this read may have stopped a node, and is refused for a minute since its values"
+  .. " cannot be checked: %s"
+
 local NAMES = "SELECT * FROM (%s\n) LIMIT 0"
 local TYPES = "SELECT * FROM (%s\n) WHERE 0 UNION ALL SELECT 0%s" -- one row of integers
 local FIND = "WITH dqlite_rows (%s) AS (%s\n) SELECT CASE %s END AS wrong FROM dqlite_rows"
   .. " WHERE wrong LIMIT 1"
 
-local function blank(part)
-  return (" "):rep(#part)
+local ENDS = { ["'"] = "'", ['"'] = '"', ["`"] = "`", ["["] = "]", ["--"] = "\n", ["/*"] = "*/" }
+
+local function filler(part)
+  return ("?"):rep(#part)
+end
+
+-- Returns a text of the same length in which quotes, comments and brackets hide no keyword.
+local function outline(text)
+  local parts, at = {}, 1
+  while at <= #text do
+    local start = ENDS[text:sub(at, at + 1)] and text:sub(at, at + 1) or text:sub(at, at)
+    local last = ENDS[start] and (select(2, text:find(ENDS[start], at + #start, true)) or #text)
+    parts[#parts + 1] = last and filler(text:sub(at, last)) or start
+    at = (last or at) + 1
+  end
+  return (table.concat(parts):upper():gsub("%b()", filler))
 end
 
 -- Returns the first part of a compound SELECT, whose declared types hold for all rows.
 local function first_part(text)
-  local rest = text:upper():gsub("'[^']*'", blank):gsub("%b()", blank)
+  local rest = outline(text)
   for _, word in ipairs { "UNION", "EXCEPT", "INTERSECT" } do
     rest = rest:match("^(.-)%f[%w_]" .. word .. "%f[^%w_]") or rest
   end
@@ -47,13 +66,13 @@ local function look(conn, text)
 end
 
 -- Returns the name of a column with a wrong value; false if there is none, and nil if there can be
--- none.
+-- none. With an error, false means that the values could not be checked.
 local function find(conn, text, ...)
   local result, err = look(conn, NAMES:format(text))
   if err then return nil, err end
   local names, columns, cases = result.columns, {}, {}
   result, err = look(conn, TYPES:format(first_part(text), (", 0"):rep(#names - 1)))
-  if err then return nil, err end
+  if err then return false, err end
   for i, type in ipairs(result.types) do
     columns[i] = "c" .. i
     if RIGHT[type] then
@@ -79,11 +98,11 @@ function wrong_values.check(conn, info, ...)
   if err and err.fatal then return nil, err end
   local has_expired = info.suspected and core.now() > info.suspected + SUSPICION
   if column == nil or not column and has_expired then sql.acquit(info) end
-  if not column then return true end
+  if not column and not (err and info.suspected) then return true end
+  local message = column and WRONG:format(errors.visible(column)) or UNCHECKED:format(err.message)
   return nil, errors.new {
     kind = "unsupported",
-    message = ("the column '%s' has a value that would stop the node that reads it (see `luadqlite"
-      .. " check`)"):format(errors.visible(column)),
+    message = message,
     address = conn.address,
     sql = info.text,
   }

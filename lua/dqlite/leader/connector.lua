@@ -12,7 +12,7 @@ local probes = require "dqlite.leader.probe"
 local routes = require "dqlite.protocol.routes"
 local searches = require "dqlite.leader.search"
 
-local math = math
+local math, pairs, setmetatable = math, pairs, setmetatable
 
 local connector = {}
 
@@ -20,11 +20,27 @@ local PAUSE = 0.02 -- seconds until the next search, if the leader could not be 
 
 local FINAL = { sql = true, value = true, policy = true, protocol = true }
 
+-- nginx does not tell when it aborts a request. So each new connection closes those whose requests
+-- have ended during the handshake.
+local opening = setmetatable({}, { __mode = "k" })
+
+local function note_opening(channel)
+  for other in pairs(opening) do
+    if other:was_left() then
+      opening[other] = nil
+      other:close()
+    end
+  end
+  opening[channel] = true
+end
+
 local function open(cluster, name, address, settings, deadline)
   local channel, err = channels.new(cluster.loop, address, settings, name)
   if not channel then return nil, err end
+  if cluster.loop.outlive then note_opening(channel) end
   local opened, told, named = cleanup.on_close(channel.close, handshake.session, channel,
     settings, deadline, cluster:wants_members())
+  if opening[channel] then opening[channel] = nil end
   if not opened then return nil, told, named end
   return cluster:admit(channel, told)
 end

@@ -61,7 +61,8 @@ local function succeed(self, node, channel, members)
   self.cluster:found(node.name, members)
   self.leader = node.name
   for _, waiter in ipairs(self.waiters) do
-    if waiter.wants_channel then
+    local cond = waiter.cond
+    if waiter.wants_channel and not (cond.was_left and cond:was_left()) then
       waiter.channel = channel
       return finish(self)
     end
@@ -175,6 +176,7 @@ local function note_answer(self, node, err, named)
   end
   node.names = named
   if err and (err.kind == "sql" or err.kind == "value") then -- asking again would not help
+    self.leader = err.kind == "sql" and node.name -- for callers with another database
     finish(self, err)
   elseif self.refusal and has_asked_all(self) then
     finish(self, self.refusal)
@@ -343,7 +345,8 @@ function searches.join(cluster, settings, opens, deadline, first)
     give_up(waiter)
     error(raised, 0)
   end
-  local is_mine = self.settings == settings or self.loop.now() >= deadline
+  local is_mine = self.settings == settings
+    or self.err and self.err.kind == "no_leader" and self.loop.now() >= deadline
   local err = not self.is_over and not_found.error(self) or is_mine and self.err
   leave(waiter)
   if self.has_raised then error(self.raised, 0) end

@@ -47,7 +47,7 @@ function eviction.is_stale(pool, slot)
 end
 
 --- Drops the idle connections to a former leader, if the cluster has learned of a change. Those in
--- use are dropped when they come back.
+-- use are checked when they come back, and before their next use.
 -- @tparam table pool
 function eviction.follow_leader(pool)
   if pool.changes == pool.cluster.changes then return end

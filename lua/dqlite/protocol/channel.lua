@@ -160,7 +160,7 @@ function Channel:fail(kind, reason, about)
     address = self.address,
     sql = about and about.sql,
     write = write,
-    is_stalling = about and kind ~= "timeout" and is_stalling(self),
+    is_risky = about and kind ~= "timeout" and (about.is_risky or is_stalling(self)),
     leader = self.overtaken,
   })
   if is_inherited(self) then
@@ -467,7 +467,7 @@ function Channel:ended()
     message = message,
     address = self.address,
     fatal = true,
-    -- not after a read that may have stalled the server: a retried transaction would repeat it
+    -- not after a read that may have harmed the server: a retried transaction would repeat it
     retryable = not cause or cause.retryable or cause.ambiguous,
   }
 end

@@ -44,7 +44,7 @@ end
 -- @tparam table known as for `problem`
 -- @treturn table the options
 function check.options(given, known)
-  given = given or {}
+  if given == nil then return {} end
   local problem = check.problem(given, known)
   if problem then errors.misuse(problem) end
   return given

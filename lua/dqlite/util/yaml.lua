@@ -14,7 +14,7 @@ local LINE_MAX = 1024 -- bytes
 
 local ROLES = { ["0"] = "voter", ["1"] = "standby", ["2"] = "spare" }
 local NUMBERS = { voter = 0, standby = 1, spare = 2 }
-local NOTHING = { [""] = true, ["---"] = true, ["[]"] = true, null = true }
+local NOTHING = { ["---"] = true, ["[]"] = true, null = true }
 
 local FIELDS = {
   id = addresses.id,
@@ -34,15 +34,17 @@ end
 local function read_line(nodes, line, number)
   line = (" " .. line):gsub("%s#.*", "")
   if #line > LINE_MAX then return "the line is too long" end
-  line = line:match "^%s*(.-)%s*$"
-  if NOTHING[line] then return nil end
-  local dash, key, value = line:match "^(%-?) *(%a+): +(%S+)$"
+  local indent, rest = line:match "^(%s*)(.-)%s*$"
+  if rest == "" or NOTHING[rest] and not nodes[1] then return nil end
+  local dash, key, value = rest:match "^(%-?) *(%a+): +(%S+)$"
   local field, text = key and key:lower(), value and unquoted(value)
   if not (FIELDS[field] and text) then return "this is not Address, ID or Role with a value" end
   if dash == "-" then nodes[#nodes + 1] = { line = number } end
   if #nodes > lists.MAX then return ("there are more than %d nodes"):format(lists.MAX) end
   local node = nodes[#nodes]
-  if not node or node[field] then return "each node begins with '- '" end
+  if not node or node[field] or dash == "" and #indent == 1 then
+    return "each node begins with '- '"
+  end
   local read, wrong = FIELDS[field](text)
   node[field] = read
   return wrong and ("'%s': %s"):format(errors.visible(text), wrong)
