@@ -3,8 +3,8 @@
 --
 --     lua5.4 examples/notes.lua 1
 --
--- Each line that you type is saved as a note. An empty line shows all notes. "crash" ends the
--- program as a power failure would. The other two go on, and when you start the program again, it
+-- Each line that you type is saved as a note. An empty line shows all notes. "crash" kills the
+-- program. The other two go on, and when you start the program again, it
 -- has all notes. To run it on three real machines, change the addresses.
 local number, port = tonumber(arg[1]), tonumber(arg[2] or 9100)
 if not number then return print "Run this three times, with the numbers 1, 2 and 3." end
@@ -31,7 +31,7 @@ say "is ready"
 
 for line in io.lines() do
   if line == "crash" then
-    say "loses its power"
+    say "crashes"
     os.execute "kill -9 $PPID"
   elseif line == "" then
     local notes = assert(pool:fetch "SELECT text FROM notes ORDER BY rowid")

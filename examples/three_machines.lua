@@ -78,4 +78,4 @@ wait_for_members()
 for i = 1, 3 do machines[i]:close() end
 os.execute(("rm -r %s %s-[123]"):format(dir, dir))
 
-print(("\nWhen the leader failed, the writers waited %.2f s. No note was lost."):format(waited))
+print(("\nWhen the leader crashed, the writers waited %.2f s. No note was lost."):format(waited))

@@ -190,7 +190,7 @@ status 1
   { [[luadqlite backup shop $HOME/shop.db >$HOME/log; luadqlite restore copy $HOME/shop.db
       luadqlite restore copy $HOME/shop.db]],
     "copy: restored\nluadqlite: the database has tables or views: restore into a new one, or use"
-      .. " the option `replace`\nstatus 1\n" },
+      .. " the option `replace` (--replace)\nstatus 1\n" },
   { [[luadqlite sql copy "DROP TABLE t; CREATE TABLE u (a)"
       luadqlite restore --replace copy $HOME/shop.db
       luadqlite sql copy "SELECT name, (SELECT count(*) FROM t) AS rows FROM sqlite_schema"]],

@@ -196,7 +196,7 @@ end
 function Restore:make_tables(conn, mark)
   if not mark and not self.replace and conn:fetchval("SELECT " .. contents.EXISTS) == 1 then
     return refuse("the database has tables or views: restore into a new one, or use the option"
-      .. " `replace`")
+      .. " `replace` (--replace)")
   end
   local cleared, err = contents.clear(conn)
   if not cleared then return nil, err end

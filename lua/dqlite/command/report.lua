@@ -45,6 +45,7 @@ local function read_nodes(cluster, health, is_led, options)
       answers = node.answers,
       leader = node.leader, -- that it names
       leads = is_led and node.address == health.leader,
+      waits = node.waits,
       follows = is_led and node.leader == health.leader,
       behind = node.answers and node.address ~= health.leader
         and is_behind(cluster, node.address, listed),

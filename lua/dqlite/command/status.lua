@@ -128,6 +128,7 @@ local function judge_node(node)
   if not node.id then
     -- one that follows is a member that has another address, too
     if not node.answers or node.follows then return nil end
+    if node.waits then return "it is still joining", "ask again in some seconds" end
     return "no member has this address", "if the machine is to join, start it with an empty"
       .. " directory: see `luadqlite node --help`. A member is listed under another address"
   elseif not node.answers then
@@ -179,7 +180,7 @@ local function judge_version(node, report)
     return "a libdqlite from 1.17 to 1.18.1 destroys data if a cluster has several databases",
       "look which one is installed. Use a single database, or install 1.18.5 or later, where this"
       .. " command also notices a voter with a full disk"
-  elseif node.guarded == false and count(report.nodes, "guarded") > 0 then
+  elseif node.id and node.guarded == false and count(report.nodes, "guarded") > 0 then
     return "it is not guarded: clients can crash it", "look at the start of its log, which"
       .. " says why. Nodes in Go are never guarded"
   elseif node.version == version.OLD then
