@@ -4,7 +4,7 @@
 
 local dqlite = require "dqlite"
 local live = require "spec.support.live"
-local paths = require "spec.support.paths".live
+local paths = require "spec.support.paths".all
 local state_of = require "dqlite.util.class".state_of
 
 local null = dqlite.null

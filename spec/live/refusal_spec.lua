@@ -5,7 +5,7 @@
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local live = require "spec.support.live"
-local paths = require "spec.support.paths".live
+local paths = require "spec.support.paths".all
 
 local REFUSED = {
   "PRAGMA journal_mode = DELETE", "PRAGMA main.journal_mode = memory", "PRAGMA journal_mode(off)",

@@ -3,7 +3,7 @@
 
 local cluster = require "spec.support.cluster"
 local live = require "spec.support.live"
-local paths = require "spec.support.paths".live
+local paths = require "spec.support.paths".all
 
 local MANY = [[WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 5000)
   INSERT INTO t (v) SELECT printf('value %d', n) FROM c RETURNING id, v]]
@@ -67,7 +67,7 @@ describe("RETURNING", function()
   end
 
   local function expected_of(path)
-    return ONE_ROW[path.name:match "%S+$"]
+    return ONE_ROW[path.method]
   end
 
   -- Inserts one row through each path into the empty table; `inside` runs the calls.

@@ -3,6 +3,7 @@
 
 local cluster = require "spec.support.cluster"
 local live = require "spec.support.live"
+local paths = require "spec.support.paths"
 
 live.each("script", function(server)
   local conn, other
@@ -202,15 +203,12 @@ live.each("script", function(server)
 
   it("accepts several statements, which every other call refuses", function()
     local two = "INSERT INTO t VALUES (1); INSERT INTO t VALUES (2)"
-    for _, name in ipairs { "execute", "fetch", "fetchall", "fetchone", "fetchval", "fetchcol",
-      "query", "prepare" } do
-      assert.matches("script", live.fails("value", conn[name](conn, two)).message)
-    end
-    assert.matches("script", live.fails("value", conn:executemany(two, { {} })).message)
-    assert.matches("script", live.fails("value", conn:pipeline { { two } }).message)
-    local ok, err = pcall(conn.rows, conn, "SELECT 1; SELECT 2")
-    assert.is_false(ok)
-    assert.matches("script", err.message)
+    paths.each(function(path)
+      if path.method == "script" then return end
+      for _, text in ipairs { two, "SELECT 1; SELECT 2" } do
+        assert.matches("script", live.fails("value", path.run(conn, text)).message)
+      end
+    end)
     assert_left {}
   end)
 end)

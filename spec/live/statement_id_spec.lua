@@ -4,6 +4,7 @@
 local cluster = require "spec.support.cluster"
 local live = require "spec.support.live"
 local new_random = require "spec.support.random"
+local paths = require "spec.support.paths"
 local state_of = require "dqlite.util.class".state_of
 
 describe("the id of a statement", function()
@@ -40,12 +41,10 @@ describe("the id of a statement", function()
     assert.is_true(statement:close())
     assert.is_true(statement:close())
     assert.matches("closed", tostring(statement))
-    for _, name in ipairs { "execute", "fetch", "fetchall", "fetchone", "fetchval", "fetchcol",
-      "query", "rows" } do
+    paths.each(function(path)
       assert.matches("the statement is closed",
-        live.raises(function() statement[name](statement) end))
-    end
-    live.raises(function() statement:executemany { {} } end)
+        live.raises(function() statement[path.method](statement, paths.arguments(path)) end))
+    end, "prepared")
     live.usable(conn)
   end)
 

@@ -3,7 +3,7 @@
 -- not be committed one by one.
 
 local live = require "spec.support.live"
-local paths = require "spec.support.paths".live
+local paths = require "spec.support.paths".all
 
 live.each("a transaction", function(server)
   local conn, other

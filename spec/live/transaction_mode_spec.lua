@@ -4,7 +4,7 @@
 local eventually = require "spec.support.eventually"
 local in_loop = require "spec.support.in_loop"
 local live = require "spec.support.live"
-local paths = require "spec.support.paths".live
+local paths = require "spec.support.paths".all
 
 live.each("transaction", function(server)
   local conn, other

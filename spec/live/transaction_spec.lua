@@ -4,7 +4,7 @@
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"
-local paths = require "spec.support.paths".live
+local paths = require "spec.support.paths".all
 
 live.each("transaction", function(server)
   local conn, other

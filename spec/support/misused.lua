@@ -3,6 +3,7 @@
 local assert = require "luassert"
 local dqlite = require "dqlite"
 local luv_server = require "spec.support.luv_server"
+local paths = require "spec.support.paths"
 local raises = require "spec.support.raises"
 local scripted = require "spec.support.scripted"
 local simulated = require "spec.support.simulated"
@@ -37,31 +38,19 @@ function misused.connect(opts)
   return assert(dqlite.connect(misused.server.address, opts))
 end
 
+local function use_of(conn, path, text)
+  local target = path.prepared and assert(conn:prepare(text)) or conn
+  return function() target[path.method](target, paths.arguments(path, text)) end
+end
+
 --- Returns all calls that wait, on an open connection and its statements. Each is a function of one
 -- line, which an error must name.
 function misused.uses_of(conn)
-  local statement = assert(conn:prepare "DELETE FROM t WHERE a = ?")
-  local query = assert(conn:prepare(ALL))
-  return {
-    execute = function() conn:execute "DELETE FROM t" end,
-    fetch = function() conn:fetch(ALL) end,
-    fetchall = function() conn:fetchall(ALL) end,
-    fetchone = function() conn:fetchone(ALL) end,
-    fetchval = function() conn:fetchval(ALL) end,
-    fetchcol = function() conn:fetchcol(ALL) end,
-    query = function() conn:query(ALL) end,
-    rows = function() conn:rows(ALL) end,
+  local uses = {
     RETURNING = function() conn:fetch "DELETE FROM t RETURNING a" end,
     ["rows of RETURNING"] = function() conn:rows "DELETE FROM t RETURNING a" end,
     ["OR FAIL"] = function() conn:execute "INSERT OR FAIL INTO t VALUES (1)" end,
     prepare = function() conn:prepare(ALL) end,
-    ["statement:execute"] = function() statement:execute(1) end,
-    ["statement:fetch"] = function() query:fetch() end,
-    ["statement:rows"] = function() query:rows() end,
-    ["statement:executemany"] = function() statement:executemany { { 1 } } end,
-    executemany = function() conn:executemany("DELETE FROM t WHERE a = ?", { { 1 } }) end,
-    pipeline = function() conn:pipeline { { ALL }, { "DELETE FROM t" } } end,
-    script = function() conn:script "DELETE FROM t; DELETE FROM u" end,
     transaction = function() conn:transaction(print) end,
     begin = function() conn:begin() end,
     commit = function() conn:commit() end,
@@ -69,6 +58,10 @@ function misused.uses_of(conn)
     ping = function() conn:ping() end,
     features = function() conn:features() end,
   }
+  paths.each(function(path)
+    uses[path.name] = use_of(conn, path, path.rows and ALL or "DELETE FROM t")
+  end)
+  return uses
 end
 
 --- Asserts that each call raises an error with this pattern and sends nothing.

@@ -1,87 +1,102 @@
---- Every way to send a text on a connection. All return one result, or nil and the error.
-local examine = require "dqlite.client.statement_info".examine
-
+--- The one list of the calls that send a text: the methods of a connection, and those of a prepared
+-- statement. Specs that promise something of "every path" go through it.
+--
+--    paths.each(function(path) assert(path.run(conn, "SELECT ?", 1)) end, "rows")
+--
+-- A path has these fields. `name`. `method`: of the connection or the statement. `prepared`: it
+-- prepares the text first. `rows`: it is for statements that return rows. `many`: it is for
+-- statements that write. `params`: it takes parameters. `run(conn, text, ...)` returns one result,
+-- or nil and the error.
 local paths = {}
 
--- `source` is a connection, which takes the text as the first argument, or a prepared statement.
-local function rows(source, ...)
+-- `text_only`: prepared statements do not have this method.
+local METHODS = {
+  { "execute" },
+  { "fetch", rows = true },
+  { "fetchall", rows = true },
+  { "fetchone", rows = true },
+  { "fetchval", rows = true },
+  { "fetchcol", rows = true },
+  { "query", rows = true },
+  { "rows", rows = true },
+  { "executemany", many = true },
+  { "pipeline", text_only = true },
+  { "script", text_only = true },
+}
+
+local function all_rows(target, ...)
   local list = {}
   local ok, err = pcall(function(...)
-    for row in source:rows(...) do list[#list + 1] = row end
+    for row in target:rows(...) do list[#list + 1] = row end
   end, ...)
   if ok then return list end
   return nil, err
 end
 
-local function prepare(conn, text, ...)
-  local statement, err = conn:prepare(text)
-  if not statement then return nil, err end
-  if examine(text).yields_rows then return statement:fetch(...) end
-  return statement:execute(...)
-end
-
-local function executemany(conn, text, ...)
-  return conn:executemany(text, { { n = select("#", ...), ... } })
-end
-
-local function pipeline(conn, text, ...)
-  local results, err = conn:pipeline { { text, n = select("#", ...), ... } }
+local function first_result(results, err)
   if not results then return nil, err end
   if results[1].error then return nil, results[1].error end
   return results[1]
 end
 
-local function script(conn, text)
-  return conn:script(text)
+--- Calls a method of a connection, a pool or a statement, and returns one result, or nil and the
+-- error. That is a list for `rows`, and the first result for `pipeline`.
+function paths.call(target, method, ...)
+  if method == "rows" then return all_rows(target, ...) end
+  if method == "pipeline" then return first_result(target:pipeline(...)) end
+  return target[method](target, ...)
 end
 
-local function method(name)
-  return function(conn, ...)
-    return conn[name](conn, ...)
+local function pack(...)
+  return { n = select("#", ...), ... }
+end
+
+local function without_first(_, ...)
+  return ...
+end
+
+local function arguments_of_connection(method, text, ...)
+  if method == "executemany" then return text, { pack(...) } end
+  if method == "pipeline" then return { { text, n = select("#", ...), ... } } end
+  if method == "script" then return text end
+  return text, ...
+end
+
+--- Returns the arguments with which the method of a path runs a text with these parameters.
+function paths.arguments(path, text, ...)
+  if path.prepared then return without_first(arguments_of_connection(path.method, text, ...)) end
+  return arguments_of_connection(path.method, text, ...)
+end
+
+local function run(path, conn, text, ...)
+  if not path.prepared then
+    return paths.call(conn, path.method, paths.arguments(path, text, ...))
   end
+  local statement, err = conn:prepare(text)
+  if not statement then return nil, err end
+  local answer, failed = paths.call(statement, path.method, paths.arguments(path, text, ...))
+  statement:close()
+  return answer, failed
 end
 
-local FETCH = { "fetch", "fetchall", "fetchone", "fetchval", "fetchcol", "query" }
-
---- Each has a `name` and run(conn, text, ...). `rows`: only for statements that return rows.
--- `params`: it takes parameters. `many`: only for statements that write.
-paths.all = {
-  { name = "execute", run = method "execute", params = true },
-  { name = "rows", run = rows, params = true, rows = true },
-  { name = "prepare", run = prepare, params = true },
-  { name = "executemany", run = executemany, params = true, many = true },
-  { name = "pipeline", run = pipeline, params = true },
-  { name = "script", run = script },
-}
-for _, name in ipairs(FETCH) do
-  paths.all[#paths.all + 1] = { name = name, run = method(name), params = true, rows = true }
-end
-
--- Calls a method of a prepared statement, which takes no text.
-local function by_statement(run)
-  return function(conn, text, ...)
-    local statement, err = conn:prepare(text)
-    if not statement then return nil, err end
-    local answer, failed = run(statement, ...)
-    statement:close()
-    return answer, failed
-  end
-end
-
---- The same paths for real servers, where each method of a prepared statement replaces `prepare`.
-paths.live = {}
-for _, path in ipairs(paths.all) do
-  if path.name ~= "prepare" then paths.live[#paths.live + 1] = path end
-end
-for _, name in ipairs { "execute", "fetch", "fetchall", "fetchone", "fetchval", "fetchcol", "query",
-  "rows", "executemany" } do
-  local run = name == "rows" and rows or method(name)
-  paths.live[#paths.live + 1] = {
-    name = "a prepared statement's " .. name,
-    run = by_statement(name == "executemany" and function(statement, ...)
-      return statement:executemany { { n = select("#", ...), ... } }
-    end or run),
+local function new(entry, prepared)
+  local method = entry[1]
+  local path = {
+    name = prepared and "statement:" .. method or method,
+    method = method,
+    prepared = prepared,
+    rows = entry.rows,
+    many = entry.many,
+    params = method ~= "script",
   }
+  function path.run(...) return run(path, ...) end
+  return path
+end
+
+paths.all = {}
+for _, entry in ipairs(METHODS) do paths.all[#paths.all + 1] = new(entry, false) end
+for _, entry in ipairs(METHODS) do
+  if not entry.text_only then paths.all[#paths.all + 1] = new(entry, true) end
 end
 
 --- Calls fn(path) for all paths, or for those with a certain field.

@@ -6,6 +6,7 @@
 -- way has `name`, `call`, `form`, `place` and `run(world, sql, value)`, which returns the results
 -- of the call, or nil and the error.
 local dqlite = require "dqlite"
+local paths = require "spec.support.paths"
 local resty = require "resty.dqlite"
 local resty_options = require "resty.dqlite.options"
 
@@ -53,25 +54,10 @@ end
 
 -- ---- the calls ----
 
-local function method(name)
-  return function(target, ...) return target[name](target, ...) end
-end
-
-local function iterate(target, ...)
-  local list = {}
-  local ok, err = pcall(function(...)
-    for row in target:rows(...) do list[#list + 1] = row end
-  end, ...)
-  if ok then return list end
-  return nil, err
-end
-
+-- These two take the parameter and the options in another form than the other calls.
 local function pipeline(target, sql, value, opts)
   if type(value) == "table" then value = value[1] end
-  local results, err = target:pipeline({ { sql, value } }, opts)
-  if not results then return nil, err end
-  if results[1].error then return nil, results[1].error end
-  return results[1]
+  return paths.call(target, "pipeline", { { sql, value } }, opts)
 end
 
 local function executemany(target, ...)
@@ -94,29 +80,40 @@ local function query_of_resty(target, sql, value)
   return nil, db:last_error() or err
 end
 
--- `of_rows`: converts rows into the result; without it, the call runs only statements without
--- rows. `counts`: it also runs those; `of_counts` converts their counts. `alone`: only for a
--- connection. `undoes`: it has its own transaction. `no_wait`: it does not wait for a lock.
--- `pooled`: only for a pool. `keeps`: it keeps all rows in memory, which is limited.
+-- The rules for each method of spec/support/paths.lua that takes parameters. `of_rows`: converts
+-- rows into the result; without it, the call runs only statements without rows. `counts`: it also
+-- runs those; `of_counts` converts their counts. `alone`: only for a connection. `undoes`: it has
+-- its own transaction. `no_wait`: it does not wait for a lock. `pooled`: only for a pool. `keeps`:
+-- it keeps all rows in memory, which is limited.
+local RULES = {
+  execute = { counts = true, of_rows = function() return {} end },
+  fetch = { keeps = true, of_rows = by_name },
+  fetchall = { keeps = true, of_rows = by_position },
+  fetchone = { of_rows = function(list) return by_name(list)[1] end },
+  fetchval = { of_rows = first_value },
+  fetchcol = { keeps = true, of_rows = first_column },
+  query = { keeps = true, counts = true, of_rows = everything },
+  rows = { of_rows = by_name, alone = true },
+  executemany = { run = executemany, counts = true, undoes = true },
+  pipeline = { run = pipeline, counts = true, of_rows = by_name, no_wait = true, unprepared = true,
+    keeps = true },
+}
+
 local CALLS = {
-  { name = "execute", run = method "execute", counts = true, of_rows = function() return {} end },
-  { name = "fetch", run = method "fetch", keeps = true, of_rows = by_name },
-  { name = "fetchall", run = method "fetchall", keeps = true, of_rows = by_position },
-  { name = "fetchone", run = method "fetchone",
-    of_rows = function(list) return by_name(list)[1] end },
-  { name = "fetchval", run = method "fetchval", of_rows = first_value },
-  { name = "fetchcol", run = method "fetchcol", keeps = true, of_rows = first_column },
-  { name = "query", run = method "query", keeps = true, counts = true, of_rows = everything },
-  { name = "rows", run = iterate, of_rows = by_name, alone = true },
-  { name = "pipeline", run = pipeline, counts = true, of_rows = by_name, no_wait = true,
-    unprepared = true, keeps = true },
   { name = "resty.dqlite's query", run = query_of_resty, counts = true, of_rows = by_name,
     keeps = true, pooled = true, no_options = true,
     of_counts = function(counts)
       return { affected_rows = counts.rows_affected, insert_id = counts.last_insert_id or 0 }
     end },
-  { name = "executemany", run = executemany, counts = true, undoes = true },
 }
+
+paths.each(function(path)
+  if path.prepared then return end -- that is one of the forms below
+  local call = assert(RULES[path.method], "no rules for " .. path.method)
+  call.name = path.method
+  call.run = call.run or function(target, ...) return paths.call(target, path.method, ...) end
+  CALLS[#CALLS + 1] = call
+end, "params")
 
 -- ---- the arguments ----
 

@@ -42,7 +42,7 @@ local function refused_unsent(conn, server, pattern, path, text, ...)
   for _, line in ipairs(server:log()) do
     assert.is_nil(line:find("^EXEC.* DELETE") or line:find "^QUERY.* SELECT a", line)
   end
-  if path.name ~= "prepare" and path.name ~= "executemany" then
+  if not path.prepared and not path.many then
     assert.equal(before, after, path.name)
   end
   assert.equal(1, conn:fetchval "SELECT a FROM u")

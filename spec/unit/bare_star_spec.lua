@@ -13,7 +13,7 @@ local VERSIONS = { "1.11.1", "1.14", "1.18.6" }
 -- The paths that return column names.
 local function each_path(fn)
   paths.each(function(path)
-    if path.rows or path.name == "pipeline" or path.name == "prepare" then fn(path) end
+    if path.rows or path.name == "pipeline" then fn(path) end
   end)
 end
 

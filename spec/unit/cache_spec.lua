@@ -220,8 +220,9 @@ describe("FINALIZE", function()
       for _, line in ipairs(server:log()) do
         if line == "FINALIZE 0" then found = found + 1 end
       end
-      -- executemany prepares its own statement, and the server reuses ids
-      assert.is_true(found == 1 or path.many and found == 2, path.name)
+      -- some paths prepare their own statements, and the server reuses ids
+      local own = path.prepared and 3 or path.many and 1 or 0
+      assert.is_true(found >= 1 and found <= 1 + own, path.name)
       assert.equal(1, conn:fetchval "SELECT 1")
     end)
   end)

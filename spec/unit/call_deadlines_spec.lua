@@ -2,6 +2,7 @@
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local handles = require "spec.support.handles"
+local paths = require "spec.support.paths"
 local raises = require "spec.support.raises"
 local scripted = require "spec.support.scripted"
 local search = require "spec.support.search_nodes"
@@ -14,20 +15,15 @@ local STEP = 0.01
 local DELETE, ALL = "DELETE FROM t", "SELECT a FROM t"
 
 local CALLS = {
-  execute = function(conn) return conn:execute(DELETE) end,
   begin = function(conn) return conn:begin() end,
-  script = function(conn) return conn:script "DELETE FROM t; DELETE FROM t" end,
-  executemany = function(conn) return conn:executemany("DELETE FROM t WHERE a = ?", { { 1 } }) end,
   ping = function(conn) return conn:ping() end,
-  pipeline = function(conn)
-    local results = conn:pipeline { { ALL }, { DELETE } }
-    return nil, results[1].error
+  ["a pipeline of two"] = function(conn)
+    return paths.call(conn, "pipeline", { { ALL }, { DELETE } })
   end,
-  prepare = function(conn) return conn:prepare(ALL) end,
 }
-for _, name in ipairs { "fetch", "fetchall", "fetchone", "fetchval", "fetchcol", "query" } do
-  CALLS[name] = function(conn) return conn[name](conn, ALL) end
-end
+paths.each(function(path)
+  CALLS[path.name] = function(conn) return path.run(conn, path.rows and ALL or DELETE) end
+end)
 
 local function part(value)
   return scripted.rows { columns = { "a" }, { value }, more = true }
@@ -55,7 +51,7 @@ describe("a deadline on a simulated clock", function()
     end)
   end
 
-  for _, name in ipairs { "fetch", "fetchone", "fetchcol", "query", "ping", "pipeline" } do
+  for _, name in ipairs { "fetch", "fetchone", "fetchcol", "query", "ping", "a pipeline of two" } do
     it("does not move when frames arrive: " .. name, function()
       local frames = {}
       for i = 1, 1000 do frames[i] = part(i) end

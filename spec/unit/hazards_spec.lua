@@ -214,7 +214,7 @@ describe("a statement that needs temporary files", function()
       each_version(function(version)
         paths.each(function(path)
           local conn, server = simulated.open(version)
-          if path.rows or path.many or path.name == "prepare" then return end
+          if path.rows or path.many or path.prepared then return end
           for n = 1, 3 do
             assert(path.run(conn, text))
             assert.equal(n, #server.applied, path.name)

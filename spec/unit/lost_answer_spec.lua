@@ -216,7 +216,7 @@ describe("a statement whose answer is lost", function()
         check(path, write[1], write[2])
       end
       check(path, returning[1], returning[2])
-      if path.name ~= "prepare" then check(path, setter[1], setter[2]) end
+      if not path.prepared then check(path, setter[1], setter[2]) end
     end)
   end)
 

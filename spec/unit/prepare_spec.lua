@@ -1,3 +1,4 @@
+local paths = require "spec.support.paths"
 local scripted = require "spec.support.scripted"
 local simulated = require "spec.support.simulated"
 local assert_raises = require "spec.support.raises"
@@ -166,11 +167,10 @@ describe("a prepared statement", function()
       assert.is_true(statement:close())
       assert.equal("dqlite statement (closed)", tostring(statement))
       local before = server.bytes()
-      for _, name in ipairs { "fetch", "fetchall", "fetchone", "fetchval", "fetchcol", "query",
-        "execute", "rows" } do
-        assert_raises("statement is closed", function() statement[name](statement, 1) end)
-      end
-      assert_raises("statement is closed", function() statement:executemany {} end)
+      paths.each(function(path)
+        local method, argument = statement[path.method], paths.arguments(path, READ, 1)
+        assert_raises("statement is closed", function() method(statement, argument) end)
+      end, "prepared")
       assert.equal(before, server.bytes())
       assert(conn:fetch "SELECT 1")
       assert.is_nil(next(server.slots))

@@ -1,4 +1,5 @@
 -- Results of several frames: faults in them, and abandoned ones.
+local paths = require "spec.support.paths"
 local scripted = require "spec.support.scripted"
 local state_of = require "dqlite.util.class".state_of
 
@@ -21,26 +22,14 @@ local function open(answers, opts)
   return scripted.open(answers, opts)
 end
 
-local function iterate(conn, sql, params, opts)
-  local list = {}
-  local ok, err = pcall(function()
-    for row in conn:rows(sql, params or {}, opts) do list[#list + 1] = row end
-  end)
-  if ok then return list end
-  assert.equal("table", type(err), tostring(err))
-  return nil, err
-end
-
-local function method(name)
-  return function(conn, sql, params, opts) return conn[name](conn, sql, params or {}, opts) end
-end
-
 local WHOLE = { "fetch", "fetchall", "fetchcol", "query" } -- they return all rows
-local WAYS = { rows = iterate }
-for _, name in ipairs { "fetch", "fetchall", "fetchcol", "query", "fetchone", "fetchval",
-  "execute" } do
-  WAYS[name] = method(name)
-end
+local WAYS = {}
+paths.each(function(path)
+  if path.prepared or not (path.rows or path.method == "execute") then return end
+  WAYS[path.name] = function(conn, sql, params, opts)
+    return path.run(conn, sql, params or {}, opts)
+  end
+end)
 
 local function works(conn, server)
   server.answers.QUERY_SQL = FINE

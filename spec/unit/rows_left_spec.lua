@@ -2,6 +2,7 @@
 -- next call or by close, up to a limit. There is no limit if the server may be holding the write
 -- lock.
 local dqlite = require "dqlite"
+local paths = require "spec.support.paths"
 local scripted = require "spec.support.scripted"
 local simulated = require "spec.support.simulated"
 local state_of = require "dqlite.util.class".state_of
@@ -215,19 +216,11 @@ end)
 describe("a deadline in the middle of a result", function()
   after_each(simulated.verify)
 
-  local WAYS = {
-    fetch = function(conn) return conn:fetch(ALL) end,
-    fetchone = function(conn) return conn:fetchone(ALL) end,
-    execute = function(conn) return conn:execute(ALL) end,
-    rows = function(conn)
-      local ok, err = pcall(function() for _ in conn:rows(ALL) do end end)
-      return ok or nil, err
-    end,
-    pipeline = function(conn)
-      local results = conn:pipeline { { ALL } }
-      return nil, results[1].error
-    end,
-  }
+  local WAYS = {}
+  paths.each(function(path)
+    if path.prepared or path.many or not path.params then return end
+    WAYS[path.name] = function(conn) return path.run(conn, ALL) end
+  end)
 
   for name, way in pairs(WAYS) do
     for _, times in ipairs { 1, 2, 3 } do -- as text, with PREPARE, by id

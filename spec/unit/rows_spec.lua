@@ -1,4 +1,5 @@
 local null = require "dqlite".null
+local paths = require "spec.support.paths"
 local scripted = require "spec.support.scripted"
 local simulated = require "spec.support.simulated"
 local assert_raises = require "spec.support.raises"
@@ -184,18 +185,16 @@ describe("a call while rows are read", function()
   after_each(simulated.verify)
 
   local CALLS = {
-    execute = function(conn) return conn:execute "DELETE FROM t" end,
-    fetch = function(conn) return conn:fetch "SELECT 1" end,
-    rows = function(conn) return collect(conn:rows "SELECT 1") end,
     prepare = function(conn) return conn:prepare "SELECT 1" end,
-    executemany = function(conn) return conn:executemany("DELETE FROM t", { {} }) end,
-    pipeline = function(conn) return conn:pipeline { { "SELECT 1" } } end,
-    script = function(conn) return conn:script "SELECT 1" end,
     begin = function(conn) return conn:begin() end,
     transaction = function(conn) return conn:transaction(function() return true end) end,
     ping = function(conn) return conn:ping() end,
     features = function(conn) return conn:features() end,
   }
+  paths.each(function(path)
+    local text = path.rows and "SELECT 1" or "DELETE FROM t"
+    CALLS[path.name] = function(conn) return path.run(conn, text) end
+  end)
 
   for name, use in pairs(CALLS) do
     it("is answered, and ends the rows: " .. name, function()

@@ -9,6 +9,7 @@
 -- says that the connection is a session that has opened nothing.
 local dqlite = require "dqlite"
 local hostile = require "spec.faults.hostile.hostile"
+local paths = require "spec.support.paths"
 local scripted = require "spec.support.scripted"
 local sql = require "dqlite.client.statement_info"
 
@@ -43,15 +44,6 @@ local function add(name, call, steps, fields)
   all[#all + 1] = talk
 end
 
--- Reads an iterator to its end; returns its error if it raises one.
-local function iterate(source, ...)
-  local ok, err = pcall(function(...)
-    for _ in source:rows(...) do end -- luacheck: ignore 542
-  end, ...)
-  if ok then return true end
-  return nil, err
-end
-
 -- Returns the result of the last call, or the first failure.
 local function in_turn(conn, ...)
   local answer, err
@@ -77,7 +69,7 @@ for _, name in ipairs { "fetch", "fetchval", "query", "execute" } do
     { { 1, { FRAMES[1], AGAIN }, { FRAMES[2], AGAIN }, { FRAMES[3], AGAIN } } })
 end
 
-add("rows", function(conn) return iterate(conn, SELECT) end,
+add("rows", function(conn) return paths.call(conn, "rows", SELECT) end,
   { { 1, { FRAMES[1], AGAIN }, { FRAMES[2], AGAIN }, { FRAMES[3], AGAIN } } })
 
 add("a bare star", function(conn) return conn:fetch "SELECT * FROM t" end,
@@ -158,7 +150,7 @@ end, { { 1, { stmt(0), AGAIN } }, { 2, { ROW, AGAIN }, { EMPTY, DONE } } })
 add("rows of a statement", function(conn)
   local statement, err = conn:prepare(SELECT)
   if not statement then return nil, err end
-  return iterate(statement)
+  return paths.call(statement, "rows")
 end, { { 1, { stmt(0), AGAIN } }, { 1, { FRAMES[1], AGAIN }, { FRAMES[3], AGAIN } } })
 
 -- ---- many statements ----
