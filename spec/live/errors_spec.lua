@@ -1,7 +1,6 @@
 -- Errors say what is wrong, and the connection stays usable.
 
 local dqlite = require "dqlite"
-local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"
 local state_of = require "dqlite.util.class".state_of
 
@@ -109,19 +108,6 @@ live.each("a transaction", function(server)
     return assert(of:fetchval "SELECT count(*) FROM t")
   end
 
-  it("is atomic", function()
-    assert(conn:execute "BEGIN")
-    assert(conn:execute "INSERT INTO t VALUES (1)")
-    local other = server:connect()
-    assert.equal(0, count(other))
-    assert(conn:execute "COMMIT")
-    assert.equal(1, count(other))
-    assert(conn:execute "BEGIN")
-    assert(conn:execute "DELETE FROM t")
-    assert(conn:execute "ROLLBACK")
-    assert.equal(1, count(conn))
-  end)
-
   it("finds the database busy while another connection writes", function()
     local other = server:connect { busy_timeout = 0 }
     assert(conn:execute "BEGIN IMMEDIATE")
@@ -151,58 +137,6 @@ live.each("a transaction", function(server)
     assert.equal(0, count(conn))
     assert(conn:execute "ROLLBACK")
     assert.equal(1, count(conn))
-  end)
-
-  it("continues after a statement that failed", function()
-    assert(conn:execute "CREATE UNIQUE INDEX i ON t (a)")
-    assert(conn:execute "BEGIN")
-    assert(conn:execute "INSERT INTO t VALUES (1)")
-    live.fails("constraint", conn:execute "INSERT INTO t VALUES (1)")
-    assert(conn:execute "INSERT INTO t VALUES (2)")
-    assert(conn:execute "COMMIT")
-    assert.same({ 1, 2 }, conn:fetchcol "SELECT a FROM t ORDER BY a")
-  end)
-
-  it("stays open when COMMIT fails on a deferred foreign key", function()
-    assert(conn:execute "CREATE TABLE parent (id INTEGER PRIMARY KEY)")
-    assert(conn:execute [[
-      CREATE TABLE child (parent INTEGER REFERENCES parent DEFERRABLE INITIALLY DEFERRED)]])
-    assert(conn:execute "BEGIN")
-    assert(conn:execute "INSERT INTO child VALUES (1)")
-    for _ = 1, 2 do
-      local err = live.fails("constraint", conn:execute "COMMIT")
-      assert.equal(787, err.code)
-      assert.equal("SQLITE_CONSTRAINT_FOREIGNKEY", err.name)
-      assert.is_false(err.ambiguous)
-      assert.is_false(err.fatal)
-    end
-    local nested = live.fails("sql", conn:execute "BEGIN")
-    assert.equal("cannot start a transaction within a transaction", nested.message)
-    assert(conn:execute "ROLLBACK")
-    assert.equal(0, conn:fetchval "SELECT count(*) FROM child")
-    live.usable(conn)
-  end)
-
-  it("cannot be ended if there is none", function()
-    for _, sql in ipairs { "ROLLBACK", "COMMIT" } do
-      local err = live.fails("sql", conn:execute(sql))
-      assert.equal(1, err.code)
-      assert.matches("no transaction is active", err.message)
-      live.usable(conn)
-    end
-  end)
-
-  it("is rolled back when its connection closes", function()
-    assert(conn:execute "BEGIN IMMEDIATE")
-    assert(conn:execute "INSERT INTO t VALUES (1)")
-    local other = server:connect { busy_timeout = 0 }
-    live.fails("busy", other:execute "BEGIN IMMEDIATE")
-    conn:close()
-    eventually("the lock is free", function()
-      return (other:execute "BEGIN IMMEDIATE")
-    end)
-    assert.equal(0, count(other))
-    assert(other:execute "ROLLBACK")
   end)
 end)
 

@@ -1,3 +1,4 @@
+local scripted = require "spec.support.scripted"
 local sql = require "dqlite.client.statement_info"
 
 local examine = sql.examine
@@ -209,13 +210,13 @@ describe("the text of a statement", function()
   end)
 end)
 
-describe("a script", function()
-  local function texts(text)
-    local list = {}
-    for i, known in ipairs(sql.split(text)) do list[i] = known.text end
-    return list
-  end
+local function texts(text)
+  local list = {}
+  for i, known in ipairs(sql.split(text)) do list[i] = known.text end
+  return list
+end
 
+describe("a script", function()
   it("is split where statements end", function()
     assert.same({}, texts "")
     assert.same({}, texts " ;; -- x")
@@ -238,5 +239,77 @@ describe("a script", function()
     local started = os.clock()
     assert.equal(20000, #sql.split(text))
     assert.is_true(os.clock() - started < 10)
+  end)
+end)
+
+describe("a semicolon", function()
+  local TRIGGER = "CREATE TRIGGER g AFTER INSERT ON t "
+
+  -- Each is a single statement, whose semicolons end nothing.
+  local ONE = {
+    "SELECT ';'", "SELECT 'it''s; '", "SELECT ''';'", 'SELECT 1 AS "a;b"', 'SELECT 1 AS "a"";"',
+    "SELECT 1 AS [a;b]", "SELECT 1 AS `a;b`", "SELECT 1 AS `a``;`", "SELECT x'3b', ';'",
+    "SELECT /* ; */ 1", "SELECT 1 -- ;\n + 1", "SELECT /* '; */ 1", "SELECT /* -- ; */ 1",
+    "SELECT 1 -- /* ;\n", "SELECT '/*;' , '*/'", "SELECT '--;'", 'SELECT ";" , \';\'',
+    TRIGGER .. "BEGIN DELETE FROM u; END",
+    TRIGGER .. "BEGIN DELETE FROM u; DELETE FROM v; END",
+    TRIGGER .. "begin delete from u; end",
+    TRIGGER .. "BEGIN SELECT CASE WHEN 1 THEN 2 END; DELETE FROM u; END",
+    TRIGGER .. "BEGIN SELECT CASE 1 WHEN 1 THEN CASE 2 WHEN 2 THEN 3 END END; SELECT 1; END",
+    TRIGGER .. "WHEN (NEW.a > 0) BEGIN SELECT ';END;'; DELETE FROM u; END",
+    TRIGGER .. "BEGIN -- END;\n DELETE FROM u; /* END; */ DELETE FROM v; END",
+    TRIGGER .. "BEGIN UPDATE u SET end_ = 1; SELECT the_end; END",
+    TRIGGER .. 'BEGIN SELECT "END"; DELETE FROM [END]; END',
+    "CREATE TEMP TRIGGER g AFTER INSERT ON t BEGIN DELETE FROM u; END",
+    "CREATE TEMPORARY TRIGGER IF NOT EXISTS g AFTER INSERT ON t BEGIN DELETE FROM u; END",
+    "create/**/trigger g after insert on t begin delete from u; end",
+    "-- a comment;\nCREATE TRIGGER g AFTER INSERT ON t BEGIN DELETE FROM u; END",
+    "CREATE TABLE trigger_ (a DEFAULT ';')",
+  }
+
+  local function bare(text) return texts(text)[1] end
+
+  it("does not end a statement in a literal, a name, a comment or a trigger", function()
+    for _, text in ipairs(ONE) do
+      assert.equal(1, #texts(text), text)
+      assert.equal(1, #texts(text .. "\n;"), text)
+      assert.is_nil(sql.examine(text .. "\n;").problem, text)
+    end
+  end)
+
+  it("ends each statement if another one follows", function()
+    for i, text in ipairs(ONE) do
+      local other = ONE[i % #ONE + 1]
+      assert.same({ bare(text), "SELECT 0", bare(other), bare(text) },
+        texts(table.concat({ text, "SELECT 0", other, text }, "\n;\n") .. "\n;"))
+    end
+  end)
+
+  it("in a script separates the requests", function()
+    local sent, wanted = {}, {}
+    local function answer(frame)
+      return function(request)
+        if request.sql ~= "PRAGMA temp_store" then sent[#sent + 1] = request.sql end
+        return { frame }
+      end
+    end
+    local conn = scripted.open({
+      EXEC_SQL = answer(scripted.result(1, 1)),
+      QUERY_SQL = answer(scripted.rows { columns = { "temp_store" }, { 2 } }), -- in memory
+    }, { statement_cache = 0 })
+    for i, text in ipairs(ONE) do wanted[i] = bare(text) end
+    assert.equal(#ONE, conn:script(table.concat(ONE, "\n;\n")))
+    assert.same(wanted, sent)
+  end)
+
+  it("ends statements that begin like a trigger", function()
+    assert.same({ "CREATE TABLE trigger_ (a)", "BEGIN", "END" },
+      texts "CREATE TABLE trigger_ (a); BEGIN; END")
+    assert.same({ "DROP TRIGGER g", "BEGIN", "DELETE FROM t", "END" },
+      texts "DROP TRIGGER g; BEGIN; DELETE FROM t; END;")
+    assert.same({ "CREATE VIEW v AS SELECT 1", "DELETE FROM trigger", "END" },
+      texts "CREATE VIEW v AS SELECT 1; DELETE FROM trigger; END")
+    assert.same({ "BEGIN", "SELECT CASE 1 WHEN 1 THEN 2 END", "END" },
+      texts "BEGIN; SELECT CASE 1 WHEN 1 THEN 2 END; END")
   end)
 end)

@@ -1,12 +1,36 @@
--- Random transactions on a server that sometimes rolls back. If a transaction reports success, all
--- of its writes are applied, in order; if it reports an error, none is.
+-- Random transactions, and random statements that control them, on a server that sometimes rolls
+-- back.
 local new_random = require "spec.support.random"
 local scripted = require "spec.support.scripted"
 local simulated = require "spec.support.simulated"
+local state_of = require "dqlite.util.class".state_of
+
+local unpack = table.unpack or rawget(_G, "unpack")
 
 local STOP = { scripted.failure(1811, "stop") }
 local BUSY = { scripted.failure(5, "database is locked") }
 
+local ENDS, ENDS_MANY = "DELETE FROM ends", "INSERT OR ROLLBACK INTO ends VALUES (?)"
+
+local function open(version, statement_cache)
+  local conn, server =
+    simulated.open(version, { busy_timeout = 0, statement_cache = statement_cache })
+  server:on("DELETE FROM stops", STOP)
+  server:on("DELETE FROM stops RETURNING a", STOP)
+  server:on("DELETE FROM locked", BUSY)
+  server:roll_back_on(ENDS, STOP)
+  server:roll_back_on(ENDS_MANY, STOP)
+  server:on("SELECT a FROM many", {
+    scripted.rows { columns = { "a" }, { 1 }, more = true },
+    scripted.rows { columns = { "a" }, { 2 } },
+  })
+  return conn, server
+end
+
+-- ---- transactions ----
+
+-- If a transaction reports success, all of its writes are applied, in order; if it reports an
+-- error, none is.
 local Run = {}
 Run.__index = Run
 
@@ -53,8 +77,8 @@ local STEPS = {
   end,
   function(_, conn) conn:execute "DELETE FROM stops" end,
   function(_, conn) conn:execute "DELETE FROM locked" end,
-  function(_, conn) conn:execute "INSERT OR ROLLBACK INTO ends VALUES (1)" end,
-  function(_, conn) conn:executemany("INSERT OR ROLLBACK INTO ends VALUES (?)", { { 1 } }) end,
+  function(_, conn) conn:execute(ENDS) end,
+  function(_, conn) conn:executemany(ENDS_MANY, { { 1 } }) end,
   function(_, conn) conn:pipeline { { "SELECT 1" }, { "DELETE FROM stops" } } end,
   function(_, conn) conn:rows "SELECT a FROM many"() end,
   function(_, conn) conn:fetch "SELECT 1" end,
@@ -87,20 +111,8 @@ function Run:transaction(conn, around, depth)
   return true
 end
 
-local function plan(server)
-  server:on("DELETE FROM stops", STOP)
-  server:on("DELETE FROM locked", BUSY)
-  server:roll_back_on("INSERT OR ROLLBACK INTO ends VALUES (1)", STOP)
-  server:roll_back_on("INSERT OR ROLLBACK INTO ends VALUES (?)", STOP)
-  server:on("SELECT a FROM many", {
-    scripted.rows { columns = { "a" }, { 1 }, more = true },
-    scripted.rows { columns = { "a" }, { 2 } },
-  })
-end
-
 local function run(seed, version)
-  local conn, server = simulated.open(version, { busy_timeout = 0, statement_cache = 3 })
-  plan(server)
+  local conn, server = open(version, 3)
   local self = setmetatable({ random = new_random(seed), count = 0 }, Run)
   local expected, kept = {}, 0
   for _ = 1, 6 do
@@ -123,5 +135,57 @@ describe("any transaction", function()
       -- the spec would prove little if nothing or everything succeeded
       assert.is_true(kept > seeds and kept < 5 * seeds, kept)
     end)
+  end
+end)
+
+-- ---- statements ----
+
+-- A method of a connection, and its arguments.
+local CALLS = {
+  { "execute", "BEGIN" },
+  { "execute", "BEGIN IMMEDIATE" },
+  { "execute", "COMMIT" },
+  { "execute", "ROLLBACK" },
+  { "execute", "SAVEPOINT a" },
+  { "execute", "RELEASE a" },
+  { "execute", "ROLLBACK TO a" },
+  { "execute", "DELETE FROM t" },
+  { "execute", "DELETE FROM stops" },
+  { "execute", ENDS },
+  { "execute", "DELETE FROM locked" },
+  { "fetch", "DELETE FROM t RETURNING a" },
+  { "fetch", "DELETE FROM stops RETURNING a" },
+  { "executemany", "INSERT INTO t VALUES (?)", { { 1 }, { 2 } } },
+  { "executemany", ENDS_MANY, { { 1 }, { 2 } } },
+  { "script", "SAVEPOINT b; DELETE FROM t; RELEASE b" },
+  { "script", "BEGIN; DELETE FROM stops; COMMIT" },
+  { "pipeline", { { "DELETE FROM t" }, { ENDS }, { "SELECT 1" } } },
+  { "transaction", function(conn)
+    conn:execute "DELETE FROM t"
+    conn:execute(ENDS)
+    conn:fetch "DELETE FROM t RETURNING a"
+  end },
+  { "transaction", function(conn) conn:execute "DELETE FROM t" end },
+}
+
+describe("any sequence of statements", function()
+  after_each(simulated.verify)
+
+  for _, version in ipairs { "1.11.1", "1.18.6" } do
+    it("leads neither to a transaction that does not exist nor to a forgotten one, on " .. version,
+      function()
+        for seed = 1, 60 do
+          local random, conn, server = new_random(seed), open(version)
+          for step = 1, 30 do
+            local call = random:pick(CALLS)
+            conn[call[1]](conn, unpack(call, 2))
+            local where = ("seed %d, step %d"):format(seed, step)
+            local _, is_surely_open = state_of(conn).core:transaction()
+            assert(conn:is_open(), where)
+            assert(server.in_transaction or not is_surely_open, where)
+            assert(conn:in_transaction() or not server.in_transaction, where)
+          end
+        end
+      end)
   end
 end)
