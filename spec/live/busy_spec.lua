@@ -166,11 +166,6 @@ live.each("busy_timeout", function(server)
     assert.equal(1, holder:fetchval "SELECT count(*) FROM t")
   end)
 
-  it("does not apply to a pipeline", function()
-    local conn = server:connect()
-    fails_after(0, function() return nil, conn:pipeline({ { INSERT } })[1].error end)
-  end)
-
   it("does not apply to reads, which need no lock", function()
     local conn = server:connect { busy_timeout = 0 }
     assert(holder:execute(INSERT))

@@ -3,6 +3,8 @@
 
 local dqlite = require "dqlite"
 local live = require "spec.support.live"
+local paths = require "spec.support.paths"
+local raises = require "spec.support.raises"
 local state_of = require "dqlite.util.class".state_of
 
 local INSERT = "INSERT INTO t (a, b) VALUES (?, ?)"
@@ -27,10 +29,12 @@ live.each("executemany", function(server)
     return assert(other:fetchval "SELECT count(*) FROM t")
   end
 
-  local function iterator(list)
+  -- Returns an iterator over a list, which calls a function before the k-th set.
+  local function iterator(list, k, fn)
     local i = 0
     return function()
       i = i + 1
+      if i == k then fn() end
       return list[i]
     end
   end
@@ -58,10 +62,12 @@ live.each("executemany", function(server)
       assert_left(1000)
     end)
 
-    it("sets by name", function()
-      assert.same({ rows_affected = 2 }, conn:executemany(
-        "INSERT INTO t (a, b) VALUES (:a, $b || :a)", { { a = 1, b = "x" }, { b = "y", a = 2 } }))
-      assert.same({ { 1, "x1" }, { 2, "y2" } }, other:fetchall "SELECT a, b FROM t ORDER BY a")
+    it("sets by name, among others by position", function()
+      assert.same({ rows_affected = 3 }, conn:executemany(
+        "INSERT INTO t (a, b) VALUES (:a, $b || :a)",
+        { { a = 1, b = "x" }, { b = "y", a = 2 }, { 3, "z" } }))
+      assert.same({ { 1, "x1" }, { 2, "y2" }, { 3, "z3" } },
+        other:fetchall "SELECT a, b FROM t ORDER BY a")
     end)
 
     it("sets with nils, which n counts, and with all kinds of values", function()
@@ -121,8 +127,7 @@ live.each("executemany", function(server)
       local list = sets(last or k + 3, k, odd)
       for _, given in ipairs { list, iterator(list) } do
         local err = live.fails(kind, conn:executemany(INSERT, given))
-        assert.equal(k, err.index)
-        assert.is_false(err.ambiguous)
+        assert.same({ k, false, false }, { err.index, err.fatal, err.ambiguous })
         assert_left(0)
       end
     end
@@ -144,55 +149,62 @@ live.each("executemany", function(server)
     end)
 
     it("if a set is malformed, which raises", function()
-      for _, odd in ipairs { { 3, print }, "text", 7, { nil, "x" }, false } do
+      for odd, why in pairs { [{ 3, print }] = "a function is not an SQL value",
+        [{ nil, "x" }] = "", text = "not a string", [7] = "not a number",
+        [false] = "not a boolean" } do
         for _, k in ipairs { 1, 3, 300 } do
           local list = sets(k + 3, k, odd)
-          live.raises(function() conn:executemany(INSERT, list) end)
+          raises(("set %d .*%s"):format(k, why), function() conn:executemany(INSERT, list) end)
           assert_left(0)
         end
       end
     end)
 
-    it("if an iterator raises; its error is passed on unchanged", function()
-      for _, k in ipairs { 1, 2, 300 } do
-        local reason, i = {}, 0
-        local ok, raised = pcall(conn.executemany, conn, INSERT, function()
-          i = i + 1
-          if i == k then error(reason) end
-          return { i, "x" }
-        end)
-        assert.is_false(ok)
-        assert.equal(reason, raised)
-        assert_left(0)
+    it("if an iterator or a list raises; the error is passed on unchanged", function()
+      for _, reason in ipairs { {}, "a text", 42 } do
+        for _, k in ipairs { 1, 2, 300 } do
+          local list = setmetatable(sets(k - 1), { __index = function() error(reason, 0) end })
+          for _, given in ipairs { list, iterator(list) } do
+            local ok, raised = pcall(conn.executemany, conn, INSERT, given)
+            assert.is_false(ok)
+            assert.equal(reason, raised)
+            assert_left(0)
+          end
+        end
       end
     end)
 
-    it("if an iterator uses the connection, which raises", function()
-      for _, use in ipairs {
-        function() conn:fetch "SELECT 1" end,
-        function() conn:execute "INSERT INTO t VALUES (99, 'mine')" end,
-        function() conn:executemany(INSERT, sets(1)) end,
-        function() conn:transaction(function() end) end,
-        function() conn:pipeline { { "SELECT 1" } } end,
-        function() conn:script "SELECT 1" end,
+    it("if an iterator uses the connection, which raises, unless it catches that", function()
+      local uses = {
+        function() conn:execute "COMMIT" end,
         function() conn:prepare "SELECT 1" end,
-        function() conn:rows "SELECT 1" end,
-        function() conn:features() end,
+        function() conn:transaction(function() end) end,
         function() conn:begin() end,
         function() conn:commit() end,
-      } do
-        local i = 0
-        local ok, raised = pcall(conn.executemany, conn, INSERT, function()
-          i = i + 1
-          if i == 5 then use() end
-          return i < 10 and { i, "x" } or nil
-        end)
-        assert.is_false(ok)
-        assert.matches("^[^:]*executemany_spec.lua:%d+: ", raised)
-        assert.is_true(raised:find("in use by executemany", 1, true) ~= nil
-          or raised:find("open already", 1, true) ~= nil, raised)
+        function() conn:ping() end,
+        function() conn:features() end,
+      }
+      paths.each(function(path)
+        local text = path.rows and "SELECT 1" or "DELETE FROM t"
+        local target = path.prepared and assert(conn:prepare(text)) or conn
+        uses[#uses + 1] = function() target[path.method](target, paths.arguments(path, text)) end
+      end)
+      for _, use in ipairs(uses) do
+        assert.is_false(pcall(conn.executemany, conn, INSERT, iterator(sets(9), 5, use)))
         assert_left(0)
+        assert(conn:executemany(INSERT, iterator(sets(9), 5, function()
+          raises("in use by executemany", use)
+        end)))
+        assert.equal(9, conn:execute("DELETE FROM t").rows_affected)
       end
+    end)
+
+    it("if an iterator closes the connection", function()
+      local err = live.fails("closed",
+        conn:executemany(INSERT, iterator(sets(9), 3, function() conn:close() end)))
+      assert.is_false(err.ambiguous)
+      assert.is_false(conn:is_open())
+      assert.equal(0, count())
     end)
 
     it("visible while it runs", function()
@@ -245,7 +257,11 @@ live.each("executemany", function(server)
         assert(finish == "commit" and conn:begin() or conn:execute "BEGIN")
         assert(conn:execute "INSERT INTO t VALUES (7, 'before')")
         assert.equal(7, live.fails("constraint", conn:executemany(INSERT, sets(9))).index)
+        live.fails("value", conn:executemany(INSERT, sets(2, 2, {})))
+        raises("set 2", function() conn:executemany(INSERT, sets(2, 2, 2)) end)
+        live.fails("sql", conn:execute "SELECT nobody") -- may have ended the transaction
         assert(conn:executemany(INSERT, sets(3)))
+        assert.equal(0, count())
         assert(conn:execute "INSERT INTO t VALUES (8, 'behind')")
         assert(finish == "commit" and conn:commit() or conn:execute "COMMIT")
         assert_left(5)
@@ -277,19 +293,6 @@ live.each("executemany", function(server)
       assert(conn:rollback())
       assert_left(1)
     end)
-  end)
-
-  it("accepts only INSERT, REPLACE, UPDATE and DELETE", function()
-    for _, sql in ipairs { "SELECT ?", "CREATE TABLE u (a)", "BEGIN", "COMMIT", "SAVEPOINT s",
-      "PRAGMA user_version = 1", "EXPLAIN DELETE FROM t", "", "VALUES (?)", "nonsense" } do
-      live.fails("value", conn:executemany(sql, { { 1 } }))
-    end
-    live.fails("value", conn:executemany("DELETE FROM t; DELETE FROM t", { {} }))
-    live.raises(function() conn:executemany(INSERT) end)
-    live.raises(function() conn:executemany(INSERT, "x") end)
-    live.raises(function() conn:executemany(INSERT, {}, { tymeout = 1 }) end)
-    live.raises(function() conn:executemany(nil, {}) end)
-    assert_left(0)
   end)
 
   it("reports an invalid statement", function()

@@ -76,11 +76,6 @@ live.each("pipeline", function(server)
     live.raises(function() conn:pipeline({}, { tymeout = 1 }) end)
   end)
 
-  it("returns no results if there are no statements", function()
-    assert.same({}, conn:pipeline {})
-    live.usable(conn)
-  end)
-
   it("continues after a failure, which is marked in its place", function()
     local results = assert(conn:pipeline {
       { INSERT, 1 }, { INSERT, 1 }, { "SELECT nobody" }, { "SELECT max(a) AS a FROM t" },
@@ -153,53 +148,6 @@ live.each("pipeline", function(server)
         end
       end
     end
-  end)
-
-  describe("sends nothing", function()
-    local function refused(kind, index, entry)
-      local list = { { INSERT, 1 }, { INSERT, 2 } }
-      table.insert(list, index, entry)
-      local err = live.fails(kind, conn:pipeline(list))
-      assert.equal(index, err.index)
-      assert.same({}, left())
-      live.usable(conn)
-      return err
-    end
-
-    it("if it contains transaction control", function()
-      for _, sql in ipairs { "BEGIN", "COMMIT", "end", "ROLLBACK", "SAVEPOINT a", "RELEASE a",
-        "ROLLBACK TO a", "/* */ begin immediate" } do
-        refused("value", 1, { sql })
-        refused("value", 3, { sql })
-      end
-    end)
-
-    it("if a statement is one that no server may get, or several", function()
-      refused("unsupported", 2, { "PRAGMA journal_mode = DELETE" })
-      refused("unsupported", 3, { "ATTACH 'x' AS x" })
-      refused("value", 2, { "" })
-      refused("value", 2, { "SELECT 1; SELECT 2" })
-      refused("value", 2, { "SELECT '\0'" })
-    end)
-
-    it("if parameters do not match", function()
-      assert.matches("1 parameter", refused("value", 2, { INSERT }).message)
-      refused("value", 2, { INSERT, 1, 2 })
-      refused("value", 2, { INSERT, 1, nil, n = 2 })
-      refused("value", 3, { INSERT, "a\0b" })
-      refused("value", 3, { "SELECT :a", { b = 1 } })
-    end)
-
-    it("if an entry is malformed, which raises", function()
-      for _, entry in ipairs { "SELECT 1", 1, {}, { 1 }, { INSERT, print }, { INSERT, {} , {} },
-        { INSERT, { nil, 1 } } } do
-        live.raises(function() conn:pipeline { { INSERT, 1 }, entry } end)
-        assert.same({}, left())
-      end
-      live.raises(function() conn:pipeline "SELECT 1" end)
-      live.raises(function() conn:pipeline() end)
-      live.usable(conn)
-    end)
   end)
 
   describe("in a transaction", function()
@@ -290,8 +238,9 @@ live.each("pipeline", function(server)
       return conn:pipeline { { INSERT, 1 }, { "SELECT 1 AS one" }, { INSERT, 2 } }
     end)
     assert.is_true(seconds < 3, seconds .. " seconds")
-    assert.equal("busy", results[1].error.kind)
-    assert.is_true(results[1].error.retryable)
+    local err = results[1].error
+    assert.same({ "busy", 5, false, true, false },
+      { err.kind, err.code, err.fatal, err.retryable, err.ambiguous })
     assert.same({ { one = 1 } }, results[2])
     assert.equal("busy", results[3].error.kind)
     assert(other:execute "ROLLBACK")

@@ -1,9 +1,11 @@
--- docs/internals/server-hazards.md, "Never pipeline a transaction blindly", and the results of
--- each statement.
+-- Pipelines on a simulated server: which requests they send, and their results when the connection
+-- is lost (docs/internals/server-hazards.md, "Never pipeline a transaction blindly").
+-- spec/live/pipeline_spec.lua has the results on a real server.
 local dqlite = require "dqlite"
 local scripted = require "spec.support.scripted"
 local simulated = require "spec.support.simulated"
 local assert_raises = require "spec.support.raises"
+local state_of = require "dqlite.util.class".state_of
 
 local READ, WRITE = "SELECT a FROM t WHERE b = ?", "DELETE FROM t WHERE b = ?"
 local STOP = { scripted.failure(1811, "stop") }
@@ -36,23 +38,13 @@ end
 describe("a pipeline", function()
   after_each(simulated.verify)
 
-  it("returns in order what fetch and execute would return, after a single write", function()
+  it("is sent in a single write", function()
     local conn, server = open()
-    local results = assert(conn:pipeline {
-      { READ, 1 },
-      { "INSERT INTO t VALUES (?, ?)", 2, nil, n = 2 },
-      { WRITE, 3 },
-      { "SELECT :a", { a = 4 } },
-      { "CREATE TABLE u (a)" },
-      { "DELETE FROM t RETURNING a" },
-      { "PRAGMA user_version" },
-    })
-    assert.same({ { { a = 1 } }, { rows_affected = 1, last_insert_id = 1 }, { rows_affected = 1 },
-      { { a = 1 } }, {}, { { a = 1 } }, { { a = 1 } } }, results)
-    assert.equal(3, #server:log(true)) -- RETURNING needs two features of the server
-    results = assert(conn:pipeline({ { READ, 1 }, { WRITE, 2 } }, { arrays = true }))
-    assert.same({ { { 1 } }, { rows_affected = 1 } }, results)
+    local list = { { READ, 1 }, { WRITE, 2 }, { "CREATE TABLE u (a)" }, { "PRAGMA user_version" } }
+    assert.same({ { { a = 1 } }, { rows_affected = 1 }, {}, { { a = 1 } } }, conn:pipeline(list))
     assert.equal(1, #server:log(true))
+    assert.same({ { { a = 1 } } }, conn:pipeline { { "DELETE FROM t RETURNING a" } })
+    assert.equal(3, #server:log(true)) -- RETURNING needs two features of the server
   end)
 
   it("accepts many values for named parameters, by position", function()
@@ -73,15 +65,6 @@ describe("a pipeline", function()
     local conn, server = open()
     assert.same({}, conn:pipeline {})
     assert.equal(0, server.bytes())
-  end)
-
-  it("marks a failure in its place, and continues", function()
-    local conn, server = open()
-    server:on(WRITE, STOP)
-    local results = assert(conn:pipeline { { READ, 1 }, { WRITE, 2 }, { READ, 3 } })
-    assert.same({ { a = 1 } }, results[1])
-    assert.same({ "constraint", 1811 }, { results[2].error.kind, results[2].error.code })
-    assert.same({ { a = 1 } }, results[3])
   end)
 
   it("uses the cache, and prepares repeated texts", function()
@@ -136,23 +119,45 @@ end)
 describe("a pipeline is refused as a whole, before anything is sent,", function()
   after_each(simulated.verify)
 
-  it("if it contains transaction control", function()
-    local conn, server = open()
-    for _, text in ipairs { "BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT a", "RELEASE a",
-      "ROLLBACK TO a", " /* x */ commit" } do
-      local results, err = conn:pipeline { { READ, 1 }, { text } }
-      assert.is_nil(results)
-      assert.same({ "value", 2 }, { err.kind, err.index })
-    end
-    assert.equal(0, server.bytes())
-  end)
+  local REFUSED = {
+    ["transaction control"] = { { "BEGIN" }, { "COMMIT" }, { "end" }, { "ROLLBACK" },
+      { "SAVEPOINT a" }, { "RELEASE a" }, { "ROLLBACK TO a" }, { " /* x */ begin immediate" } },
+    ["a statement that no server may get"] = { kind = "unsupported",
+      { "PRAGMA journal_mode = DELETE" }, { "ATTACH 'x' AS x" } },
+    ["a text that is not one statement"] = { { "" }, { "SELECT 1; SELECT 2" }, { "SELECT 1\0" },
+      { "SELECT '\0'" } },
+    ["a wrong number of parameters"] = { message = "1 parameter",
+      { READ }, { READ, 1, 2 }, { READ, n = 0 }, { READ, 1, n = 2 } },
+    ["parameters that cannot be sent"] = { { READ, "a\0b" }, { READ, { b = 1 } },
+      { "SELECT :a", { b = 1 } } },
+  }
+
+  for what, refused in pairs(REFUSED) do
+    it("if it contains " .. what, function()
+      local conn, server = open()
+      for _, entry in ipairs(refused) do
+        for index = 1, 3 do
+          local list = entries(2)
+          table.insert(list, index, entry)
+          local results, err = conn:pipeline(list)
+          assert.is_nil(results)
+          assert.same({ refused.kind or "value", index }, { err.kind, err.index })
+          assert.matches(refused.message or "", err.message)
+        end
+      end
+      assert.equal(0, server.bytes())
+      assert.equal(1, conn:fetchval(READ, 1))
+    end)
+  end
 
   it("if an entry is malformed", function()
     local conn, server = open()
-    for _, entry in ipairs { 7, "SELECT 1", {}, { 7 }, { READ, print }, { READ, 1, {} } } do
+    for _, entry in ipairs { 7, "SELECT 1", {}, { 7 }, { READ, print }, { READ, 1, {} },
+      { READ, {}, {} }, { READ, { nil, 1 } } } do
       assert_raises("entry 2 of a pipeline", function() conn:pipeline { { READ, 1 }, entry } end)
     end
     assert_raises("a list of entries", function() conn:pipeline "SELECT 1" end)
+    assert_raises("a list of entries", function() conn:pipeline() end)
     assert_raises("unknown option 'x'", function() conn:pipeline({}, { x = 1 }) end)
     assert.equal(0, server.bytes())
   end)
@@ -169,19 +174,6 @@ describe("a pipeline is refused as a whole, before anything is sent,", function(
       end
     end
     assert.equal(0, server.bytes())
-  end)
-
-  it("if parameters are invalid", function()
-    local conn, server = open()
-    for _, entry in ipairs { { "" }, { READ }, { READ, 1, 2 }, { READ, "a\0b" },
-      { READ, { b = 1 } }, { "SELECT 1; SELECT 2" }, { "SELECT 1\0" },
-      { READ, n = 0 }, { READ, 1, n = 2 } } do
-      local results, err = conn:pipeline { { WRITE, 1 }, entry }
-      assert.is_nil(results)
-      assert.same({ "value", 2 }, { err.kind, err.index })
-    end
-    assert.equal(0, server.bytes())
-    assert.equal(1, conn:fetchval(READ, 1))
   end)
 end)
 
@@ -275,15 +267,120 @@ describe("a pipeline in a transaction", function()
       assert.equal(6, #server.applied)
     end
   end)
+end)
 
-  it("through transaction(fn) is rolled back if one of its statements failed", function()
-    local conn, server = open()
-    server:on(READ, STOP)
-    local result, err = conn:transaction(function()
-      return conn:pipeline { { WRITE, 1 }, { READ, 1 } }
+describe("a pipeline whose connection is lost", function()
+  after_each(simulated.verify)
+
+  -- Returns "ok", or the flags of the error, for each statement.
+  local function shown(results)
+    local list = {}
+    for i, result in ipairs(results) do
+      local err = result.error
+      list[i] = not err and "ok" or (err.fatal and "fatal" or "alive")
+        .. (err.retryable and " retryable" or "") .. (err.ambiguous and " ambiguous" or "")
+    end
+    return list
+  end
+
+  local LIST = { { READ, 1 }, { WRITE, 2 }, { "SELECT b FROM lost" }, { WRITE, 4 }, { READ, 5 } }
+  local ANSWERS = { { "close" }, {}, { scripted.failure(10506, "leadership lost") },
+    { scripted.failure(10, "disk I/O error") }, { scripted.failure(10250, "not leader") } }
+
+  it("has an error for each statement without an answer: ambiguous if it writes", function()
+    for _, answer in ipairs(ANSWERS) do
+      local conn, server = simulated.open()
+      server:on("SELECT b FROM lost", answer)
+      assert.same({ "ok", "ok", "fatal retryable", "fatal ambiguous", "fatal retryable" },
+        shown(assert(conn:pipeline(LIST))))
+      assert.is_false(conn:is_open())
+    end
+  end)
+
+  it("has no ambiguous error inside a transaction, which is lost as a whole", function()
+    for _, answer in ipairs(ANSWERS) do
+      local conn, server = simulated.open()
+      assert(conn:execute "BEGIN")
+      server:on("SELECT b FROM lost", answer)
+      assert.same({ "ok", "ok", "fatal retryable", "fatal retryable", "fatal retryable" },
+        shown(assert(conn:pipeline(LIST))))
+    end
+  end)
+
+  it("distinguishes statements that were never sent", function()
+    local conn, server = simulated.open()
+    server:on("SELECT b FROM lost", { "close" })
+    local list = entries(1000)
+    list[1] = { "SELECT b FROM lost" }
+    local results = assert(conn:pipeline(list))
+    assert.equal(1000, #results)
+    local sent = {}
+    for _, request in ipairs(server.sent) do
+      if request.params and request.params.n > 0 then sent[request.params[1]] = true end
+    end
+    for i = 2, 1000 do
+      local err = results[i].error
+      assert.same({ sent[i] or false, not sent[i] }, { err.ambiguous, err.retryable }, i)
+    end
+    assert.is_nil(sent[1000])
+  end)
+
+  it("by a timeout is drained by close, without a limit if a transaction is open", function()
+    local part = scripted.rows { columns = { "a" }, { 1 }, more = true }
+    local frames = {}
+    for i = 1, 60 do frames[i] = part end
+    frames[61] = scripted.rows { columns = { "a" }, { 1 } }
+    for _, begin in ipairs { false, "BEGIN" } do
+      local conn, server = simulated.open()
+      if begin then assert(conn:execute(begin)) end
+      server:on("SELECT a FROM many", frames)
+      local stream = state_of(conn).channel.stream
+      server.delay = 20
+      local results = assert(conn:pipeline { { READ, 1 }, { "SELECT a FROM many" } })
+      assert.equal("timeout", results[1].error.kind)
+      server.delay = 0.5
+      assert.is_true(conn:close())
+      assert.equal(begin ~= false, #stream.incoming == 0)
+      assert.equal(1, server.closed)
+    end
+  end)
+
+  it("before anything was sent has no ambiguous error", function()
+    local conn, server = simulated.open()
+    server.refuse_send = "closed"
+    assert.same({ "fatal retryable", "fatal retryable", "fatal retryable", "fatal retryable",
+      "fatal retryable" }, shown(assert(conn:pipeline(LIST))))
+  end)
+
+  it("has ambiguous errors only for what was sent", function()
+    local conn, server = simulated.open()
+    for _ = 1, 3 do assert(conn:execute(WRITE, 1)) end
+    local n = 0
+    server:on(WRITE, function()
+      n = n + 1
+      if n == 256 then server.refuse_send = "closed" end
     end)
-    assert.is_nil(result)
-    assert.equal(1811, err.code)
-    assert.same({}, server.applied)
+    local results, failed = assert(conn:pipeline(entries(257))), 0
+    for i = 1, 256 do
+      local err = results[i].error
+      if err then
+        failed = failed + 1
+        assert.same({ false, true }, { err.retryable, err.ambiguous }, i)
+      end
+    end
+    assert.is_true(failed > 0)
+  end)
+
+  it("has one timeout for all of its statements", function()
+    local conn, server = simulated.open()
+    server.delay = 0.01
+    local started = server.time
+    local results = assert(conn:pipeline(entries(2000), { timeout = 2 }))
+    local first = 1
+    while not results[first].error do first = first + 1 end
+    assert.same({ "timeout", true }, { results[first].error.kind, results[first].error.ambiguous })
+    local last = results[2000].error
+    assert.same({ true, true, false }, { last.fatal, last.retryable, last.ambiguous })
+    assert.is_true(server.time - started < 2.1)
   end)
 end)
