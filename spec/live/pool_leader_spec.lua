@@ -59,7 +59,7 @@ describe("a pool on a cluster", function()
       conn:release()
     end)
 
-  it("closes idle connections to a former leader when one comes back, and others after their use", function()
+  it("closes idle connections to a former leader at once, and others after their use", function()
     open { min_size = 4, max_size = 4 }
     local used, first = assert(pool:acquire()), assert(pool:acquire())
     local before = used.address

@@ -320,6 +320,9 @@ local TOO_OLD = { kind = "unsupported",
   message = "RETURNING cannot be used in a pipeline outside of a transaction: this server is older"
     .. " than 1.15" }
 
+local RISKY = "; it may have been the reason, as the node is not guarded, so a pool repeats it only"
+  .. " with `idempotent = true`"
+
 -- Returns the expected result of a way.
 local function expect(way, outcome)
   local err, call, place = outcome.err, way.call, way.place
@@ -336,14 +339,17 @@ local function expect(way, outcome)
   -- a limit also undoes the writes, except in a pipeline
   local may_stay = err.applied == "maybe" or err.kind == "policy" and call.name == "pipeline"
   local ambiguous = may_stay and outcome.writes and not inside or false
-  local retryable = err.applied ~= nil and not ambiguous
+  -- rows of RETURNING cannot be checked for values that stop a node
+  local is_risky = returns and inside and place.pooled and err.kind == "closed"
+    and err.applied == "maybe"
+  local retryable = err.applied ~= nil and not (ambiguous or is_risky)
   local waits = err.kind == "busy" and not inside and not call.no_wait
   local repeats = place.repeats and retryable and err.fatal
   if (waits or repeats) and not outcome.lasts then return answer end
   return nil, {
     kind = err.kind,
     code = err.code,
-    message = err.message,
+    message = err.message .. (is_risky and RISKY or ""),
     fatal = err.fatal or false,
     retryable = retryable,
     ambiguous = ambiguous,
