@@ -29,7 +29,8 @@ done
 
 # The address in the rockspecs may not have this tag yet, so its commit is taken from here.
 url=$(sed -n 's/^  url = "git+\(.*\)",/\1/p' lua-dqlite-scm-1.rockspec)
-export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0="url.file://$PWD.insteadOf" GIT_CONFIG_VALUE_0=$url
+export GIT_CONFIG_COUNT=2 GIT_CONFIG_KEY_0="url.file://$PWD.insteadOf" GIT_CONFIG_VALUE_0=$url \
+  GIT_CONFIG_KEY_1=advice.detachedHead GIT_CONFIG_VALUE_1=false
 cd "$dir"
 for rockspec in *.rockspec; do luarocks pack "$rockspec"; done
 luarocks-admin make-manifest .
@@ -37,7 +38,9 @@ luarocks-admin make-manifest .
 
 cat <<END
 
-Made in $dir. To publish it:
+Made in $dir. To install the client from there (docs/installing.md has more):
+  luarocks --lua-version=5.4 install --only-server=$dir --deps-mode none lua-dqlite
+To publish it:
   1. git push $url $tag
   2. Upload lua-dqlite-$version.tar.gz there, with the section of CHANGELOG.md.
   3. luarocks upload lua-dqlite-$version-1.rockspec, then the two others.

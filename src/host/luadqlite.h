@@ -7,8 +7,9 @@
  *     luadqlite_preload(L);
  *     if (luaL_dostring(L, "local dqlite = require 'dqlite' ...")) ...
  *
- * Link libluadqlite.a before Lua. Programs that call luadqlite_preload_node also
- * link libdqlite after it:
+ * After `make install`, pkg-config has the flags: lua5.4-dqlite, and
+ * lua5.4-dqlite-node for programs that call luadqlite_preload_node. In the build
+ * directory, link libluadqlite.a before Lua, and libdqlite after it:
  *
  *     cc app.c -lluadqlite -llua5.4 -lm
  *     cc app.c -lluadqlite -ldqlite -lsqlite3 -luv -ldl -llua5.4 -lm   (with a node)
