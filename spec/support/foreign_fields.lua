@@ -21,7 +21,6 @@ local EXCEPTIONS = {
   { "lua/dqlite/pool/", "pool", "the parts of a pool keep their state in it" },
   { "lua/dqlite/pool/", "pool.slots", "the parts of a pool share its slots" },
   { "lua/dqlite/pool/", "slot", "likewise" },
-  { "lua/dqlite/pool/", "conn.lease.slot", "likewise" },
   { "lua/dqlite/pool/", "conn.lease", "the lease is the pool's" },
   { "lua/dqlite/pool/", "conn", "likewise" },
   { "lua/dqlite/pool/", "pool.counters", "counters" },

@@ -72,7 +72,7 @@ local function text_of(conn, stmt)
 end
 
 -- Returns what errors.from_failure and errors.lost need to know about a statement.
-local function about(conn, stmt)
+local function about(conn, stmt, is_risky)
   local info = stmt and request.info(conn, stmt)
   return {
     address = conn.address,
@@ -80,6 +80,7 @@ local function about(conn, stmt)
     write = conn.core:in_doubt(),
     one_statement = true, -- never two in one text
     pragma = info and info.kind == "pragma",
+    is_risky = is_risky,
   }
 end
 
@@ -327,15 +328,15 @@ end
 
 -- Returns the error of a statement whose answer will not come.
 local function lose(conn, kind, reason, stmt)
-  local channel, facts = conn.channel, about(conn, stmt)
+  local channel, is_risky = conn.channel, false
   local is_ours = not channel.stream or channel.silent or conn.core:is_unsent()
   if stmt and kind == "closed" and not is_ours then
     request.suspect(conn, stmt)
     -- the values that a write returns cannot be checked without writing
     local info = request.info(conn, stmt)
-    facts.is_risky = conn.lease and info and info.returning and not conn.core:guard()
+    is_risky = conn.lease and info and info.returning and not conn.core:guard()
   end
-  return channel:fail(kind, reason, facts)
+  return channel:fail(kind, reason, about(conn, stmt, is_risky))
 end
 
 decide[LOST] = function(conn, _, kind, reason, stmt)

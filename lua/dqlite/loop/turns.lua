@@ -10,7 +10,7 @@ local core = require "dqlite.core"
 local coroutines = require "dqlite.util.coroutine"
 local parking = require "dqlite.loop.parking"
 
-local math, ipairs = math, ipairs
+local coroutine, math, ipairs, rawget = coroutine, math, ipairs, rawget
 
 -- nginx replaces these functions by its own, which do not work in init_worker.
 local function original(name)
