@@ -128,15 +128,15 @@ end
 
 -- ---- the result ----
 
-local passed, failed = 0, 0
+local kept = {} -- for each promise: has it always held?
 
-local function check(holds, what)
-  passed, failed = passed + (holds and 1 or 0), failed + (holds and 0 or 1)
-  if not holds then print("FAIL  " .. what) end
+local function check(holds, promise, detail)
+  kept[promise] = holds and kept[promise] ~= false or false
+  if not holds then print(("FAIL  %s: %s"):format(promise, detail or "")) end
 end
 
 for _, worker in ipairs(workers) do
-  check(worker:is_running(), "a worker has ended: " .. select(2, worker:output()))
+  check(worker:is_running(), "no worker ends", (select(2, worker:output())))
   worker:kill()
 end
 local stored, added, counts = {}, {}, {}
@@ -145,23 +145,27 @@ local counter = assert(pool:transaction(function(conn)
   return conn:fetchone "SELECT n, (SELECT count(*) FROM increments) AS increments FROM counter"
 end))
 check(counter.n == counter.increments,
-  ("the counter is %d after %d increments"):format(counter.n, counter.increments))
+  "the counter has all increments", ("%d of %d"):format(counter.n, counter.increments))
 for _, worker in ipairs(all) do
   for word, id in worker:output():gmatch "(%a+) ?(%S*)\n" do
     counts[word] = (counts[word] or 0) + 1
-    if word == "incremented" then check(stored[id], "an increment is missing: " .. id) end
-    if word == "lost" then check(not stored[id], "a lost lock has written: " .. id) end
-    if word == "alive" or word == "early" then check(word == "alive", "ended early: " .. id) end
+    if word == "incremented" then check(stored[id], "increments stay", id) end
+    if word == "lost" then check(not stored[id], "a lost lock writes nothing", id) end
+    if word == "alive" or word == "early" then check(word == "alive", "no key ends early", id) end
     if word == "added" then
-      check(not added[id], "added twice: " .. id)
+      check(not added[id], "a key is added once", id)
       added[id] = true
     end
   end
 end
-check(counts.incremented and counts.added and counts.alive, "the workers have done nothing")
+check(counts.incremented and counts.added and counts.alive, "the workers do their work")
 for word, count in pairs(counts) do io.write(count, " ", word, ", ") end
 print(faults .. " faults")
 pool:close()
 cluster.stop_all()
+local passed, failed = 0, 0
+for _, held in pairs(kept) do
+  if held then passed = passed + 1 else failed = failed + 1 end
+end
 print(("%d passed, %d failed"):format(passed, failed))
 os.exit(failed == 0 and 0 or 1)
