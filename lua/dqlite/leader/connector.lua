@@ -5,6 +5,7 @@
 local channels = require "dqlite.protocol.channel"
 local cleanup = require "dqlite.util.cleanup"
 local core = require "dqlite.core"
+local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local handshake = require "dqlite.protocol.handshake"
 local loops = require "dqlite.loop"
@@ -12,11 +13,12 @@ local probes = require "dqlite.leader.probe"
 local routes = require "dqlite.protocol.routes"
 local searches = require "dqlite.leader.search"
 
-local math, pairs, setmetatable = math, pairs, setmetatable
+local math, error, pairs, setmetatable = math, error, pairs, setmetatable
 
 local connector = {}
 
 local PAUSE = 0.02 -- seconds until the next search, if the leader could not be reached
+local PATIENCE = 1 -- seconds for which callers wait for the dial of another one, which may be gone
 
 local FINAL = { sql = true, value = true, policy = true, protocol = true }
 
@@ -77,6 +79,43 @@ local function is_alone(cluster, settings)
     or settings.translate and routes.find(settings, other) == routes.find(settings, lone))
 end
 
+local first_dials = setmetatable({}, { __mode = "k" }) -- cluster -> the conds of those who wait
+
+local function end_first(first)
+  if first_dials[first.cluster] == first then first_dials[first.cluster] = nil end
+  for i = 1, #first do first[i]:signal() end
+end
+
+local function dial_first(first, settings, opens, deadline)
+  local channel, told, named = dial(first.cluster, first.cluster.lone, settings, opens, deadline)
+  first.err, first.named = not channel and told, named
+  return channel, told, named
+end
+
+-- Connects to the only known node. Until it is known to lead, one caller at a time tries it: it may
+-- be a follower, which many coroutines would otherwise ask at once.
+local function dial_lone(cluster, settings, opens, deadline)
+  local loop, first = cluster.loop, first_dials[cluster]
+  if cluster:known_leader() or loop.name == "blocking" or not loop.start then
+    return dial(cluster, cluster.lone, settings, opens, deadline)
+  end
+  if first and loop.now() < first.limit then
+    local cond = loops.cond(loop)
+    first[#first + 1] = cond
+    local _, kind, reason = cond:wait(math.min(deadline, first.limit))
+    if kind == "misuse" then errors.misuse(reason) end
+    if first.err and searches.PASSING[first.err.kind] then return nil, first.err, first.named end
+    return dial(cluster, cluster.lone, settings, opens, deadline)
+  end
+  first = { cluster = cluster, limit = loop.now() + PATIENCE }
+  first_dials[cluster] = first
+  local ok, channel, told, named = coroutines.pcall(cleanup.on_close, end_first, dial_first, first,
+    settings, opens, deadline)
+  end_first(first)
+  if not ok then error(channel, 0) end
+  return channel, told, named
+end
+
 local function search(cluster, settings, opens, deadline, first)
   local loop = cluster.loop
   while true do
@@ -106,7 +145,7 @@ function connector.channel(cluster, settings, opens, deadline)
   if settings.direct then return handshake.direct(cluster.lone, settings, deadline) end
   local channel, err, named
   if cluster.lone and is_alone(cluster, settings) and not searches.of(cluster) then
-    channel, err, named = dial(cluster, cluster.lone, settings, opens, deadline)
+    channel, err, named = dial_lone(cluster, settings, opens, deadline)
     if not (channel or searches.PASSING[err.kind]) then return nil, err end
   end
   if not channel then
