@@ -21,7 +21,7 @@ end
 
 -- Lua's own clock has whole seconds.
 local function now()
-  local date = io.popen "date +%s.%N"
+  local date = assert(io.popen "date +%s.%N")
   local seconds = date:read "*n"
   date:close()
   return seconds

@@ -18,7 +18,8 @@ tar xf "$tarball" -C "$scratch"
 version=$(basename "$tarball" .tar.gz)
 version=${version#lua-dqlite-}
 step 'a commit' commit
-step 'make release wants its tag' fails_with "does not have the tag v$version" release
-step 'a tag' git tag "v$version"
 step 'make release' release
+step 'it has made the tag' git rev-parse --verify "refs/tags/v$version"
+step 'another commit' git -c user.name=x -c user.email=x commit -q --allow-empty -m y
+step 'make release refuses the tag of an earlier commit' fails_with 'another commit' release
 finish
