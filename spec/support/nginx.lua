@@ -271,6 +271,7 @@ local function await(self)
       error("nginx did not start: " .. message, 0)
     end
     tries = tries + 1
+    os.remove(self.dir .. "/error.log") -- specs count its errors
     try_start(self)
   end)
 end
