@@ -72,14 +72,14 @@ local function dial(cluster, name, settings, opens, deadline)
 end
 
 -- Is no other node known than the one whose address was given?
-local function is_alone(cluster, settings)
+local function is_alone(cluster, settings, leader)
   local lone, known = cluster.lone, cluster.known
-  local other = known[2] and known[2].address or cluster:known_leader() or lone
+  local other = known[2] and known[2].address or leader or lone
   return not known[3] and (other == lone
     or settings.translate and routes.find(settings, other) == routes.find(settings, lone))
 end
 
-local first_dials = setmetatable({}, { __mode = "k" }) -- cluster -> the conds of those who wait
+local first_dials = setmetatable({}, { __mode = "k" }) -- cluster -> the dial that others wait for
 
 local function end_first(first)
   if first_dials[first.cluster] == first then first_dials[first.cluster] = nil end
@@ -92,11 +92,11 @@ local function dial_first(first, settings, opens, deadline)
   return channel, told, named
 end
 
--- Connects to the only known node. Until it is known to lead, one caller at a time tries it: it may
--- be a follower, which many coroutines would otherwise ask at once.
+-- Connects to the only known node while it is not known to lead. One caller at a time tries it: it
+-- may be a follower, which many coroutines would otherwise ask at once.
 local function dial_lone(cluster, settings, opens, deadline)
   local loop, first = cluster.loop, first_dials[cluster]
-  if cluster:known_leader() or loop.name == "blocking" or not loop.start then
+  if loop.name == "blocking" or not loop.start then
     return dial(cluster, cluster.lone, settings, opens, deadline)
   end
   if first and loop.now() < first.limit then
@@ -144,9 +144,14 @@ function connector.channel(cluster, settings, opens, deadline)
   if refused then return nil, errors.new { kind = "value", message = refused } end
   if settings.direct then return handshake.direct(cluster.lone, settings, deadline) end
   local channel, err, named
-  if cluster.lone and is_alone(cluster, settings) and not searches.of(cluster) then
-    channel, err, named = dial_lone(cluster, settings, opens, deadline)
-    if not (channel or searches.PASSING[err.kind]) then return nil, err end
+  local leader = cluster.lone and cluster:known_leader()
+  if cluster.lone and is_alone(cluster, settings, leader) then
+    if leader then
+      channel, err, named = dial(cluster, cluster.lone, settings, opens, deadline)
+    elseif not searches.of(cluster) then
+      channel, err, named = dial_lone(cluster, settings, opens, deadline)
+    end
+    if not channel and err and not searches.PASSING[err.kind] then return nil, err end
   end
   if not channel then
     channel, err = search(cluster, settings, opens, deadline, err and { err = err, named = named })
