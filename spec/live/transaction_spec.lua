@@ -483,7 +483,8 @@ for name, managed in pairs(MANAGED) do
           paths.each(function(path) -- some refuse it for another reason first
             local answer, err = path.run(conn, text)
             assert.is_nil(answer, path.name)
-            assert.is_true(err.kind == "policy" or err.kind == "value", path.name)
+            local is_old = err.message:find "^RETURNING does not work with libdqlite 1%.15" ~= nil
+            assert.is_true(err.kind == "policy" or err.kind == "value" or is_old, path.name)
           end)
         end
       end
