@@ -217,6 +217,7 @@ describe("luadqlite", function()
   teardown(function() place:close() end)
   after_each(cluster.stop_all)
   after_each(nginx.stop_all)
+  after_each(function() os.remove(place.path .. "/log") end) -- scripts wait for a word in it
 
   it("runs statements", function()
     nodes = cluster.start { nodes = 1 }
