@@ -180,7 +180,7 @@ env:
 
 # Specs and checks; the last line of their output is `N passed, N failed` -------
 
-## make test               run the most important specs, in under four minutes: src/core, specs
+## make test               run the most important specs, in about five minutes: src/core, specs
 ##                         without a server, with real nodes, in nginx, with a hostile server
 ## make test-all           run also out-of-memory tests, chaos, valgrind, C hosts, and more
 ##                         versions of Lua and loops
