@@ -134,7 +134,8 @@ function Proxy:cut_after(bytes)
   command(self, "cut_after", bytes)
 end
 
---- Resets each open connection on both sides when the server begins its next answer.
+--- Resets each open connection on both sides when the server has done all that it is asked next,
+-- and drops the answers. No request may be on its way yet.
 function Proxy:lose_answer()
   command(self, "lose_answer")
 end

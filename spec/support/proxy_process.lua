@@ -44,13 +44,25 @@ local function new_way(from, to, mode, broken, ended)
     allowance = math.huge, -- bytes that may still be forwarded
     doomed = false, -- whether the connection is reset after them
     deaf = false, -- whether arriving bytes are dropped
+    on_frame = false, -- called for each frame of dqlite that arrives
     timer = uv.new_timer(),
   }, Way)
+end
+
+-- The frames must be short enough to arrive in one piece.
+local function find_frames(self, bytes)
+  local at = 1
+  while self.on_frame and at < #bytes do
+    local low, high = bytes:byte(at, at + 1)
+    self.on_frame()
+    at = at + 8 + 8 * (low + 256 * high)
+  end
 end
 
 local function receive(self, err, bytes)
   if err then return self.broken() end
   if self.deaf then return end
+  find_frames(self, bytes or "")
   self.last = self.last + 1
   self.items[self.last] = { came = now(), bytes = bytes or false }
   self.waiting = self.waiting + #(bytes or "")
@@ -278,8 +290,19 @@ function commands.cut_after(bytes)
   for connection in pairs(connections) do connection.up:break_after(bytes) end
 end
 
+-- A client may send other requests ahead of its statement. Their answers come before it has run.
+local function lose_answers(up, down)
+  local unanswered = 0
+  down.allowance = 0
+  function up.on_frame() unanswered = unanswered + 1 end
+  function down.on_frame()
+    unanswered = unanswered - 1
+    if unanswered == 0 then down.allowance, down.doomed = 1, true end
+  end
+end
+
 function commands.lose_answer()
-  for connection in pairs(connections) do connection.down:break_after(1) end
+  for connection in pairs(connections) do lose_answers(connection.up, connection.down) end
 end
 
 function commands.half_close()
