@@ -212,7 +212,7 @@ static int put(lua_State *L, struct dql_session *s, int last,
     return dql_want_with(L, DQL_WANT_REFUSAL, kind, lua_tostring(L, -1));
   }
   int rc = dql_put(L, s, kept, shape, text, &params);
-  dql_leave_out_long(L, s, kept, 2);
+  dql_leave_out_long(L, s, 2);
   return rc ? dql_refuse_unsent(L, s, rc) : 0;
 }
 

@@ -83,6 +83,8 @@ static int new_session(lua_State *L)
   dqc_session_init(&s->core, dql_alloc(L), (size_t)max);
   dql_setclass(L, CLASS);
   lua_createtable(L, DQL_KEPT, 0);
+  lua_newtable(L);
+  lua_rawseti(L, -2, DQL_STATEMENTS);
   push_weak_list(L);
   lua_rawseti(L, -2, DQL_WAITING);
   dql_setuservalue(L, -2);

@@ -19,14 +19,29 @@ enum { TEXT = 1, NUMBERING };
 
 struct dql_statement *dql_find_statement(lua_State *L, int kept, int index)
 {
-  int type = lua_type(L, index);
-  if (type != LUA_TSTRING && type != LUA_TUSERDATA) {
-    lua_pushnil(L);
-    return NULL;
-  }
+  lua_rawgeti(L, kept, DQL_STATEMENTS);
   lua_pushvalue(L, index);
-  lua_rawget(L, kept);
+  lua_rawget(L, -2);
+  lua_replace(L, -2);
   return lua_touserdata(L, -1);
+}
+
+/* Pushes the statements of the session at index 1. */
+static void push_statements(lua_State *L)
+{
+  dql_getuservalue(L, 1);
+  lua_rawgeti(L, -1, DQL_STATEMENTS);
+  lua_replace(L, -2);
+}
+
+/* Removes the statement that the value at `index` stands for. */
+static void forget(lua_State *L, int index)
+{
+  push_statements(L);
+  lua_pushvalue(L, index);
+  lua_pushnil(L);
+  lua_rawset(L, -3);
+  lua_pop(L, 1);
 }
 
 struct dql_statement *dql_test_statement(lua_State *L, int index)
@@ -80,12 +95,12 @@ int dql_learn_id(struct dql_session *s, struct dql_statement *statement,
 /* ---- remembered texts ---- */
 
 /* Forgets the text that was not used for the longest time. */
-static void leave_out_oldest(lua_State *L, struct dql_session *s, int kept,
+static void leave_out_oldest(lua_State *L, struct dql_session *s, int all,
                              int cacheable)
 {
   struct dql_statement *oldest = NULL;
   lua_pushnil(L); /* the key of the oldest one */
-  for (lua_pushnil(L); lua_next(L, kept); lua_pop(L, 1)) {
+  for (lua_pushnil(L); lua_next(L, all); lua_pop(L, 1)) {
     if (lua_type(L, -2) != LUA_TSTRING) continue;
     struct dql_statement *each = lua_touserdata(L, -1);
     if (!(each->flags & DQL_CACHEABLE) != !cacheable) continue;
@@ -98,21 +113,18 @@ static void leave_out_oldest(lua_State *L, struct dql_session *s, int kept,
     if (oldest->way == DQL_PREPARED) dql_doom(s, oldest->id);
     oldest->way = DQL_GONE;
     lua_pushnil(L);
-    lua_rawset(L, kept);
+    lua_rawset(L, all);
     s->call.known[cacheable]--;
   } else {
     lua_pop(L, 1);
   }
 }
 
-void dql_leave_out_long(lua_State *L, struct dql_session *s, int kept,
-                        int index)
+void dql_leave_out_long(lua_State *L, struct dql_session *s, int index)
 {
   if (lua_type(L, index) != LUA_TSTRING) return;
   if (lua_rawlen(L, index) <= LONGEST) return;
-  lua_pushvalue(L, index);
-  lua_pushnil(L);
-  lua_rawset(L, kept);
+  forget(L, index);
   s->call.known[0]--;
 }
 
@@ -182,7 +194,7 @@ static int session_learn(lua_State *L)
   luaL_checktype(L, 2, LUA_TSTRING);
   luaL_checktype(L, 3, LUA_TTABLE);
   lua_settop(L, 3);
-  dql_getuservalue(L, 1);
+  push_statements(L);
   struct dql_statement *st = new_statement(L, 3);
   struct dqc_bytes text = dql_check_bytes(L, 2);
   if (text.len > LONGEST || !s->call.prepares)
@@ -233,7 +245,7 @@ static int session_own(lua_State *L)
   dql_idle_session(L);
   luaL_checktype(L, 2, LUA_TTABLE);
   lua_settop(L, 2);
-  dql_getuservalue(L, 1);
+  push_statements(L);
   struct dql_statement *st = new_statement(L, 2);
   st->is_explicit = 1;
   st->flags &= ~(uint32_t)DQL_CACHEABLE;
@@ -254,9 +266,7 @@ static int session_disown(lua_State *L)
   if (!st) return 0; /* it belongs to another session */
   if (st->way == DQL_PREPARED) dql_doom(s, st->id);
   st->way = DQL_GONE;
-  lua_pushvalue(L, 2);
-  lua_pushnil(L);
-  lua_rawset(L, 3);
+  forget(L, 2);
   return 0;
 }
 

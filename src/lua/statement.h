@@ -60,9 +60,12 @@ struct dql_statement {
   uint64_t used;
 };
 
-/* The session's table has the statement of each text, and these positions. */
+/* Positions in the session's table. It must have no other keys, so that it is
+ * never resized: LuaJIT and Lua 5.1 lose the integer keys of a table if memory
+ * runs out while they resize it. */
 enum {
-  DQL_NULL_BY_NAME = 1,
+  DQL_STATEMENTS = 1, /* the statement of each text, and the user's own ones */
+  DQL_NULL_BY_NAME,
   DQL_NULL_BY_POSITION,
   DQL_ARRAY_MT,
   DQL_COLUMNS, /* list of the column names of the last result */
@@ -88,8 +91,7 @@ struct dql_statement *dql_test_statement(lua_State *L, int index);
 
 /* Forgets the text at `index` if it is long, because many long texts would
  * take much memory. The text must be known. */
-void dql_leave_out_long(lua_State *L, struct dql_session *session, int kept,
-                        int index);
+void dql_leave_out_long(lua_State *L, struct dql_session *session, int index);
 
 /* These push the text or the numbering of the statement at index. */
 void dql_push_text_of(lua_State *L, int index);
