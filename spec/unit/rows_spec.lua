@@ -162,6 +162,14 @@ describe("rows that fail", function()
     end
   end)
 
+  it("raise a text if the program resumes their coroutine between two frames", function()
+    local conn, server = open()
+    local step = conn:rows(ALL)
+    server.streams[1].recv = function() return nil, "misuse", "resumed by the program" end
+    assert_raises("resumed by the program", function() repeat until not step() end)
+    assert.equal("closed", select(2, conn:fetch(ALL)).kind)
+  end)
+
   it("raise an error if a frame without rows announces more", function()
     local conn = open { scripted.rows { columns = { "a", "b" }, more = true } }
     assert.equal("protocol", raised(conn.rows, conn, ALL).kind)

@@ -66,6 +66,7 @@ local function new(channel, settings, observer, found)
     -- `needs_no_keys`: has a transaction had a statement for which foreign keys should be off?
     found = found,
     savepoints = 0, -- how many of dqlite.client.savepoint are open
+    mistake = false, -- raised when the call ends, even if one of its steps has ignored it
     sql = nil, -- of the call under way, for events
     unchecked_ids = false, -- results of a pipeline whose ids may be those of earlier INSERTs
     public = nil, -- the object that the program gets

@@ -44,7 +44,8 @@ end
 -- Ends it and raises the reason, as iterators do.
 local function give_up(self, err)
   finish(self)
-  request.note(self.conn, err)
+  self.conn.mistake = false
+  request.reject(self.conn, err)
   error(err, 0)
 end
 
