@@ -168,7 +168,7 @@ http {
   fastcgi_temp_path $dir/fastcgi;
   uwsgi_temp_path $dir/uwsgi;
   scgi_temp_path $dir/scgi;
-  lua_package_path "$tree/lua/?.lua;$tree/lua/?/init.lua;$dir/lua/?.lua;;$stand_ins";
+  lua_package_path "$tree/lua/?.lua;$tree/lua/?/init.lua;$dir/lua/?.lua;$tree/?.lua;;$stand_ins";
   lua_package_cpath "$cpath";
   lua_socket_log_errors $socket_log_errors;
   $http

@@ -199,8 +199,7 @@ end, function(case)
   if not case.call.closes then
     assert(case.answer == nil, case.where .. "it has gone on")
     local message = tostring(case.err)
-    assert(message:find("resumed by something else than the loop", 1, true)
-      or case.err == case.call.own, case.where .. message)
+    assert(message:find("resumed by something else than the loop", 1, true), case.where .. message)
     assert(not case.conn:is_open(), case.where .. "still open")
   end
 end)

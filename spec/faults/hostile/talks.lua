@@ -1,258 +1,97 @@
 --- Complete conversations with a server, for every kind of call: the requests that come and their
--- answers. The hostile server spoils them.
+-- answers. The hostile server spoils them. Those of a connection are recorded from the calls of
+-- spec.support.calls on a simulated server.
 --
--- A talk has `name`, `call(conn)`, which returns true, or nil and the error, and `steps`: how many
--- requests come, then the frames that answer them. Each frame has its bytes and the outcome of the
--- call if that frame is intact and everything after it is missing: "again" (nothing can have
--- happened), "doubt" (a write may have been applied) or "done" (the call needs no more). A further
--- field is the kind of the error of a later call, if the connection is lost before that. `raw`
--- says that the connection is a session that has opened nothing.
-local dqlite = require "dqlite"
+-- A talk has `name`, `call(conn)`, which returns a result, or nil and the error, and `steps`: how
+-- many requests come, then the frames that answer them. Each frame has its bytes and the outcome of
+-- the call if the connection is lost there, as in `lost` of spec.support.calls. Frames without an
+-- outcome belong to what the call needs beforehand. `raw` says that the connection is a session
+-- that has opened nothing.
+local calls = require "spec.support.calls"
 local hostile = require "spec.faults.hostile.hostile"
-local paths = require "spec.support.paths"
 local scripted = require "spec.support.scripted"
-local sql = require "dqlite.client.statement_info"
+local simulated = require "spec.support.simulated"
 
 local frame, rows = scripted.frame, scripted.rows
 
-local AGAIN, DOUBT, DONE = "again", "doubt", "done"
-local LATER = "closed"
-
--- An INSERT gets a new id. Other statements return the last one, as on real servers.
-local RESULT, NO_ID = scripted.result(1, 1), scripted.result(0, 0)
-local ROW = rows { columns = { "a", "b" }, { 1, "x" } }
-local NO_ROWS = rows { columns = { "1" } }
-local FRAMES = {
-  rows { columns = { "a", "b" }, { 1, "x" }, more = true },
-  rows { columns = { "a", "b" }, { 2, "y" }, more = true },
-  rows { columns = { "a", "b" } },
-}
-local function stmt(params, id)
-  return frame("STMT", { schema = 1, stmt = id or 0, params = params, tail = 9 })
-end
-local EMPTY = frame("EMPTY", {})
-local SERVERS = frame("SERVERS", { servers = {
-  { id = "1", address = "a:1", role = 0 }, { id = "2", address = "b:2", role = 1 },
-} })
-local OPEN_ALREADY = scripted.failure(1, "cannot start a transaction within a transaction")
+local AGAIN, DOUBT = "again", "doubt"
 
 local all = {}
 
-local function add(name, call, steps, fields)
-  local talk = { name = name, call = call, steps = steps }
-  for key, value in pairs(fields or {}) do talk[key] = value end
-  all[#all + 1] = talk
-end
+-- ---- connections ----
 
--- Returns the result of the last call, or the first failure.
-local function in_turn(conn, ...)
-  local answer, err
-  for _, call in ipairs { ... } do
-    answer, err = call(conn)
-    if answer == nil then return nil, err end
+-- Lets a server add its requests and answers to `steps`, and its frames to `frames`.
+local function listen(server, steps, frames)
+  local write
+  for name, handler in pairs(server.answers) do
+    server.answers[name] = function(request, stream)
+      if request.write ~= write then write, steps[#steps + 1] = request.write, { 0 } end
+      local step, answer = steps[#steps], handler(request, stream)
+      step[1] = step[1] + 1
+      for _, bytes in ipairs(answer) do
+        frames[#frames + 1] = { bytes }
+        step[#step + 1] = frames[#frames]
+      end
+      return answer
+    end
   end
-  return answer
 end
 
--- ---- one statement ----
-
-local SELECT = "SELECT a, b FROM t"
-
-for _, name in ipairs { "fetch", "fetchall", "fetchone", "fetchval", "fetchcol", "query",
-  "execute" } do
-  local call = function(conn) return conn[name](conn, SELECT) end
-  add(name .. " of a row", call, { { 1, { ROW, AGAIN } } })
-end
-
-for _, name in ipairs { "fetch", "fetchval", "query", "execute" } do
-  add(name .. " of frames", function(conn) return conn[name](conn, SELECT) end,
-    { { 1, { FRAMES[1], AGAIN }, { FRAMES[2], AGAIN }, { FRAMES[3], AGAIN } } })
-end
-
-add("rows", function(conn) return paths.call(conn, "rows", SELECT) end,
-  { { 1, { FRAMES[1], AGAIN }, { FRAMES[2], AGAIN }, { FRAMES[3], AGAIN } } })
-
-add("a bare star", function(conn) return conn:fetch "SELECT * FROM t" end,
-  { { 4, { RESULT, AGAIN }, { NO_ROWS, AGAIN }, { ROW, AGAIN }, { RESULT, DONE } } })
-
--- The first two answers are looked at for the names and the types of the columns. No column is a
--- date or a boolean, so the read follows.
-add("a suspected read", function(conn)
-  sql.suspect(SELECT, sql.examined[SELECT])
-  return conn:fetch(SELECT)
-end, {
-  { 4, { RESULT, AGAIN }, { NO_ROWS, AGAIN }, { NO_ROWS, AGAIN }, { RESULT, AGAIN, LATER } },
-  { 4, { RESULT, AGAIN }, { NO_ROWS, AGAIN }, { ROW, AGAIN }, { RESULT, AGAIN, LATER } },
-  { 1, { ROW, AGAIN } },
-})
-
-add("execute", function(conn) return conn:execute("INSERT INTO t VALUES (?)", 1) end,
-  { { 1, { RESULT, DOUBT } } })
-
-add("CREATE", function(conn) return conn:execute "CREATE TABLE t (a)" end,
-  { { 1, { RESULT, DOUBT } } })
-
-add("ping", function(conn) return conn:ping() end,
-  { { 1, { rows { columns = { "1" }, { 1 } }, AGAIN } } })
-
-add("an error", function(conn)
-  local _, err = conn:execute "INSERT INTO t VALUES (1)"
-  if err.code == 1555 then return true end
-  return nil, err
-end, { { 1, { scripted.failure(1555, "UNIQUE constraint failed: t.a"), DOUBT } } })
-
-add("an error among rows", function(conn)
-  local _, err = conn:fetch(SELECT)
-  if err.code == 1 then return true end
-  return nil, err
-end, { { 1, { FRAMES[1], AGAIN }, { scripted.failure(1, "integer overflow"), AGAIN } } })
-
--- ---- what is asked of the server first ----
-
-add("many parameters", function(conn)
-  local list = {}
-  for i = 1, 300 do list[i] = i end
-  return conn:execute("INSERT INTO t VALUES (?" .. (",?"):rep(299) .. ")", list)
-end, { { 1, { stmt(0), AGAIN } }, { 2, { RESULT, DOUBT }, { EMPTY, DONE } } })
-
-add("RETURNING", function(conn) return conn:fetch "INSERT INTO t VALUES (1) RETURNING a" end,
-  { { 1, { stmt(0), AGAIN } }, { 2, { ROW, AGAIN }, { EMPTY, AGAIN } }, { 1, { ROW, DOUBT } } })
-
-add("features", function(conn) return conn:features() end, {
-  { 1, { stmt(0), AGAIN } }, { 2, { ROW, AGAIN }, { EMPTY, AGAIN, LATER } },
-  { 1, { NO_ID, AGAIN } }, { 1, { NO_ID, AGAIN } }, { 1, { RESULT, AGAIN } },
-  { 1, { rows { columns = { "value" }, { dqlite.null } }, AGAIN } },
-  { 1, { RESULT, AGAIN } },
-})
-
--- ---- prepared statements ----
-
-add("the statement cache", function(conn)
-  local function fetch() return conn:fetch("SELECT a FROM t WHERE a = ?", 1) end
-  return in_turn(conn, fetch, fetch, fetch)
-end, {
-  { 1, { ROW, AGAIN } }, { 2, { ROW, AGAIN }, { stmt(1), AGAIN, LATER } }, { 1, { ROW, AGAIN } },
-})
-
-add("prepare", function(conn)
-  local statement, err = conn:prepare "INSERT INTO t VALUES (?)"
-  if not statement then return nil, err end
-  return statement:execute(1)
-end, { { 1, { stmt(1), AGAIN } }, { 1, { RESULT, DOUBT } } })
-
-add("FINALIZE", function(conn)
-  local statement, err = conn:prepare(SELECT)
-  if not statement then return nil, err end
-  statement:close()
-  return conn:fetch(SELECT)
-end, { { 1, { stmt(0), AGAIN } }, { 2, { ROW, AGAIN }, { EMPTY, DONE } } })
-
-add("rows of a statement", function(conn)
-  local statement, err = conn:prepare(SELECT)
-  if not statement then return nil, err end
-  return paths.call(statement, "rows")
-end, { { 1, { stmt(0), AGAIN } }, { 1, { FRAMES[1], AGAIN }, { FRAMES[3], AGAIN } } })
-
--- ---- many statements ----
-
-add("executemany in one statement", function(conn)
-  return conn:executemany("INSERT INTO t VALUES (?)", { { 1 }, { 2 } })
-end, {
-  { 1, { NO_ID, AGAIN } }, { 1, { NO_ROWS, AGAIN } }, { 1, { RESULT, AGAIN } },
-  { 1, { RESULT, DOUBT } },
-})
-
-add("executemany set by set", function(conn)
-  return conn:executemany("DELETE FROM t WHERE a = ?", { { 1 }, { 2 } })
-end, {
-  { 1, { NO_ID, AGAIN } }, { 1, { NO_ROWS, AGAIN } }, { 1, { stmt(1), AGAIN } },
-  { 2, { RESULT, AGAIN }, { RESULT, AGAIN } }, { 1, { RESULT, DOUBT } },
-})
-
-add("pipeline of reads", function(conn)
-  local results, err = conn:pipeline { { "SELECT 1" }, { "SELECT 2" } }
-  if not results then return nil, err end
-  for i = 1, 2 do
-    if results[i].error then return nil, results[i].error end
+local function record(call)
+  local conn, server = simulated.open()
+  local steps, frames = {}, {}
+  calls.prepare(server)
+  listen(server, steps, frames)
+  local state = call.before and call.before(conn)
+  local count = #frames
+  assert(not calls.unexpected(call, call.run(conn, state)), call.name)
+  for outcome in call.lost:gmatch "%a+" do
+    count = count + 1
+    assert(frames[count], call.name .. " has fewer frames than outcomes")[2] = outcome
   end
-  return true
-end, { { 2, { ROW, AGAIN }, { ROW, AGAIN } } })
+  assert(count == #frames, call.name .. " has more frames than outcomes")
+  conn:close()
+  return steps
+end
 
-add("pipeline of writes", function(conn)
-  local results, err = conn:pipeline { { "INSERT INTO t VALUES (1)" }, { "DELETE FROM t" } }
-  if not results then return nil, err end
-  for i = 1, 2 do
-    if results[i].error then return nil, results[i].error end
+for _, call in ipairs(calls.list) do
+  local function run(conn)
+    local answer, err = call.run(conn, call.before and call.before(conn))
+    if calls.is_expected(call, err) then return true end
+    return answer, err
   end
-  return true
-end, { { 2, { RESULT, DOUBT }, { RESULT, DOUBT } } })
-
-add("script", function(conn) return conn:script "INSERT INTO t VALUES (1); DELETE FROM t" end,
-  { { 1, { RESULT, DOUBT } }, { 1, { RESULT, DOUBT } } })
-
--- ---- transactions ----
-
-add("transaction", function(conn)
-  return conn:transaction(function() return conn:execute "INSERT INTO t VALUES (1)" end)
-end, { { 1, { NO_ID, AGAIN } }, { 1, { RESULT, AGAIN } }, { 1, { RESULT, DOUBT } } })
-
-add("nested transactions", function(conn)
-  return conn:transaction(function()
-    return conn:transaction(function() return conn:execute "INSERT INTO t VALUES (1)" end)
-  end)
-end, {
-  { 1, { NO_ID, AGAIN } }, { 1, { NO_ID, AGAIN } }, { 1, { RESULT, AGAIN } },
-  { 1, { RESULT, AGAIN } }, { 1, { RESULT, DOUBT } },
-})
-
-add("begin and commit", function(conn)
-  local tx, err = conn:begin()
-  if not tx then return nil, err end
-  return tx:commit()
-end, { { 1, { RESULT, AGAIN } }, { 1, { RESULT, DOUBT } } })
-
-add("begin and rollback", function(conn)
-  local tx, err = conn:begin()
-  if not tx then return nil, err end
-  return tx:rollback()
-end, { { 1, { RESULT, AGAIN } }, { 1, { RESULT, AGAIN } } })
-
-add("BEGIN inside of BEGIN", function(conn)
-  return in_turn(conn, function() return conn:execute "BEGIN" end, function()
-    local done, err = conn:execute "BEGIN"
-    return done or err.code == 1 or nil, err
-  end, function() return conn:execute "COMMIT" end)
-end, { { 1, { RESULT, AGAIN } }, { 1, { OPEN_ALREADY, AGAIN } }, { 1, { RESULT, DOUBT } } })
+  if call.lost then all[#all + 1] = { name = call.name, call = run, steps = record(call) } end
+end
 
 -- ---- raw sessions: every response that there is ----
 
-local function request(name, fields)
-  return function(raw) return raw:request(name, fields) end
+local function add(name, fields, outcome, ...)
+  local step = { 1 }
+  for i, bytes in ipairs { ... } do step[i + 1] = { bytes, outcome } end
+  all[#all + 1] = { name = "a raw " .. name, raw = true, steps = { step },
+    call = function(raw) return raw:request(name, fields) end }
 end
 
-local RAW = { raw = true }
+local EMPTY, SELECT = frame("EMPTY", {}), { sql = "SELECT a, b FROM t" }
 
-add("a raw LEADER", request("LEADER"),
-  { { 1, { frame("SERVER", { id = "1", address = "127.0.0.1:9001" }), AGAIN } } }, RAW)
-add("a raw CLIENT", request("CLIENT", { id = "7" }),
-  { { 1, { frame("WELCOME", { heartbeat = 15000 }), AGAIN } } }, RAW)
-add("a raw OPEN", request("OPEN", { database = "d" }), { { 1, { frame("DB", {}), AGAIN } } }, RAW)
-add("a raw CLUSTER", request("CLUSTER", { format = 1 }), { { 1, { SERVERS, AGAIN } } }, RAW)
-add("a raw DUMP", request("DUMP", { database = "d" }), { { 1, { frame("FILES",
-  { files = { { name = "d", content = ("x"):rep(16) }, { name = "d-wal", content = "" } } }),
-  AGAIN } } }, RAW)
-add("a raw DESCRIBE", request("DESCRIBE"),
-  { { 1, { frame("METADATA", { failure_domain = 1, weight = 2 }), AGAIN } } }, RAW)
-add("a raw INTERRUPT", request("INTERRUPT"), { { 1, { EMPTY, AGAIN } } }, RAW)
-add("a raw ADD", request("ADD", { id = "2", address = "b:2" }), { { 1, { EMPTY, DOUBT } } }, RAW)
-add("a raw QUERY_SQL", request("QUERY_SQL", { sql = SELECT }),
-  { { 1, { FRAMES[1], DOUBT }, { FRAMES[3], DOUBT } } }, RAW)
-add("a raw PREPARE", request("PREPARE", { sql = SELECT }), { { 1, { stmt(0), AGAIN } } }, RAW)
+add("LEADER", nil, AGAIN, frame("SERVER", { id = "1", address = "127.0.0.1:9001" }))
+add("CLIENT", { id = "7" }, AGAIN, frame("WELCOME", { heartbeat = 15000 }))
+add("OPEN", { database = "d" }, AGAIN, frame("DB", {}))
+add("CLUSTER", { format = 1 }, AGAIN, frame("SERVERS", { servers = {
+  { id = "1", address = "a:1", role = 0 }, { id = "2", address = "b:2", role = 1 },
+} }))
+add("DUMP", { database = "d" }, AGAIN, frame("FILES",
+  { files = { { name = "d", content = ("x"):rep(16) }, { name = "d-wal", content = "" } } }))
+add("DESCRIBE", nil, AGAIN, frame("METADATA", { failure_domain = 1, weight = 2 }))
+add("INTERRUPT", nil, AGAIN, EMPTY)
+add("ADD", { id = "2", address = "b:2" }, DOUBT, EMPTY)
+add("QUERY_SQL", SELECT, DOUBT, rows { columns = { "a", "b" }, { 1, "x" }, more = true },
+  rows { columns = { "a", "b" } })
+add("PREPARE", SELECT, AGAIN, frame("STMT", { schema = 1, stmt = 0, params = 0, tail = 9 }))
 
 -- ---- cases: a talk that goes wrong at one of its frames ----
 
--- A case has `talk`, `step` and `frame` (the position of a frame in it), `outcome` and `later`
--- (the frame's fields).
+-- A case has `talk`, `step` and `frame` (the position of a frame in it), and the frame's `outcome`.
 local talks = { all = all }
 
 --- Returns the steps of a talk up to the k-th frame of a step. `bytes`, if given, replace that
@@ -281,10 +120,10 @@ function talks.each_frame(fn)
     for step, answers in ipairs(talk.steps) do
       for k = 1, #answers - 1 do
         local found = answers[k + 1]
-        fn({
-          name = ("%s, step %d, frame %d"):format(talk.name, step, k),
-          talk = talk, step = step, frame = k, outcome = found[2], later = found[3],
-        }, found[1])
+        local name = ("%s, step %d, frame %d"):format(talk.name, step, k)
+        if found[2] then
+          fn({ name = name, talk = talk, step = step, frame = k, outcome = found[2] }, found[1])
+        end
       end
     end
   end
@@ -317,7 +156,7 @@ end
 function talks.check_outcome(case, kind, ...)
   local outcome = case.outcome
   if outcome ~= "done" then
-    return hostile.ended(case.later or kind, outcome == "doubt", ...)
+    return hostile.ended(outcome == "later" and "closed" or kind, outcome == DOUBT, ...)
   end
   local answer, err = ...
   if not answer then error("it failed: " .. tostring(err), 0) end

@@ -36,7 +36,7 @@ local function check_between(ending)
     local conn = talks.connect(case.talk)
     local err = hostile.fails({ kind = "closed", fatal = true }, case.talk.call(conn))
     assert.equal(err.retryable, not err.ambiguous)
-    if case.outcome == "again" then assert.is_true(err.retryable) end
+    if case.outcome == "again" or case.outcome == "later" then assert.is_true(err.retryable) end
     talks.check_lost(case.talk, conn)
   end)
 end

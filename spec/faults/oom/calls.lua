@@ -1,7 +1,7 @@
 --- Shared by scenarios with a connection: a simulated server with answers to their texts, and the
 -- checks of the connection afterwards.
+local catalogue = require "spec.support.calls"
 local dqlite = require "dqlite"
-local harness = require "spec.faults.oom.harness"
 local quiet = require "spec.faults.oom.quiet"
 local scripted = require "spec.support.scripted"
 local simulated = require "spec.support.simulated"
@@ -41,7 +41,7 @@ end
 local function check_usable(conn, server)
   local list, err = conn:fetchall "SELECT alive"
   if not list then return check_lost(conn, err) end
-  if not harness.same(list, { { 7 } }) then return "the next call has the answer of another" end
+  if not catalogue.same(list, { { 7 } }) then return "the next call has the answer of another" end
   if server.in_transaction and not conn:in_transaction() then
     return "a transaction is open, and the connection does not know"
   end
@@ -79,9 +79,9 @@ function calls.all_or_nothing(writes)
     end
     local wrong = check_usable(conn, server) or check_closed(conn, server)
     if wrong then return wrong end
-    local applied = server.applied
+    local applied = catalogue.applied(server, 0)
     if applied[#applied] == "DELETE FROM alive" then applied[#applied] = nil end
-    if harness.same(applied, writes) or not ok and #applied == 0 then return nil end
+    if catalogue.same(applied, writes) or not ok and #applied == 0 then return nil end
     return ("%d writes of %d were applied"):format(#applied, #writes)
   end
 end

@@ -1,36 +1,19 @@
--- Connecting, calls of one statement, and the state of a connection.
+-- Connecting, and what the catalogue does not have: lost connections, mistakes, texts of objects.
 local calls = require "spec.faults.oom.calls"
 local dqlite = require "dqlite"
 local quiet = require "spec.faults.oom.quiet"
 local scripted = require "spec.support.scripted"
 local simulated = require "spec.support.simulated"
 
-local scenario, gives, fails = calls.scenario, calls.gives, calls.fails
-
-local ROWS = {
-  ["SELECT a, b FROM t WHERE a > ?"] = {
-    scripted.rows { columns = { "a", "b" }, { 1, "one" }, { 2, "two" }, more = true },
-    scripted.rows { columns = { "a", "b" }, { 3, "three" } },
-  },
-}
+local scenario, fails = calls.scenario, calls.fails
 
 local function failing(...)
   return { ["DELETE FROM t"] = { ... } }
 end
 
--- Calls a fetch function; `want` is its result.
-local function fetches(name, want)
-  return scenario(name, ROWS, function(conn)
-    return conn[name](conn, "SELECT a, b FROM t WHERE a > ?", 0)
-  end, want)
-end
-
 local function delete(conn)
   return conn:execute "DELETE FROM t"
 end
-
--- The text is so long that what is known about it is not cached.
-local UNKNOWN = "SELECT :a, :b, $c" .. (" "):rep(4100) .. "FROM t"
 
 -- ---- connect ----
 
@@ -51,18 +34,18 @@ local function connects(name, answers, want)
   end, connect, want, function() end)
 end
 
--- ---- close ----
-
-local function after_close(_, conn, server)
-  if not conn:close() then return "close answers nothing" end
-  if conn:is_open() or server.closed ~= 1 then return "it is not closed" end
+-- Returns a function that opens a connection and makes an object with one of its methods.
+local function with_object(method, argument)
+  local open = calls.opener {}
+  return function()
+    local conn, server = open()
+    return conn, server, assert(conn[method](conn, argument))
+  end
 end
 
--- ---- features ----
-
-local function features(version, want)
-  return scenario("features of " .. version, calls.opener({}, nil, version),
-    function(conn) return conn:features() end, { want })
+local function shows(method, argument, text)
+  return calls.with("free", scenario("tostring after " .. method, with_object(method, argument),
+    function(_, _, object) return tostring(object) end, { text }))
 end
 
 return {
@@ -77,64 +60,8 @@ return {
     return dqlite.connect("127.0.0.1:0")
   end, fails "value", function() end),
 
-  scenario("execute", {}, function(conn)
-    return conn:execute("INSERT INTO t VALUES (?)", 1)
-  end, { { rows_affected = 1, last_insert_id = 1 } },
-    calls.all_or_nothing { "INSERT INTO t VALUES (?)" }),
-  scenario("execute: a query", ROWS, function(conn)
-    return conn:execute("SELECT a, b FROM t WHERE a > ?", 0)
-  end, { {} }),
-  scenario("execute: RETURNING", {}, function(conn)
-    return conn:execute("DELETE FROM t RETURNING a")
-  end, { { rows_affected = 1 } }, calls.all_or_nothing { "DELETE FROM t RETURNING a" }),
-  scenario("execute: RETURNING on an old server", calls.opener({}, nil, "1.11.1"), function(conn)
-    return conn:execute("DELETE FROM t RETURNING a")
-  end, { { rows_affected = 1 } }, calls.all_or_nothing { "DELETE FROM t RETURNING a" }),
-
-  fetches("fetch", gives { { a = 1, b = "one" }, { a = 2, b = "two" }, { a = 3, b = "three" } }),
-  fetches("fetchall", gives { { 1, "one" }, { 2, "two" }, { 3, "three" } }),
-  fetches("fetchone", gives { a = 1, b = "one" }),
-  fetches("fetchval", gives(1)),
-  fetches("fetchcol", gives { 1, 2, 3 }),
-  fetches("query", gives {
-    { 1, "one" }, { 2, "two" }, { 3, "three" },
-    columns = { "a", "b" }, types = { "INTEGER", "TEXT" },
-  }),
-  scenario("query: types of each row", ROWS, function(conn)
-    local found = conn:query("SELECT a, b FROM t WHERE a > ?", { 0 }, { row_types = true })
-    return found.row_types
-  end, { { { "INTEGER", "TEXT" }, { "INTEGER", "TEXT" }, { "INTEGER", "TEXT" } } }),
-  scenario("fetch: of a star", {}, function(conn) return conn:fetch "SELECT * FROM t" end,
-    { { { a = 1 } } }),
-  scenario("fetch: a text seen first", {}, function(conn)
-    return conn:fetch(UNKNOWN, { a = 1, b = 2, c = 3 })
-  end, { { { a = 1 } } }),
-  scenario("fetch: a text seen again and again", ROWS, function(conn)
-    local found
-    for i = 1, 4 do found = conn:fetchall("SELECT a, b FROM t WHERE a > ?", i) end
-    return found
-  end, { { { 1, "one" }, { 2, "two" }, { 3, "three" } } }),
-  scenario("fetch: more than max_rows", ROWS, function(conn)
-    return conn:fetch("SELECT a, b FROM t WHERE a > ?", { 0 }, { max_rows = 1 })
-  end, fails "policy"),
-
-  scenario("an error", failing(scripted.failure(2067, "UNIQUE constraint failed: t.a")), delete,
-    fails("constraint", { code = 2067, message = "UNIQUE constraint failed: t.a" })),
-  scenario("an error in the middle", {
-    ["SELECT a, b FROM t WHERE a > ?"] = {
-      scripted.rows { columns = { "a", "b" }, { 1, "one" }, more = true },
-      scripted.failure(1, "division by zero"),
-    },
-  }, function(conn) return conn:fetch("SELECT a, b FROM t WHERE a > ?", 0) end,
-    fails("sql", { code = 1 })),
   scenario("an error that ends the connection", failing(scripted.failure(10250, "not leader")),
     delete, fails("not_leader", { retryable = true, fatal = true })),
-  scenario("BUSY, and then not", function()
-    local conn, server = calls.opener {}()
-    server:sequence("DELETE FROM t", { scripted.failure(5, "database is locked") },
-      { scripted.failure(5, "database is locked") })
-    return conn, server
-  end, delete, { { rows_affected = 1 } }, calls.all_or_nothing { "DELETE FROM t" }),
   scenario("no answer", calls.opener(failing(), { timeout = 1 }), delete,
     fails("timeout", { ambiguous = true })),
   scenario("the end of the connection", failing "close", delete,
@@ -144,13 +71,26 @@ return {
   scenario("a refused statement", {}, function(conn) return conn:execute "SELECT 1; SELECT 2" end,
     fails "value"),
 
-  scenario("ping", {}, function(conn) return conn:ping() end, { true }),
-  features("1.11.1",
-    { params_32bit = false, statement_tail = false, returning = false, typed_null = true }),
-  features("1.14",
-    { params_32bit = true, statement_tail = false, returning = false, typed_null = true }),
-  features("1.18.6",
-    { params_32bit = true, statement_tail = true, returning = true, typed_null = true }),
+  scenario("prepare: refused", {}, function(conn) return conn:prepare "CREATE TABLE t (a)" end,
+    fails "value"),
+  scenario("pipeline: refused", {}, function(conn)
+    return conn:pipeline { { "SELECT 1" }, { "COMMIT" } }
+  end, fails("value", { index = 2 })),
+  scenario("pipeline: cut off", failing "close", function(conn)
+    local results, err = conn:pipeline { { "SELECT 1" }, { "DELETE FROM t" }, { "SELECT 1" } }
+    if not results then return nil, err end
+    return results[1], results[2].error.kind, results[3].error.kind
+  end, { { { a = 1 } }, "closed", "closed" }),
+  scenario("rows: a step after their end", {}, function(conn)
+    local step = conn:rows "SELECT a FROM t"
+    assert(conn:ping())
+    return nil, select(2, pcall(step))
+  end, fails "closed"),
+  scenario("a transaction that is closed", with_object "begin",
+    function(_, _, tx) tx:__close() end, {}),
+
+  shows("begin", "deferred", "dqlite transaction (open)"),
+  shows("prepare", "SELECT 1", "dqlite statement (open)"),
   calls.with("free", scenario("tostring", {}, tostring,
     { "dqlite connection to 127.0.0.1:9001 (open)" })),
   calls.with("free", scenario("tostring of an error", function()
@@ -161,9 +101,4 @@ return {
     return err
   end, function(err) return "error: " .. err end,
     { "error: sql: no (SQLITE_ERROR, 1) at 127.0.0.1:9001" }, function() end)),
-  calls.with("free", scenario("close", function()
-    local conn, server = calls.opener(ROWS)()
-    conn:rows("SELECT a, b FROM t WHERE a > ?", 0)()
-    return conn, server
-  end, function(conn) return conn:close() end, { true }, after_close)),
 }

@@ -6,6 +6,7 @@
 -- `want` has. `after(ok, ...)` gets what `open` made, closes it and returns what is wrong: it must
 -- still be usable, or say that it is not. `free` is set if the call may need no memory.
 local oom = require "oom"
+local same = require "spec.support.calls".same
 
 local harness = {}
 
@@ -17,19 +18,6 @@ local unpack = table.unpack or rawget(_G, "unpack")
 
 local function pack(...)
   return { n = select("#", ...), ... }
-end
-
---- Are two values equal? Tables are compared by their contents.
-function harness.same(a, b)
-  if a == b then return true end
-  if type(a) ~= "table" or type(b) ~= "table" then return false end
-  for key, value in pairs(a) do
-    if not harness.same(value, b[key]) then return false end
-  end
-  for key in pairs(b) do
-    if a[key] == nil then return false end
-  end
-  return true
 end
 
 local function show(value, depth)
@@ -64,7 +52,7 @@ local function judge(scenario, failed, ok, results)
   if scenario.check then return scenario.check(unpack(results, 1, results.n)) end
   local want = scenario.want
   for i = 1, math.max(results.n, want.n or #want) do
-    if not harness.same(results[i], want[i]) then
+    if not same(results[i], want[i]) then
       return ("result %d is %s"):format(i, show(results[i], 3))
     end
   end

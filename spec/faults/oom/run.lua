@@ -3,8 +3,8 @@
 local harness = require "spec.faults.oom.harness"
 local oom = require "oom"
 
-local FILES = { "cluster", "connection", "pool", "rows", "statement", "many", "transaction",
-  "values", "session", "socket", "host", "store", "wire", "core", "luasql", "lsqlite3" }
+local FILES = { "catalogue", "cluster", "connection", "pool", "values", "session", "socket", "host",
+  "store", "wire", "core", "luasql", "lsqlite3" }
 
 local SHOWN = 20 -- problems that are shown for each file
 

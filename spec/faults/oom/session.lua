@@ -1,5 +1,4 @@
 -- Raw sessions.
-local harness = require "spec.faults.oom.harness"
 local quiet = require "spec.faults.oom.quiet"
 local scripted = require "spec.support.scripted"
 local session = require "dqlite.session"
@@ -30,7 +29,7 @@ end
 -- The session must give right answers, or an error that says that it is lost.
 local function after(_, raw, server)
   local message, err = raw:request "LEADER"
-  if message and not harness.same(message.address, "127.0.0.1:9001") then
+  if message and message.address ~= "127.0.0.1:9001" then
     return "the next request has the answer of another"
   end
   if not message and not err.fatal then return "the next request fails: " .. tostring(err) end

@@ -1,6 +1,6 @@
 -- The codec alone.
 local dqlite = require "dqlite"
-local harness = require "spec.faults.oom.harness"
+local same = require "spec.support.calls".same
 local wire = require "dqlite.wire"
 
 local MESSAGES = {
@@ -37,7 +37,7 @@ end
 local function is_still_there(decoder, expected)
   local message, err = decoder:next()
   if message then
-    return not harness.same(message, expected) and "the message afterwards is another" or nil
+    return not same(message, expected) and "the message afterwards is another" or nil
   end
   return not err and "the message is lost" or nil
 end
