@@ -46,8 +46,9 @@ build = {
       .. " libdqlite-dev libuv1-dev), or say where they are (DQLITE_DIR=/prefix)",
     SOURCES = "src/core/addr.c src/core/buf.c src/core/frame.c src/core/ip.c src/core/message.c"
       .. " src/core/names.c src/core/refusal.c src/core/rows.c src/core/token.c src/core/value.c"
-      .. " src/node/child.c src/node/connections.c src/node/core.c src/node/databases.c"
-      .. " src/node/functions.c src/node/guard.c src/node/guests.c src/node/heir.c"
+      .. " src/node/catch_up.c src/node/child.c src/node/connections.c src/node/core.c"
+      .. " src/node/databases.c src/node/functions.c src/node/guard.c src/node/guests.c"
+      .. " src/node/heir.c"
       .. " src/node/imports.c src/node/limits.c src/node/links.c src/node/loop.c src/node/node.c"
       .. " src/node/peers.c src/node/relay.c src/node/requests.c src/node/rows.c"
       .. " src/node/schema.c src/node/setting.c src/node/signal.c src/node/snapshots.c"

@@ -1,4 +1,5 @@
 -- Connections when the leader changes or hangs up, on real nodes. Needs no DQLITE_SERVERS.
+local ask = require "spec.support.ask"
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
@@ -100,5 +101,38 @@ describe("a connection", function()
     assert.equal(three:wait_for_leader(old).proxy.address, next_one.address)
     assert.equal(0, next_one:fetchval "SELECT count(*) FROM t")
     next_one:close()
+  end)
+end)
+
+describe("a leader after a restart of all nodes", function()
+  after_each(function()
+    cluster.stop_all()
+    proxy.stop_all()
+  end)
+
+  -- Returns its own address, behind its proxy, as soon as it leads.
+  local function elected(three)
+    return eventually("a node leads", function()
+      for _, node in ipairs(three.nodes) do
+        local leader = ask(node.inner, "LEADER")
+        if leader and leader.address == node.address then return node.inner end
+      end
+    end)
+  end
+
+  it("has the tables at once, however slow its followers are", function()
+    local three = cluster.start { cuttable = true }
+    local conn = three:leader():connect()
+    assert(conn:script "CREATE TABLE t (a); INSERT INTO t VALUES (1)")
+    conn:close()
+    for _, node in ipairs(three.nodes) do
+      node:kill()
+      node.proxy:delay(0.1)
+    end
+    for _, node in ipairs(three.nodes) do node:restart() end
+    conn = assert(dqlite.connect(elected(three), { direct = true }))
+    local value, err = conn:fetchval "SELECT a FROM t"
+    conn:close()
+    assert.same({ 1 }, { value, err })
   end)
 end)

@@ -345,8 +345,7 @@ for _, secured in ipairs { false, os.getenv "EVERYWHERE" and true } do
 
     local function lowest(cluster, timeout)
       local conn = cluster:connect { timeout = timeout }
-      -- A new leader of 1.11 knows its tables only after a statement has run, see docs/limits.md.
-      local value = conn and conn:fetchval "SELECT 1" and conn:fetchval "SELECT min(a) FROM t"
+      local value = conn and conn:fetchval "SELECT min(a) FROM t"
       if conn then conn:close() end
       return value
     end

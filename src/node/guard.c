@@ -67,6 +67,7 @@ static int replace(const void *library)
          dqn_replace_imports(library, dqn_limit_imports) ||
          dqn_replace_imports(library, dqn_snapshot_imports) ||
          dqn_replace_imports(library, dqn_loop_imports) ||
+         (!dqn_takes_wide && dqn_let_catch_up(library)) ||
          (raft && dqn_replace_imports(raft, dqn_connection_imports)) ||
          dqn_replace_imports(library, dqn_connection_imports);
 }

@@ -43,6 +43,9 @@ extern const struct dqn_import dqn_limit_imports[];
 extern const struct dqn_import dqn_snapshot_imports[];
 extern const struct dqn_import dqn_loop_imports[];
 
+/* Replaces the functions of catch_up.c. Returns like dqn_replace_imports. */
+int dqn_let_catch_up(const void *library);
+
 /* Flags that several threads use at the same time */
 static inline int dqn_is_set(const int *flag)
 {
