@@ -18,7 +18,7 @@ static const char *unsent_reason(int rc, const struct dqc_message *message)
 
 /* Pushes the number of pending bytes; or nil, the kind of the error and its
  * reason. `message` is the last one. */
-static int push_outcome(lua_State *L, const struct dql_session *s, int rc,
+static int push_pending(lua_State *L, const struct dql_session *s, int rc,
                         const struct dqc_message *message)
 {
   if (rc == DQC_DONE) {
@@ -46,7 +46,7 @@ static int session_send(lua_State *L)
   dql_message_of(L, name, 3, &message);
   s->core.tag = 0;
   int rc = dqc_session_send(&s->core, &message);
-  return push_outcome(L, s, rc, &message);
+  return push_pending(L, s, rc, &message);
 }
 
 /* Queues a request with schema 0. `field` is its first field; all others are 0
@@ -77,7 +77,7 @@ static int session_open(lua_State *L)
   if (!rc && lua_toboolean(L, 3)) {
     rc = put(s, DQC_REQUEST_CLUSTER, format, &message);
   }
-  return push_outcome(L, s, rc, &message);
+  return push_pending(L, s, rc, &message);
 }
 
 const luaL_Reg dql_request_methods[] = {

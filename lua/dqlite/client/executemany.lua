@@ -95,7 +95,7 @@ function Run:send(i)
   local set, wrong = self:next()
   if wrong then self.failure = indexed(i, wrong) end
   if not set then return false end
-  local _, err = request.put(self.conn, "execute", self.what, set)
+  local _, err = request.put(self.conn, "execute", self.stmt, set)
   if not err then return true end
   self.failure = indexed(i, err)
   return false
@@ -106,7 +106,7 @@ function Run:receive(i)
     self.failure = self.failure or indexed(i, self.conn.channel:ended())
     return false
   end
-  local answer, err = request.answer(self.conn, self.what)
+  local answer, err = request.answer(self.conn, self.stmt)
   if answer then
     self.total = self.total + answer.rows_affected
     return true
@@ -128,10 +128,10 @@ local function run_each(self)
   local conn, info = self.conn, self.info
   local ahead, err = is_ahead(conn, info)
   if err then return err end
-  if type(self.what) == "string" and conn.core:prepares() then
+  if type(self.stmt) == "string" and conn.core:prepares() then
     self.prepared = request.own(conn, info)
     local done, failed = request.run(conn, "prepare", self.prepared)
-    if done then self.what = self.prepared end
+    if done then self.stmt = self.prepared end
     if failed and not conn.channel.stream then return failed end
   end
   return flow.run(conn, "executemany", not ahead and 1 or nil, self) or self.failure
@@ -185,7 +185,7 @@ local function run_apart(self, done, values, err)
     local set = { n = width }
     for i = 1, width do set[i] = values[first + i - 1] end
     done = done + 1
-    local answer, failed = request.run(conn, "execute", self.what, set)
+    local answer, failed = request.run(conn, "execute", self.stmt, set)
     if not answer then return indexed(done, failed) end
     self.total = self.total + answer.rows_affected
   end
@@ -239,7 +239,7 @@ local function run_all(self)
   return run_each(self)
 end
 
-local function perform(conn, info, what, next_set)
+local function perform(conn, info, stmt, next_set)
   local ready, err = prelude.send(conn, info)
   if not ready then return nil, err end
   local scope, refused = savepoints.open(conn, "BEGIN IMMEDIATE", "savepoint")
@@ -247,7 +247,7 @@ local function perform(conn, info, what, next_set)
   local self = setmetatable({
     conn = conn,
     info = info,
-    what = what, -- a text, or a statement that is prepared
+    stmt = stmt, -- a text, or a statement that is prepared
     prepared = nil, -- that statement, if this run has prepared it
     next_set = next_set,
     taken = 0, -- sets
@@ -274,19 +274,19 @@ end
 
 --- See Connection:executemany.
 -- @tparam table conn
--- @param what a text, or a statement that is prepared
+-- @param stmt a text, or a statement that is prepared
 -- @tparam table|function list
 -- @tparam[opt] table opts
-function executemany.execute(conn, what, list, opts)
+function executemany.execute(conn, stmt, list, opts)
   request.check_usable(conn)
-  local info = request.info(conn, what)
+  local info = request.info(conn, stmt)
   local settings = opts == nil and conn.settings or options.call(opts, conn.settings)
   local next_set = sets_of(list)
   local wrong = problem(conn, info)
   if wrong then return request.reject(conn, wrong) end
-  local ready, err = request.begin_with(conn, what, settings)
+  local ready, err = request.begin_with(conn, stmt, settings)
   if not ready then return request.reject(conn, err) end
-  return request.finish(conn, perform(conn, info, what, next_set))
+  return request.finish(conn, perform(conn, info, stmt, next_set))
 end
 
 return executemany

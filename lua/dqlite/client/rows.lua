@@ -28,7 +28,7 @@ local function read_frame(self)
   loops.check_wait(conn.channel.loop)
   local now = conn.channel.loop.now()
   session:enter(now, request.within(conn, now + self.settings.timeout))
-  local ticket, err = request.answer(conn, self.what)
+  local ticket, err = request.answer(conn, self.stmt)
   conn.channel:leave()
   session:leave(err ~= nil)
   self.ticket = ticket
@@ -97,14 +97,14 @@ local function iterator_of(self)
 end
 
 -- Begins the call, and runs the statement by `name`: "stream", or a call that fetches all rows.
-local function start(conn, settings, name, info, what, ...)
-  local ready, err = request.begin_with(conn, what, settings)
+local function start(conn, settings, name, info, stmt, ...)
+  local ready, err = request.begin_with(conn, stmt, settings)
   if not ready then return nil, err end
   local wrong = calls.refusal(conn, info, ...)
   if wrong then return nil, wrong end
   ready, err = prelude.send(conn, info, ...)
   if not ready then return nil, err end
-  return calls.run(conn, name, info, what, ...)
+  return calls.run(conn, name, info, stmt, ...)
 end
 
 local function copy(names)
@@ -113,13 +113,13 @@ local function copy(names)
   return list
 end
 
-local function open(conn, settings, info, what, ...)
-  local ticket, err = start(conn, settings, "stream", info, what, ...)
+local function open(conn, settings, info, stmt, ...)
+  local ticket, err = start(conn, settings, "stream", info, stmt, ...)
   if not ticket then return request.finish(conn, nil, err) end
   local names = conn.core:columns() -- the session also uses this list for later results
   return request.finish(conn, iterator_of(setmetatable({
     conn = conn,
-    what = what,
+    stmt = stmt,
     text = info.text,
     settings = settings,
     ticket = ticket, -- for next_row; nil when there are no more rows
@@ -130,9 +130,9 @@ end
 
 -- Fetches the rows of RETURNING as a whole: the write holds the server's lock until its last row is
 -- read, and before 1.15 it needs a COMMIT behind it.
-local function open_fetched(conn, settings, info, what, ...)
+local function open_fetched(conn, settings, info, stmt, ...)
   local list, err =
-    start(conn, settings, settings.arrays and "query" or "fetch", info, what, ...)
+    start(conn, settings, settings.arrays and "query" or "fetch", info, stmt, ...)
   if not list then return request.finish(conn, nil, err) end
   local i = 0
   return request.finish(conn, function()
@@ -150,11 +150,11 @@ end
 
 --- See Connection:rows.
 -- @tparam table conn
--- @param what a text, or a statement that is prepared
+-- @param stmt a text, or a statement that is prepared
 -- @param ... parameters, and options
-function rows.open(conn, what, ...)
+function rows.open(conn, stmt, ...)
   request.check_usable(conn)
-  local info = request.info(conn, what)
+  local info = request.info(conn, stmt)
   local params, settings = read_arguments(select("#", ...), conn.settings, ...)
   local way = info.returning and open_fetched or open
   local iterator, err -- or the names of the columns
@@ -163,9 +163,9 @@ function rows.open(conn, what, ...)
   elseif info.yields_rows == false then
     err = calls.refuse("value", info.verb .. " yields no rows: use execute", info)
   elseif params then
-    iterator, err = way(conn, settings, info, what, params)
+    iterator, err = way(conn, settings, info, stmt, params)
   else
-    iterator, err = way(conn, settings, info, what, ...)
+    iterator, err = way(conn, settings, info, stmt, ...)
   end
   if iterator then return iterator, err end
   request.note(conn, err)

@@ -41,17 +41,17 @@ local function close_collected(conn)
   local place = list and list.first
   if place then list.first = false end
   while place do
-    request.disown(conn, place.what)
+    request.disown(conn, place.stmt)
     place = place.next
   end
 end
 
-local function new(conn, what, info)
-  local list, place = collected[conn] or { first = false }, { what = what, next = false }
+local function new(conn, stmt, info)
+  local list, place = collected[conn] or { first = false }, { stmt = stmt, next = false }
   collected[conn] = list
   return classes.public({
     conn = conn,
-    what = what, -- stands for it in the session; nil when it is closed
+    stmt = stmt, -- stands for it in the session; nil when it is closed
     -- must not need memory
     guard = cleanup.on_collect(function() place.next, list.first = list.first, place end),
   }, Statement, { nparams = info.params })
@@ -68,14 +68,14 @@ function statement.prepare(conn, text)
   if not ready then return request.reject(conn, refused) end
   close_collected(conn)
   ready, refused = prelude.send(conn, info)
-  local what = ready and request.own(conn, info)
-  if ready then ready, refused = request.run(conn, "prepare", what) end
+  local stmt = ready and request.own(conn, info)
+  if ready then ready, refused = request.run(conn, "prepare", stmt) end
   if not ready then
-    request.disown(conn, what)
+    request.disown(conn, stmt)
     return request.finish(conn, nil, refused)
   end
   request.leave(conn)
-  return new(conn, what, info)
+  return new(conn, stmt, info)
 end
 
 -- ---- the public face ----
@@ -83,8 +83,8 @@ end
 -- Returns the connection, and what stands for the statement there.
 local function parts_of(self)
   local state = state_of(self)
-  if not state.what then errors.misuse("the statement is closed") end
-  return state.conn, state.what
+  if not state.stmt then errors.misuse("the statement is closed") end
+  return state.conn, state.stmt
 end
 
 --- Runs it. See `conn:execute`.
@@ -133,11 +133,11 @@ for _, name in ipairs(calls.NAMES) do
   local call, go_on = core.call[name], calls.go_on
   Statement[name] = function(self, ...)
     local state = states[self] or state_of(self)
-    local conn, what = state.conn, state.what
-    if not what then parts_of(self) end
-    local want, first, second = call(conn.core, what, ...)
+    local conn, stmt = state.conn, state.stmt
+    if not stmt then parts_of(self) end
+    local want, first, second = call(conn.core, stmt, ...)
     if not want then return first end
-    return go_on(conn, name, want, first, second, what, ...)
+    return go_on(conn, name, want, first, second, stmt, ...)
   end
 end
 
@@ -153,8 +153,8 @@ Statement.fetch_arrays = Statement.fetchall
 -- @treturn[nodiscard] fun():Row iterator. Failures raise their error
 -- @treturn {string,...}|nil the names of the columns, with the option `arrays`
 function Statement:rows(...)
-  local conn, what = parts_of(self)
-  return rows.open(conn, what, ...)
+  local conn, stmt = parts_of(self)
+  return rows.open(conn, stmt, ...)
 end
 
 --- Runs it for each set of parameters, all or nothing. See `conn:executemany`.
@@ -163,8 +163,8 @@ end
 -- @treturn Outcome|nil `rows_affected`, of all of them
 -- @treturn dqlite.error|nil the error; `index` is the number of the set
 function Statement:executemany(list, opts)
-  local conn, what = parts_of(self)
-  return executemany.execute(conn, what, list, opts)
+  local conn, stmt = parts_of(self)
+  return executemany.execute(conn, stmt, list, opts)
 end
 
 --- Closes the statement. The server is told with the next request of the connection. Calling it
@@ -172,15 +172,15 @@ end
 -- @treturn true
 function Statement:close()
   local state = state_of(self)
-  request.disown(state.conn, state.what)
-  state.what = nil
+  request.disown(state.conn, state.stmt)
+  state.stmt = nil
   return true
 end
 
 Statement.__close = Statement.close
 
 function Statement:__tostring()
-  return ("dqlite statement (%s)"):format(state_of(self).what and "open" or "closed")
+  return ("dqlite statement (%s)"):format(state_of(self).stmt and "open" or "closed")
 end
 
 classes.lock(Statement)
