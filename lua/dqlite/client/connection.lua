@@ -66,7 +66,7 @@ local function new(channel, settings, observer, found)
     -- `needs_no_keys`: has a transaction had a statement for which foreign keys should be off?
     found = found,
     savepoints = 0, -- how many of dqlite.client.savepoint are open
-    mistake = false, -- raised when the call ends, even if one of its steps has ignored it
+    mistake = false, -- see set_mistake
     sql = nil, -- of the call under way, for events
     unchecked_ids = false, -- results of a pipeline whose ids may be those of earlier INSERTs
     public = nil, -- the object that the program gets
@@ -97,7 +97,7 @@ end
 -- @local
 function connection.retire(conn)
   conn.closed = "released"
-  for what in pairs(conn.statements) do request.disown(conn, what) end
+  for stmt in pairs(conn.statements) do request.disown(conn, stmt) end
   conn.core = retired
 end
 
@@ -378,6 +378,17 @@ end
 -- @local
 function State:set_unchecked_ids(list)
   self.unchecked_ids = list
+end
+
+--- Sets what the call raises when it ends, since the program has resumed its coroutine or has
+-- forked. A step of the call may ignore the errors of its statement, but must not hide this one.
+-- @tparam table|boolean mistake from request.mistake; false: none
+-- @treturn table|boolean the previous one
+-- @local
+function State:set_mistake(mistake)
+  local previous = self.mistake
+  self.mistake = mistake
+  return previous
 end
 
 --- Sets a deadline for all calls.

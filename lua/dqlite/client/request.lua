@@ -225,7 +225,7 @@ end
 -- @tparam[opt] table err its error
 function request.leave(conn, err)
   local session, observer = conn.core, conn.observer
-  if conn.mistake then err, conn.mistake = conn.mistake, false end
+  if conn.mistake then err = conn:set_mistake(false) end
   if not session:live() then request.restore(conn) end -- streamed rows still need the options
   if observer and observer.hook and session:is_busy() then
     local begun = session:times()
@@ -350,7 +350,7 @@ decide[LOST] = function(conn, _, kind, reason, stmt)
   if kind ~= "misuse" then return nil, nil, lose(conn, kind, reason, stmt) end
   reason = fork.refusal(conn.channel.process, "the connection") or reason
   conn.channel:fail("closed", "the call was broken off by a foreign resume", about(conn, stmt))
-  conn.mistake = request.mistake(reason)
+  conn:set_mistake(request.mistake(reason))
   return nil, nil, conn.mistake
 end
 

@@ -44,7 +44,7 @@ end
 -- Ends it and raises the reason, as iterators do.
 local function give_up(self, err)
   finish(self)
-  self.conn.mistake = false
+  self.conn:set_mistake(false)
   request.reject(self.conn, err)
   error(err, 0)
 end
