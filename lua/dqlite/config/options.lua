@@ -56,6 +56,13 @@ CONNECT.row_types, CONNECT.idempotent = nil, nil
 local CLUSTER = { refresh = check.flag }
 for name, each in pairs(CONNECT) do CLUSTER[name] = each end
 
+--- The names of the options that a single call cannot change, in order.
+options.FIXED = {}
+for name in pairs(CLUSTER) do
+  if not CALL[name] then options.FIXED[#options.FIXED + 1] = name end
+end
+table.sort(options.FIXED)
+
 -- Options of the fetch calls, of `rows` and of `pipeline`.
 local SHAPES = {
   fetch = { consistency = check.one_of("leader", "linearizable") },

@@ -8,6 +8,7 @@ local endpoints = require "dqlite.leader.endpoints"
 local errors = require "dqlite.error"
 local eviction = require "dqlite.pool.eviction"
 local loops = require "dqlite.loop"
+local options = require "dqlite.config.options"
 local pool_calls = require "dqlite.pool.calls"
 local pool_options = require "dqlite.config.pool_options"
 local tls = require "dqlite.config.tls"
@@ -31,10 +32,9 @@ end
 
 local pools = setmetatable({}, { __mode = "v" }) -- by their keys
 
--- Options of the connection itself. The others, such as `timeout` and `null`, are set for each use.
-local VALUES = { "database", "create", "direct", "max_message_size", "statement_cache", "refresh",
-  "slow_query", "shared_dict", "pool", "pool_size", "backlog" }
-local FUNCTIONS = { "translate", "redirect", "on_event" }
+-- Callers share a pool if their options of the connection itself are equal, except for these.
+-- Options of calls, such as `timeout` and `null`, are set for each use.
+local MAY_DIFFER = { connect_timeout = true, loop = true, tls = true } -- TLS has its own identity
 
 local function address_of(object)
   return ("%p"):format(object)
@@ -43,11 +43,12 @@ end
 -- Returns the part of a key that stands for the options, and whether they have functions.
 local function describe(settings, opts)
   local parts, has_functions = { tls.identity(settings) }, false
-  for i, name in ipairs(VALUES) do parts[i + 1] = ("%q"):format(tostring(settings[name])) end
-  for _, name in ipairs(FUNCTIONS) do
-    local value = opts and opts[name]
-    parts[#parts + 1] = value and (endpoints.key(value) or address_of(value)) or ""
-    has_functions = has_functions or value and not endpoints.key(value)
+  for _, name in ipairs(options.FIXED) do
+    local value = opts and opts[name] or settings[name]
+    if MAY_DIFFER[name] then value = nil end
+    local is_object = type(value) == "function" or type(value) == "table"
+    local text = not is_object and ("%q"):format(tostring(value)) or endpoints.key(value)
+    parts[#parts + 1], has_functions = text or address_of(value), has_functions or not text
   end
   return table.concat(parts, "\n"), has_functions
 end
