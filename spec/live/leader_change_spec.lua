@@ -120,7 +120,7 @@ describe("a leader after a restart of all nodes", function()
     end)
   end
 
-  it("has the tables at once, however slow its followers are", function()
+  it("has the tables, although its followers have not answered yet", function()
     local three = cluster.start { cuttable = true }
     local conn = three:leader():connect()
     assert(conn:script "CREATE TABLE t (a); INSERT INTO t VALUES (1)")

@@ -64,7 +64,7 @@ struct dql_statement {
  * never resized: LuaJIT and Lua 5.1 lose the integer keys of a table if memory
  * runs out while they resize it. */
 enum {
-  DQL_STATEMENTS = 1, /* the statement of each text, and the user's own ones */
+  DQL_STATEMENTS = 1, /* a table: text or prepared statement -> statement */
   DQL_NULL_BY_NAME,
   DQL_NULL_BY_POSITION,
   DQL_ARRAY_MT,

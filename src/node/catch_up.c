@@ -1,6 +1,7 @@
-/* Before 1.12, libdqlite compiles a statement before it waits for its log. A new
- * leader then misses tables that exist. So it names no leader until it has applied
- * the entries that it had at its election, which takes one round trip. */
+/* Before 1.12, libdqlite compiles a statement before it waits for its log, so
+ * a new leader misses tables that exist. This file makes such a leader tell
+ * clients that there is none, until it has applied the entries that it had at
+ * its election. That takes one round trip to a follower. */
 #define _GNU_SOURCE
 
 #include <stdint.h>
@@ -11,8 +12,8 @@
 
 #define LEADER 3 /* RAFT_LEADER */
 
-/* Milliseconds. Some versions of libraft commit old entries only together with a
- * new one, for which a client must come. */
+/* Milliseconds for which a leader hides at most. Raft may leave old entries
+ * uncommitted until there is a new one, which takes a client. */
 #define LONGEST 1000
 
 typedef unsigned long long raft_number; /* an index, or the id of a node */
