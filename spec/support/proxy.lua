@@ -134,8 +134,8 @@ function Proxy:cut_after(bytes)
   command(self, "cut_after", bytes)
 end
 
---- Resets each open connection on both sides when the server has done all that it is asked next,
--- and drops the answers. No request may be on its way yet.
+--- Drops the answers to the next requests that a client sends together, and resets its connection
+-- when the last one comes. The requests must be short, and each answer a single frame.
 function Proxy:lose_answer()
   command(self, "lose_answer")
 end

@@ -135,6 +135,7 @@ end
 --- Sets another mode, in which `allowance` bytes may be forwarded.
 function Way:set(mode, allowance)
   self.mode, self.allowance, self.next_time, self.doomed = mode, allowance, 0, false
+  self.on_frame = false
   self:pump()
 end
 
@@ -290,7 +291,7 @@ function commands.cut_after(bytes)
   for connection in pairs(connections) do connection.up:break_after(bytes) end
 end
 
--- A client may send other requests ahead of its statement. Their answers come before it has run.
+-- A client may send other requests ahead of its statement. The server answers those first.
 local function lose_answers(up, down)
   local unanswered = 0
   down.allowance = 0
