@@ -9,11 +9,13 @@ local CALL = [[
   local call, conn = calls.list[%d], assert(dqlite.connect(where, { database = "calls" }))
   assert(conn:script(calls.SCHEMA))
   local wrong = calls.unexpected(call, calls.run(call, conn, call.before and call.before(conn)))
+  local is_open = conn:is_open() and conn:in_transaction()
   conn:close()
   conn = assert(dqlite.connect(where, { database = "calls" }))
-  local rows = conn:fetchval "SELECT count(*) FROM t"
+  local counts = conn:fetchall "SELECT sum(a > 3), count(*) FROM t"
   conn:close()
-  return wrong or false, rows]]
+  local inserted, rows = counts[1][1], counts[1][2]
+  return wrong or false, is_open, { INSERT = inserted, DELETE = 3 + inserted - rows }]]
 
 describe("a connection in a request", function()
   local server, inside
@@ -29,15 +31,16 @@ describe("a connection in a request", function()
     assert.same({}, errors)
   end)
 
-  -- The number of rows in the end shows which writes were committed.
   for i, call in ipairs(calls.list) do
     if not (call.version or call.simulated or call.busy) then
       it("gives the result of " .. call.name, function()
-        local rows = 3
+        local committed = { INSERT = 0, DELETE = 0 }
         for _, text in ipairs(call.writes or {}) do
-          rows = rows + (text:find "^INSERT" and 1 or text:find "^DELETE" and -1 or 0)
+          local verb = text:match "%u+"
+          committed[verb] = committed[verb] and committed[verb] + 1
         end
-        assert.same({ false, rows }, { inside(CALL:format(i)) })
+        local stays_open = call.by_hand and call.fails ~= nil or false
+        assert.same({ false, stays_open, committed }, { inside(CALL:format(i)) })
       end)
     end
   end

@@ -16,7 +16,7 @@
 -- * `closes` the connection; `raises` its error; `busy`: it may fail as BUSY
 -- * `lost`: for each frame of the answers, the outcome if the connection is lost there. "again":
 --   nothing can have happened. "later": the same, but only the next request notices it. "doubt": a
---   write may have been applied. "done": the call needs no more.
+--   write may have been applied. "done": the call succeeds without that frame.
 local dqlite = require "dqlite"
 local paths = require "spec.support.paths"
 local scripted = require "spec.support.scripted"
@@ -35,13 +35,13 @@ calls.SCHEMA = [[
   INSERT INTO t VALUES (1, 'one'), (2, 'two'), (3, 'three')]]
 
 local ALL, STAR = "SELECT a, b FROM t WHERE a > ?", "SELECT * FROM t"
-local ONE = "SELECT a FROM t LIMIT 1"
+local ONE, NONE = "SELECT a FROM t LIMIT 1", "SELECT a, b FROM t LIMIT 0"
 local INSERT, SECOND = "INSERT INTO t (b) VALUES (?)", "INSERT INTO t (b) VALUES ('five')"
 local DELETE = "DELETE FROM t WHERE a = ?"
 local RETURNING = DELETE .. " RETURNING a"
 local CREATE = "CREATE TABLE u (a)"
 
--- These fail, the last one behind its first row.
+-- These statements fail. The last one returns a row first.
 local BROKEN, TAKEN = "DELETE FROM broken", "INSERT INTO t (a) VALUES (?)"
 local OVERFLOW = "SELECT a, b FROM t WHERE abs(-9223372036854775806 - a)"
 
@@ -53,6 +53,7 @@ local ANSWERS = {
   [ALL] = { frame(1, "one", true),
     scripted.rows { columns = { "a", "b" }, { 2, "two" }, { 3, "three" }, more = true }, frame() },
   [STAR] = { scripted.rows { columns = { "a", "b" }, { 1, "one" }, { 2, "two" }, { 3, "three" } } },
+  [NONE] = { frame() },
   [BROKEN] = { scripted.failure(1, "no such table: broken") },
   [TAKEN] = { scripted.failure(1555, "UNIQUE constraint failed: t.a") },
   [OVERFLOW] = { frame(1, "one", true), scripted.failure(1, "integer overflow") },
@@ -78,7 +79,7 @@ local function add(name, run, call)
   calls.list[#calls.list + 1] = call
 end
 
--- Adds a call for the oldest servers, too. Of `lost`, only the newest one is specified.
+-- Adds a call, and the same for two old versions of the server, which get no spoiled answers.
 local function add_versions(name, run, call)
   add(name, run, call)
   for _, version in ipairs { "1.14", "1.11.1" } do
@@ -144,6 +145,11 @@ paths.each(function(path)
 end)
 add("fetch_arrays", does("fetch_arrays", ALL, 0), { right = ARRAYS })
 add("statement:fetch_arrays", does("fetch_arrays", 0), { before = prepared(ALL), right = ARRAYS })
+add("fetchone of no rows", function(conn)
+  local row, err = conn:fetchone(NONE)
+  if err then return nil, err end
+  return { row }
+end, { right = {} })
 add("fetchval of a single frame", does("fetchval", ONE), { right = 1, lost = "again" })
 
 for times, lost in ipairs { "again done", "again", false } do
@@ -166,7 +172,7 @@ add("fetch of a suspected read", does("fetch", ONE), {
 })
 add("fetch of more than max_rows", does("fetch", ALL, { 0 }, { max_rows = 1 }),
   { fails = { kind = "policy" } })
-add("fetch that fails behind a row", does("fetch", OVERFLOW),
+add("fetch that fails after a row", does("fetch", OVERFLOW),
   { fails = FAILED, lost = "again again" })
 add("query with row_types", function(conn)
   local found, err = conn:query(ALL, { 0 }, { row_types = true })
@@ -213,8 +219,8 @@ add("rows that fail", does("rows", "SELECT a FROM broken"), {
   before = function(_, server) server:on("SELECT a FROM broken", ANSWERS[BROKEN]) end,
   simulated = true, fails = FAILED,
 })
-add("rows that fail behind a row", does("rows", OVERFLOW), { fails = FAILED })
-add("a call behind rows that are left", insert,
+add("rows that fail after a row", does("rows", OVERFLOW), { fails = FAILED })
+add("a call after rows that are left", insert,
   { before = leave_rows, right = INSERTED, writes = { INSERT } })
 add("rows that are left in a transaction", within(in_turn(loop({}, 1), insert)),
   { right = INSERTED, writes = { INSERT } })
@@ -279,7 +285,7 @@ add("executemany that fails", insert_taken, { fails = CONFLICT })
 add("executemany that fails in a transaction", insert_taken,
   { before = function(conn) assert(conn:begin()) end, by_hand = true, fails = CONFLICT })
 
--- An error of SQL stands in the results as its kind; any other is the error of the call.
+-- A statement that the server refuses has the result "sql". Any other error fails the call.
 local function pipeline(list, opts)
   return function(conn)
     local results, err = conn:pipeline(list, opts)
@@ -316,6 +322,8 @@ add("a script that fails", does("script", ("BEGIN; %s; %s; COMMIT"):format(SECON
 
 local function refuse() return nil, "no" end
 
+local function two() return "done", 2 end
+
 -- Goes on after a step has failed.
 local function despite(step)
   return function(conn)
@@ -327,6 +335,11 @@ end
 add("transaction", within(insert),
   { right = INSERTED, writes = { INSERT }, lost = "again again doubt" })
 add("transaction that reads", within(does("fetchval", ALL, 0), { mode = "read" }), { right = 1 })
+add("transaction with several results", function(conn)
+  local first, second = conn:transaction(in_turn(insert, two), { mode = "exclusive" })
+  if not first then return nil, second end
+  return { first, second }
+end, { right = { "done", 2 }, writes = { INSERT } })
 add("transaction that is BUSY", within(insert),
   { before = busy_twice "BEGIN IMMEDIATE", busy = true, right = INSERTED, writes = { INSERT } })
 add("transaction that is refused", within(in_turn(insert, refuse)), { fails = "no" })
@@ -352,7 +365,8 @@ local function opened(conn)
   return tx
 end
 
-for ending, writes in pairs { commit = { INSERT }, rollback = {} } do
+for _, ending in ipairs { "commit", "rollback" } do
+  local writes = { ending == "commit" and INSERT or nil }
   local lost = writes[1] and "doubt" or "again"
   add("tx:" .. ending, does(ending),
     { before = opened, right = true, writes = writes, by_hand = true, lost = lost })
@@ -374,12 +388,11 @@ end, does("execute", "COMMIT")),
 -- ---- the connection ----
 
 add("ping", does "ping", { right = true, lost = "again" })
-for version, has in pairs {
-  ["1.11.1"] = { false, false }, ["1.14"] = { true, false }, ["1.18.6"] = { true, true },
-} do
+for _, version in ipairs { "1.11.1", "1.14", "1.18.6" } do
+  local is_new = version == "1.18.6"
   add("features of " .. version, does "features", {
-    version = version, lost = has[2] and "again again later again again again again again",
-    right = { params_32bit = has[1], statement_tail = has[2], returning = has[2],
+    version = version, lost = is_new and "again again later again again again again again",
+    right = { params_32bit = version ~= "1.11.1", statement_tail = is_new, returning = is_new,
       typed_null = true },
   })
 end
@@ -447,7 +460,7 @@ function calls.applied(server, from)
 end
 
 -- An interrupted executemany may not have found out which set is wrong.
-local function is_own(call, about, err)
+local function is_failure_of(call, about, err)
   return calls.is_expected(call, err)
     or next(about.kinds) and call.fails == CONFLICT and err.kind == CONFLICT.kind
 end
@@ -467,7 +480,7 @@ function calls.wrong(call, server, about, answer, err)
     return calls.unexpected(call, answer)
   end
   if err == nil then return "neither an answer nor an error" end
-  if is_own(call, about, err) then return count > 0 and "refused, and yet applied" or nil end
+  if is_failure_of(call, about, err) then return count > 0 and "refused, and yet applied" or nil end
   if not is_error(err) then return "not an error value: " .. tostring(err) end
   if err.kind == "busy" and call.busy then return count > 0 and "BUSY, and yet applied" or nil end
   if not about.kinds[err.kind] then return "kind " .. err.kind .. ": " .. tostring(err) end

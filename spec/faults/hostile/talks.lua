@@ -4,9 +4,9 @@
 --
 -- A talk has `name`, `call(conn)`, which returns a result, or nil and the error, and `steps`: how
 -- many requests come, then the frames that answer them. Each frame has its bytes and the outcome of
--- the call if the connection is lost there, as in `lost` of spec.support.calls. Frames without an
--- outcome belong to what the call needs beforehand. `raw` says that the connection is a session
--- that has opened nothing.
+-- the call if the connection is lost there, as in `lost` of spec.support.calls. The frames that
+-- answer its `before` have none. `right` is the result of the call. `raw` says that the
+-- connection is a session that has opened nothing.
 local calls = require "spec.support.calls"
 local hostile = require "spec.faults.hostile.hostile"
 local scripted = require "spec.support.scripted"
@@ -60,7 +60,9 @@ for _, call in ipairs(calls.list) do
     if calls.is_expected(call, err) then return true end
     return answer, err
   end
-  if call.lost then all[#all + 1] = { name = call.name, call = run, steps = record(call) } end
+  if call.lost then
+    all[#all + 1] = { name = call.name, call = run, steps = record(call), right = call.right }
+  end
 end
 
 -- ---- raw sessions: every response that there is ----
@@ -160,6 +162,7 @@ function talks.check_outcome(case, kind, ...)
   end
   local answer, err = ...
   if not answer then error("it failed: " .. tostring(err), 0) end
+  if case.talk.right and not calls.same(answer, case.talk.right) then error("a wrong result", 0) end
 end
 
 --- Raises unless the connection knows that it is lost, then closes it.

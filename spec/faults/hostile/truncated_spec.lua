@@ -69,7 +69,7 @@ hostile.describe("answers", function()
     hostile.each(talks.all, function(talk)
       hostile.script(talks.all_steps(talk))
       local conn = talks.connect(talk)
-      talks.check_outcome({ outcome = "done" }, nil, talk.call(conn))
+      talks.check_outcome({ outcome = "done", talk = talk }, nil, talk.call(conn))
       local requests = talk.raw and 0 or 3
       for _, answers in ipairs(talk.steps) do requests = requests + answers[1] end
       assert.equal(requests, hostile.settle())

@@ -1,4 +1,4 @@
--- Connecting, and what the catalogue does not have: lost connections, mistakes, texts of objects.
+-- Connecting, and what the catalogue does not have: lost connections, mistakes, and tostring.
 local calls = require "spec.faults.oom.calls"
 local dqlite = require "dqlite"
 local quiet = require "spec.faults.oom.quiet"
