@@ -256,7 +256,7 @@ add("statement:fetchcol with names", does("fetchcol", { first = 1 }),
 add("statement:executemany", does("executemany", { { 1 }, { 2 } }),
   { before = prepared(DELETE), right = { rows_affected = 2 }, writes = { DELETE, DELETE } })
 add("statement:close, and the next call", function(conn, statement)
-  statement:close()
+  assert(statement:close())
   return conn:fetchval(ONE)
 end, { before = prepared(DELETE), right = 1, lost = "again done" })
 
