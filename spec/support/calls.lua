@@ -236,7 +236,7 @@ add("execute while it is BUSY", insert,
 add("execute that fails", does("execute", TAKEN, 1), { lost = "doubt",
   fails = { kind = "constraint", code = 1555, message = "UNIQUE constraint failed: t.a" } })
 add_versions("fetch of RETURNING", does("fetch", RETURNING, 1),
-  { right = { { a = 1 } }, writes = { RETURNING }, lost = "again again again doubt" })
+  { right = { { a = 1 } }, writes = { RETURNING }, lost = "again again later doubt" })
 add_versions("execute of RETURNING", does("execute", RETURNING, 1),
   { right = CHANGED, writes = { RETURNING } })
 add("execute of RETURNING *", does("execute", DELETE .. " RETURNING *", 1),

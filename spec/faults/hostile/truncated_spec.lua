@@ -41,13 +41,12 @@ local function check_between(ending)
   end)
 end
 
--- Every third frame, each cut at a different byte.
+-- Every frame, each cut at a different byte.
 local function some_bytes()
   return hostile.list(function(add)
     local count = 0
     talks.each_frame(function(case, bytes)
       count = count + 1
-      if count % 3 ~= 0 then return end
       local length = count % #bytes
       add(talks.like(case, length .. " bytes", { part = bytes:sub(1, length) }))
     end)
