@@ -180,10 +180,10 @@ env:
 
 # Specs and checks; the last line of their output is `N passed, N failed` -------
 
-## make test               run the most important specs, in about five minutes: src/core, specs
+## make test               run the specs once each, in three to four minutes: src/core, specs
 ##                         without a server, with real nodes, in nginx, with a hostile server
-## make test-all           run also out-of-memory tests, chaos, valgrind, C hosts, and more
-##                         versions of Lua and loops
+## make test-all           run them on more versions of Lua and more loops, and also out-of-memory
+##                         tests, chaos, valgrind and C hosts
 ## make test-long          run everything on each Lua and each loop, for hours; SEED=n
 ## make test-unit          run the specs without a server; here and below, LUA=luajit selects
 ##                         one Lua

@@ -52,31 +52,38 @@ on_loops() {
 
 # The suites -------------------------------------------------------------------
 
-# sanitized LUA: prints a variable with the interpreter that has ASan and UBSan
+# sanitized LUA: prints a command that names the interpreter with ASan and UBSan
 sanitized() {
-  [ "$1" != lua5.4 ] || echo "SANITIZED=$build/lua5.4/oom/host"
+  [ "$1" != lua5.4 ] || echo "export SANITIZED=$build/lua5.4/oom/host;"
 }
 
-# busted keeps everything that it has run and becomes slow, so the files are split into shares.
+# in_shares N TITLE COMMAND: makes N suites, each with a share of the files. They wait at the same
+# time, and busted, which keeps everything that it has run, does not become slow.
+in_shares() {
+  local i
+  for i in $(seq "$1"); do suite "$2, $i/$1" "export SHARE=$i/$1; $3"; done
+}
+
+# Suites that only compute leave the processor to those whose servers have deadlines.
+readonly yielding='renice -n 5 -p $$ >/dev/null;'
+
 unit() { # LUA
-  local share
-  for share in 1/3 2/3 3/3; do
-    suite "unit, $1, $share" "export SHARE=$share $(sanitized "$1"); $(specs "$1" --run=unit)"
-  done
+  in_shares 3 "unit, $1" "$yielding $(sanitized "$1") $(specs "$1" --run=unit)"
 }
 
-servers() { # LUA LOOP [clusters]
-  local part=${3:-servers}
-  suite "$part, $1, $2" "export PART=$part DQLITE_LOOP=$2 $(sanitized "$1")
+servers() { # LUA LOOP PART SHARES
+  in_shares "$4" "$3, $1, $2" "export PART=$3 DQLITE_LOOP=$2; $(sanitized "$1")
     $support/with_servers.sh bash -c '$(specs "$1" --run=live)'"
 }
 
-# Clusters take long: `make test` has them on one loop only.
+# `make test` runs each spec once, so a second loop runs only those that need coroutines.
 live() { # LUA LOOP
-  if [ -n "$everywhere" ] || { is_usual "$1" "$2" && [ "$target $2" != 'test luv' ]; }; then
-    servers "$1" "$2" clusters
+  if [ "$target $2" = 'test luv' ] && [ -z "$everywhere${LUA:-}${DQLITE_LOOP:-}" ]; then
+    servers "$1" "$2" coroutines 1
+    return
   fi
-  servers "$1" "$2"
+  if [ -n "$everywhere" ] || is_usual "$1" "$2"; then servers "$1" "$2" clusters 3; fi
+  servers "$1" "$2" servers 3
 }
 
 live_if_usual() { # LUA LOOP
@@ -90,7 +97,7 @@ hostile() { # LUA LOOP
 }
 
 nginx() {
-  suite nginx "$(specs lua5.4 --run=nginx)"
+  in_shares 2 nginx "$(specs lua5.4 --run=nginx)"
 }
 
 names() {
@@ -244,23 +251,27 @@ each() {
 # The most important suites. Those that wait longest come first. LuaJIT runs those of nginx and of
 # luv, so the ones without a server run in the first Lua only.
 most() {
-  nginx
   names
+  nginx
   on_loops live_if_usual
   unit "${luas%% *}"
-  on_loops hostile
-  suite 'core in C' 'make -j 2 test-c'
+  suite 'core in C' "$yielding make -j 2 test-c"
 }
 
 # The targets ------------------------------------------------------------------
 
 choose() {
   case $target in
-    test) most ;;
+    test)
+      at_once=8
+      most
+      DQLITE_LOOP=${loops##* } hostile "${luas%% *}" "${loops##* }"
+      ;;
     test-all)
       most
+      on_loops hostile
       luas=${luas#"${luas%% *}"} each unit
-      servers luajit cqueues
+      servers luajit cqueues servers 2
       harmful
       chaos lua5.4 15
       shared lua5.4 16

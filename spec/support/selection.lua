@@ -60,9 +60,22 @@ local LONG = set_of_files("live/",
 local LUA = rawget(_G, "jit") and "LuaJIT" or _VERSION
 local USUAL = { blocking = "Lua 5.4", cqueues = "Lua 5.4", luv = "LuaJIT", host = "LuaJIT" }
 
--- PART=clusters runs only these files, PART=servers the others.
+local function asks_for_loop(path)
+  local file = assert(io.open(path))
+  local text = file:read "*a"
+  file:close()
+  return text:find "live%.is_concurrent" or text:find "live%.loop"
+end
+
+-- PART=clusters runs only these files, PART=servers the others. PART=coroutines runs those of the
+-- latter that have specs which the blocking loop leaves out.
+local PARTS = {
+  clusters = function(path) return CLUSTERS[path] end,
+  servers = function(path) return not CLUSTERS[path] end,
+  coroutines = function(path) return not CLUSTERS[path] and (ONLY[path] or asks_for_loop(path)) end,
+}
 local PART = os.getenv "PART"
-assert(not PART or PART == "clusters" or PART == "servers", "PART is neither clusters nor servers")
+assert(not PART or PARTS[PART], "PART is none of clusters, servers and coroutines")
 
 -- Returns the path of a live spec's file; nil for other files.
 local function live_path(name)
@@ -91,9 +104,7 @@ local function reason_against_only(only, loop)
 end
 
 local function reason_against_live(path, loop)
-  if PART and (PART == "clusters") ~= (CLUSTERS[path] or false) then
-    return "not one of the " .. PART
-  end
+  if PART and not PARTS[PART](path) then return "not one of the " .. PART end
   local reason = ONLY[path] and reason_against_only(ONLY[path], loop)
   if reason then return reason end
   local is_long = CLUSTERS[path] or LONG[path]
