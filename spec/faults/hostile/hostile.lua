@@ -210,6 +210,10 @@ end
 local REPORTED = 5 -- failures of one spec that are shown
 local BATCH = 50 -- scripts
 
+-- Cases between two collections. Lua lets garbage grow to the size of what is alive, and most of
+-- that is what busted keeps of earlier files.
+local COLLECTED = 20 * BATCH
+
 hostile.count = 0 -- of the cases of a description so far
 
 --- Runs fn in the loop.
@@ -277,6 +281,7 @@ function hostile.each_of_many(cases, script_of, check)
     for first = 1, #cases, BATCH do
       local last, scripts = math.min(first + BATCH - 1, #cases), {}
       for i = first, last do scripts[#scripts + 1] = script_of(cases[i]) end
+      if first % COLLECTED == 1 then collectgarbage() end
       leave(scripts)
       for i = first, last do tally:run(cases[i], check) end
     end
