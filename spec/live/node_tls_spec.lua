@@ -12,6 +12,7 @@ local plain = require "spec.faults.harmful.plain"
 local ports = require "spec.support.ports"
 local scratch = require "spec.support.scratch"
 local sessions = require "dqlite.session"
+local session = require "dqlite.session"
 local subprocess = require "spec.support.subprocess"
 local tls = require "spec.support.tls"
 local uv = require "luv"
@@ -267,9 +268,9 @@ describe("a node with TLS", function()
   it("resumes no session", function()
     local address, client = nodes.start({ tls = as "node" }).address, as "client"
     for _, version in ipairs { "-tls1_2", "-tls1_3" } do
-      local session = nodes.fresh_dir()
+      local saved = nodes.fresh_dir()
       local ask = ("openssl s_client -connect %s -cert %s -key %s %s -sess_%%s %s 2>&1"):format(
-        address, client.cert, client.key, version, session)
+        address, client.cert, client.key, version, saved)
       local output = subprocess.output_of(("sleep 0.2 | %s; : | %s"):format(ask:format "out",
         ask:format "in"))
       assert.matches("New, TLSv1", output)
@@ -289,14 +290,22 @@ describe("a node with TLS", function()
     local silent
     finally(function() return silent and silent:kill() end)
     local address, client, answers = nodes.start({ tls = as "node" }).address, as "client", {}
+    -- A node ends the oldest handshakes if there are too many. Those that have begun are done
+    -- after two later ones.
+    local function await_handshakes()
+      for _ = 1, 2 do
+        assert(session.connect(address, { tls = client, timeout = PATIENCE,
+          connect_timeout = PATIENCE })):close()
+      end
+    end
     local busy = assert(connect(address, client))
     local count = "SELECT count(*) FROM (" .. live.ROWS .. ")"
     local _, late = busy:fetchval(count, { 4e6 }, { timeout = 0.1 })
     assert.equal("timeout", late.kind)
     dqlite.run(function()
-      for _ = 1, 300 do
+      for i = 1, 300 do
         dqlite.spawn(function() table.insert(answers, { answer(address, client) }) end)
-        dqlite.sleep(0.001) -- lets the handshakes go on
+        if i % 30 == 0 then await_handshakes() end
       end
       silent = leashed.start("bash -c " .. subprocess.quote(SILENT:format(address:match "%d+$")),
         nodes.fresh_dir())

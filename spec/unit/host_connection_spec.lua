@@ -311,8 +311,7 @@ describe("a single connection", function()
       assert(conn:execute("INSERT INTO t VALUES (?)", dqlite.blob(("x"):rep(20 * 1024 * 1024))))
       done = true
     end)
-    host:step()
-    assert.equal("rw", conn:events())
+    till("it sends", function() return conn:events() == "rw" end) -- it may ask the node first
     assert.same({ { fd = conn:pollfd(), events = "rw" } }, host:pollfds())
     till("it is sent", function() return done end)
     conn:close()
