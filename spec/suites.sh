@@ -64,11 +64,8 @@ in_shares() {
   for i in $(seq "$1"); do suite "$2, $i/$1" "export SHARE=$i/$1; $3"; done
 }
 
-# Suites that only compute leave the processor to those whose servers have deadlines.
-readonly yielding='renice -n 5 -p $$ >/dev/null;'
-
 unit() { # LUA
-  in_shares 3 "unit, $1" "$yielding $(sanitized "$1") $(specs "$1" --run=unit)"
+  in_shares 3 "unit, $1" "$(sanitized "$1") $(specs "$1" --run=unit)"
 }
 
 servers() { # LUA LOOP PART SHARES
@@ -255,7 +252,7 @@ most() {
   nginx
   on_loops live_if_usual
   unit "${luas%% *}"
-  suite 'core in C' "$yielding make -j 2 test-c"
+  suite 'core in C' 'make -j 2 test-c'
 }
 
 # The targets ------------------------------------------------------------------
@@ -263,7 +260,7 @@ most() {
 choose() {
   case $target in
     test)
-      at_once=8
+      at_once=6
       most
       DQLITE_LOOP=${loops##* } hostile "${luas%% *}" "${loops##* }"
       ;;
