@@ -1,6 +1,7 @@
 -- make bench-check: checks that the bench works with each client that does not need Go. The
--- measurements are very short, and their numbers are ignored. Every client runs on two cores; one
--- of them also runs on one core, with everything besides the workloads.
+-- measurements get no time, as can happen on a busy machine, so each is of its first calls only.
+-- Their numbers are ignored. Every client runs on two cores; one of them also runs on one core,
+-- with everything besides the workloads.
 local cjson = require "cjson"
 local machine = require "bench.machine"
 local plan = require "bench.plan"
@@ -11,7 +12,7 @@ local tags = require "spec.support.tags"
 local BUILD = arg[1]
 local CHOSEN = "luajit-luv"
 
-local COMMAND = "lua5.4 bench/run.lua --build " .. BUILD .. " --quick --rounds 1 --seconds 0.002"
+local COMMAND = "lua5.4 bench/run.lua --build " .. BUILD .. " --quick --rounds 1 --seconds 0"
   .. " --rows 2000 --inserts 200 --connections 20 --failovers 1"
 
 local passed, failed = 0, 0

@@ -5,6 +5,7 @@ local plan = require "bench.plan"
 local client = {}
 
 local FIELDS = { "operations", "seconds", "cpu", "memory", "p50", "p99" }
+local CPU_TICK = 1e-6 -- seconds: the least processor time that clients can report
 
 --- Returns the command line of a client.
 -- @tparam string build where make builds
@@ -42,7 +43,7 @@ function client.run(run, who, workload, target, prefix)
   if not sample then error("no result of: " .. command, 0) end
   return {
     each = sample.seconds / sample.operations,
-    cpu = sample.cpu / sample.operations,
+    cpu = math.max(sample.cpu, CPU_TICK) / sample.operations,
     memory = sample.memory / 1024,
     p50 = sample.p50,
     p99 = sample.p99,

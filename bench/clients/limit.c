@@ -115,7 +115,7 @@ static uint64_t run_crowd(void *context, double deadline,
     begin_next(crowd, i, i);
     crowd->first++;
   }
-  while (now() < deadline) {
+  while (done == 0 || now() < deadline) {
     poll(polls, CONNECTIONS, -1);
     for (size_t i = 0; i < CONNECTIONS; i++) {
       if (!polls[i].revents) continue;

@@ -106,23 +106,23 @@ static void time_each(const struct task *task, operation *fn, void *context,
                       uint64_t first, struct samples *samples)
 {
   double deadline = now() + task->seconds, begin = now();
-  while (begin < deadline) {
+  do {
     fn(context, first++);
     double end = now();
     add_sample(samples, end - begin);
     begin = end;
-  }
+  } while (begin < deadline);
 }
 
-/* Returns the number of calls. */
+/* Returns the number of calls, which is never 0. */
 static uint64_t call_for(double seconds, operation *fn, void *context,
                          uint64_t first)
 {
   uint64_t calls = 0;
   double deadline = now() + seconds;
-  while (now() < deadline) {
+  do {
     for (int i = 0; i < BATCH; i++) fn(context, first + calls++);
-  }
+  } while (now() < deadline);
   return calls;
 }
 

@@ -44,13 +44,13 @@ local function time_each(seconds, fn, first)
   local samples, n = {}, 0
   local begin = now()
   local deadline = begin + seconds
-  while begin < deadline do
+  repeat
     fn(first + n)
     local done = now()
     n = n + 1
     samples[n] = done - begin
     begin = done
-  end
+  until begin >= deadline
   return samples
 end
 

@@ -82,7 +82,7 @@ func printResult(operations int, wall, cpu time.Duration, samples []time.Duratio
 func (t *task) timeEach(fn func(int), first int) []time.Duration {
 	var samples []time.Duration
 	begin := time.Now()
-	for deadline := begin.Add(t.duration); begin.Before(deadline); first++ {
+	for deadline := begin.Add(t.duration); len(samples) == 0 || begin.Before(deadline); first++ {
 		fn(first)
 		end := time.Now()
 		samples = append(samples, end.Sub(begin))
@@ -91,10 +91,10 @@ func (t *task) timeEach(fn func(int), first int) []time.Duration {
 	return samples
 }
 
-// Answers how many calls there were.
+// Returns the number of calls, which is never 0.
 func callFor(duration time.Duration, fn func(int), first int) int {
 	calls := 0
-	for deadline := time.Now().Add(duration); time.Now().Before(deadline); {
+	for deadline := time.Now().Add(duration); calls == 0 || time.Now().Before(deadline); {
 		for i := 0; i < batch; i++ {
 			fn(first + calls)
 			calls++
@@ -205,7 +205,7 @@ func (t *task) crowd(statement *sql.Stmt, deadline time.Time) []time.Duration {
 			defer wait.Done()
 			var samples []time.Duration
 			begin := time.Now()
-			for begin.Before(deadline) {
+			for len(samples) == 0 || begin.Before(deadline) {
 				scanPoint(statement.QueryRow(key(int(atomic.AddInt64(&i, 1)))))
 				end := time.Now()
 				samples = append(samples, end.Sub(begin))
