@@ -104,6 +104,60 @@ describe("a pool in a worker of nginx", function()
     end)
   end)
 
+  -- The third request looks for abandoned connections when the first one has ended, and the second
+  -- one has not been resumed yet: nginx runs the timers that are due before it resumes anybody.
+  it("takes no slot from a request that got it from the first request of a worker", function()
+    server = nginx_cluster.start_inside(one, { workers = 1 })
+    inside = nginx_cluster.inside(server)
+    local first = nginx_cluster.send_inside(server, [[
+      kept.own, kept.order = assert(dqlite.create_pool(where, { max_size = 1 })), {}
+      function kept.use(name)
+        assert(kept.own:with(function(conn)
+          table.insert(kept.order, name)
+          return conn:ping()
+        end))
+        return kept.own:stats().size
+      end
+      kept.conn = assert(kept.own:acquire())
+      repeat ngx.sleep(0.001) until kept.is_third_ready and kept.own:stats().waiting == 1
+      local till = os.clock() + 0.02
+      while os.clock() < till do end
+      ngx.update_time()
+      kept.conn:release()
+      kept.is_released = true
+      ngx.exit(444)]])
+    eventually("the first has the connection", function()
+      return inside "return kept.conn ~= nil"
+    end)
+    local second = nginx_cluster.send_inside(server, "return kept.use 'second'")
+    local third = nginx_cluster.send_inside(server, [[
+      kept.is_third_ready = true
+      repeat ngx.sleep(0.001) until kept.is_released
+      return kept.use "third"]])
+    first.request:read()
+    assert.same({ 1, 1 }, { second.results(), (third.results()) })
+    assert.same({ { "second", "third" }, 2 },
+      { inside "return kept.order, kept.own:stats().connects" })
+  end)
+
+  -- An idle connection is checked with the help of a timer.
+  it("does not hold up calls if nginx has no timer left", function()
+    start "lua_max_running_timers 1;"
+    inside "kept.own = assert(dqlite.create_pool(where, { max_size = 1 })) assert(kept.own:ping())"
+    local seconds, connects = inside [[
+      return elapsed(function()
+        for _ = 1, 8 do
+          ngx.sleep(0.02)
+          assert(kept.own:ping())
+        end
+        return kept.own:stats().connects
+      end)]]
+    server:stop()
+    server = nil -- it has logged that there are no timers
+    assert.equal(1, connects)
+    assert.is_true(seconds < 6, seconds .. " s")
+  end)
+
   it("closes a connection that is made after its request has ended", function()
     start()
     local front = one.nodes[1].proxy

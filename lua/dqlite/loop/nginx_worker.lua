@@ -387,9 +387,10 @@ function Stream:send(session)
 end
 
 --- Lets nginx process what has happened to an idle connection. A timer runs after that. So does
--- ngx.sleep(0), but without OpenResty's patches it writes to the error log.
+-- ngx.sleep(0), but without OpenResty's patches it writes to the error log. nginx drops the timer
+-- if too many are running.
 function Stream:listen()
-  if ngx.timer.at(0, function() wake(self) end) then self.woken:wait(WAKE_TIME) end
+  if ngx.timer.at(0, function() wake(self) end) then self.woken:wait(SOON) end
 end
 
 function Stream:alive()
