@@ -86,6 +86,14 @@ search.describe("a search", function()
     end
   end)
 
+  it("does not say that a quorum is missing if it had no time to ask", function()
+    local list = { search.node().address, search.node().address, search.node().address }
+    dqlite.run(function()
+      local err = search.fails("no_leader", dqlite.connect(list, { timeout = 1e-9 }))
+      assert.matches("(the time was too short to ask all voters; ", err.message, 1, true)
+    end)
+  end)
+
   it("lets health end in time, even if no node could be asked", function()
     local cluster = assert(dqlite.cluster(search.node().address, { timeout = 1e-6 }))
     dqlite.run(function() assert.is_false(assert(cluster:health()).quorum) end)

@@ -38,9 +38,10 @@ local function reasons(search, now)
   return table.concat(list, "; ")
 end
 
--- Counts the voters, and how many of them answer. If no role is known, every node counts.
+-- Counts the voters, how many of them answer, and how many had no time for that. If no role is
+-- known, every node counts.
 local function count_voters(search, now)
-  local voters, answering, known = 0, 0, false
+  local voters, answering, undecided, known = 0, 0, 0, false
   for _, node in ipairs(search.nodes) do known = known or node.role ~= nil end
   for _, node in ipairs(search.nodes) do
     if not known or node.role == "voter" then
@@ -49,13 +50,14 @@ local function count_voters(search, now)
       -- a machine without data lists itself while it waits for the others
       local waits = node.members and node.members[1] and not lists.is_cluster(node.members)
       if node.answers and not silent and not waits then answering = answering + 1 end
+      if not node.says and not silent then undecided = undecided + 1 end
     end
   end
-  return voters, answering, known
+  return voters, answering, undecided, known
 end
 
 local function quorum(search, now)
-  local voters, answering, known = count_voters(search, now)
+  local voters, answering, undecided, known = count_voters(search, now)
   local needed = math.floor(voters / 2) + 1
   if not known and answering > 0 then
     return ("%d of %d nodes %s, and know%s no others: not joined yet?"):format(answering, voters,
@@ -65,6 +67,7 @@ local function quorum(search, now)
     return ("%d of %d voters answer, which is a quorum: an election may be going on"):format(
       answering, voters)
   end
+  if answering + undecided >= needed then return "the time was too short to ask all voters" end
   return ("the quorum is missing: %d of %d voters %s, %d are needed"):format(
     answering, voters, answering == 1 and "answers" or "answer", needed)
 end
