@@ -94,14 +94,31 @@ function hostile.try(opts, other)
   return dqlite.connect(other or front or address, options_of(opts))
 end
 
+local last_script
+
+-- A short timeout is meant for the calls, but also limits the opening. If a busy machine exceeds it
+-- there, the script is left again for another try.
+local function open_patiently(open, opts)
+  local deadline = blocking.now() + PATIENCE
+  while true do
+    local conn, err = open(opts)
+    if conn or err.kind ~= "timeout" or blocking.now() > deadline then return assert(conn, err) end
+    hostile.script(last_script)
+  end
+end
+
 --- The same, but raises on failure.
 function hostile.connect(opts)
-  return assert(hostile.try(opts))
+  return (open_patiently(hostile.try, opts))
+end
+
+local function try_session(opts)
+  return session.connect(front or address, options_of(opts))
 end
 
 --- Opens a raw session.
 function hostile.session(opts)
-  return assert(session.connect(front or address, options_of(opts)))
+  return (open_patiently(try_session, opts))
 end
 
 -- ---- scripts ----
@@ -130,6 +147,7 @@ end
 
 --- Leaves a script, a list of steps, for the next connection.
 function hostile.script(steps)
+  last_script = steps
   leave { steps }
 end
 

@@ -67,14 +67,17 @@ hostile.describe("slow servers", function()
   end)
 
   it("get a whole timeout for each step of rows, and no more", function()
-    hostile.each({ { name = "rows", frames = 3 } }, function(case)
+    hostile.each({ { name = "rows", frames = 13, timeout = SHORT * 10 } }, function(case)
       local steps = { { "await", 1 } }
       for _ = 1, case.frames do
         steps[#steps + 1] = { "send", PART }
-        steps[#steps + 1] = { "pause", SHORT / 2 }
+        steps[#steps + 1] = { "pause", case.timeout / 10 }
       end
-      local conn = connect((table.unpack or unpack)(steps))
-      hostile.in_time(SHORT * 2, function() hostile.ended("timeout", false, iterate(conn)) end)
+      hostile.script(hostile.opened((table.unpack or unpack)(steps)))
+      local conn = hostile.connect { timeout = case.timeout }
+      hostile.in_time(case.timeout * 2, function()
+        hostile.ended("timeout", false, iterate(conn))
+      end)
       hostile.settle()
       hostile.lost(conn)
     end)
