@@ -768,10 +768,16 @@ describe("three voters", function()
     it("is refused while another one is under way, with an error that says so", function()
       local one = cluster.start { nodes = 1 }
       local first, node = one.nodes[1], outsider(one, "5")
-      local other = through(first, { timeout = 0.2 })
-      assert.is_true(other:add { id = "4", address = node.address })
-      ask(first.address, "ASSIGN", { id = "4", role = "voter" }, 0.1)
-      for _ = 1, 20 do live.fails("busy", other:add { id = "9", address = NOWHERE }) end
+      assert.is_true(through(first):add { id = "4", address = node.address })
+      ask(first.address, "ASSIGN", { id = "4", role = "voter" })
+      live.fails("busy", through(first, { timeout = 1 }):add { id = "9", address = NOWHERE })
+
+      -- also if the pause before the next try takes the rest of the time, as on a busy machine
+      local blocking = require "dqlite.loop.blocking"
+      local late = setmetatable({ sleep = function() return blocking.sleep(1) end },
+        { __index = blocking })
+      local other = through(first, { timeout = 1, loop = late })
+      live.fails("busy", other:add { id = "9", address = NOWHERE })
       one:stop()
     end)
 

@@ -53,11 +53,7 @@ end
 -- @treturn boolean is there time for another one?
 function retry.pause(loop, tries, deadline)
   if tries == 1 then return loop.now() < deadline end
-  local seconds = loops.jitter(math.min(SHORTEST * 2 ^ math.min(tries, 10), LONGEST))
-  if loop.now() + seconds >= deadline then return false end
-  local broken = loops.pause(loop, seconds)
-  if broken then errors.misuse(broken) end
-  return true
+  return loops.back_off(loop, math.min(SHORTEST * 2 ^ math.min(tries, 10), LONGEST), deadline)
 end
 
 --- Calls a function until it succeeds, fails for good, or there is no time for another try.

@@ -27,7 +27,6 @@ end
 
 -- Runs request(channel, deadline, ...) on a channel to the leader.
 local function at_leader_until(deadline, cluster, request, ...)
-  local loop = cluster.loop
   while true do
     local channel, failed = cluster:reach(cluster.settings, false, deadline)
     if not channel then return nil, failed end
@@ -35,9 +34,9 @@ local function at_leader_until(deadline, cluster, request, ...)
     local answer, err = request(channel, deadline, ...)
     channel:close()
     if answer then return answer end
-    if not is_refused(err) or loop.now() + LEAST >= deadline then return nil, err end
+    if not is_refused(err) then return nil, err end
     if err.kind == "not_leader" then cluster:forget(channel.name) end
-    loops.pause(loop, loops.jitter(PAUSE))
+    if not loops.back_off(cluster.loop, PAUSE, deadline - LEAST) then return nil, err end
   end
 end
 
@@ -238,12 +237,10 @@ end
 -- Waits until a node has received the list of the members from the leader. Another client may have
 -- made it a voter meanwhile.
 local function await_following(self, node)
-  local loop = self.cluster.loop
   repeat
     local itself = find(ask_node(self, node, requests.nodes) or {}, node.id)
     if itself and itself.role ~= "spare" then return true end
-    loops.pause(loop, loops.jitter(PAUSE))
-  until loop.now() + PAUSE >= self.deadline
+  until not loops.back_off(self.cluster.loop, PAUSE, self.deadline)
   return refuse("timeout", node, "the node does not follow the leader yet: was it started with"
     .. " another id than %s, or can the leader not reach this address? (A large database"
     .. " needs a longer timeout)", node.id)

@@ -117,16 +117,13 @@ local function dial_lone(cluster, settings, opens, deadline)
 end
 
 local function search(cluster, settings, opens, deadline, first)
-  local loop = cluster.loop
   while true do
     local channel, leader, err = searches.join(cluster, settings, opens, deadline, first)
     if channel or err then return channel, err end
     if leader then
       channel, err = dial(cluster, leader, settings, opens, deadline)
-      local pause = loops.jitter(PAUSE)
-      if channel or FINAL[err.kind] or loop.now() + pause >= deadline then return channel, err end
-      local broken = loops.pause(loop, pause)
-      if broken then errors.misuse(broken) end
+      if channel or FINAL[err.kind] then return channel, err end
+      if not loops.back_off(cluster.loop, PAUSE, deadline) then return nil, err end
     end
     first = nil
   end

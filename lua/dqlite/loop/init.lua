@@ -198,4 +198,17 @@ function loops.pause(loop, seconds)
   return reason
 end
 
+--- Pauses before another try, if that can begin before the deadline. Raises after a foreign resume.
+-- @tparam table loop
+-- @tparam number seconds how long, roughly
+-- @tparam number deadline of the loop's now()
+-- @treturn boolean is there time for the try? A busy machine may sleep for longer than it was told
+function loops.back_off(loop, seconds, deadline)
+  seconds = loops.jitter(seconds)
+  if loop.now() + seconds >= deadline then return false end
+  local broken = loops.pause(loop, seconds)
+  if broken then errors.misuse(broken) end
+  return loop.now() < deadline
+end
+
 return loops

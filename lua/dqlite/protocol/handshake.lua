@@ -140,10 +140,8 @@ function handshake.direct(address, settings, deadline)
   while true do
     local channel, err = attempt(loop, address, settings, deadline)
     if channel or err.kind ~= "no_leader" then return channel, err end
-    pause = loops.jitter(math.min(pause * 2, LONGEST_PAUSE))
-    if loop.now() + pause >= deadline then return nil, err end
-    local broken = loops.pause(loop, pause)
-    if broken then errors.misuse(broken) end
+    pause = math.min(pause * 2, LONGEST_PAUSE)
+    if not loops.back_off(loop, pause, deadline) then return nil, err end
   end
 end
 
