@@ -773,9 +773,8 @@ describe("three voters", function()
       live.fails("busy", through(first, { timeout = 1 }):add { id = "9", address = NOWHERE })
 
       -- also if the pause before the next try takes the rest of the time, as on a busy machine
-      local blocking = require "dqlite.loop.blocking"
-      local late = setmetatable({ sleep = function() return blocking.sleep(1) end },
-        { __index = blocking })
+      local loop = require "dqlite.loop".select()
+      local late = setmetatable({ sleep = function() return loop.sleep(1) end }, { __index = loop })
       local other = through(first, { timeout = 1, loop = late })
       live.fails("busy", other:add { id = "9", address = NOWHERE })
       one:stop()

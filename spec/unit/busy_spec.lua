@@ -106,6 +106,14 @@ describe("BUSY outside of a transaction", function()
     assert.is_true(waited < 0.4 and waited > 0.15, waited)
   end)
 
+  it("is not repeated after a pause that has used up the time", function()
+    local conn, server = simulated.open(nil, { timeout = 1 })
+    server:on("DELETE FROM t", function() return BUSY end)
+    function server.loop.sleep() server.time = server.time + 0.999 end
+    assert.equal("busy", select(2, conn:execute "DELETE FROM t").kind)
+    assert.equal(1, count(server, "DELETE FROM t"))
+  end)
+
   it("is not repeated once the connection is lost", function()
     local conn, server = simulated.open()
     server:sequence("DELETE FROM t", BUSY, BUSY, { "close" })

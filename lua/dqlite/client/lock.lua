@@ -15,10 +15,12 @@ local BUSY_SNAPSHOT = 517 -- the transaction must begin anew
 -- A call that waits for a lock tries for the last time this long before its deadline.
 local LAST_TRY = 0.25 -- seconds, at most half of the timeout
 
+-- Returns when the last try is due, and when it is too late for it. A busy machine may wake the
+-- call later than it should, and a write that times out is ambiguous.
 local function last_try(conn)
   local begun, deadline = conn.core:times()
   local reserve = math.min(LAST_TRY, (deadline - begun) / 2)
-  return math.min(begun + conn.configured.busy_timeout, deadline - reserve)
+  return math.min(begun + conn.configured.busy_timeout, deadline - reserve), deadline - reserve / 2
 end
 
 local in_transaction = setmetatable({}, { __mode = "k" }) -- connections with a level, as keys
@@ -63,8 +65,8 @@ function lock.wait(conn, info, err)
   if err.kind ~= "busy" or err.code == BUSY_SNAPSHOT then return false end
   if info.kind ~= "begin" and conn.core:transaction() then return false end
   local pause = SHORTEST_WAIT + core.random() * (LONGEST_WAIT - SHORTEST_WAIT)
-  if conn.channel.loop.now() + pause >= last_try(conn) then return false end
-  return conn.channel:pause(pause)
+  local now, due, too_late = conn.channel.loop.now, last_try(conn)
+  return now() + pause < due and conn.channel:pause(pause) and now() < too_late
 end
 
 return lock

@@ -202,7 +202,7 @@ end
 -- @tparam table loop
 -- @tparam number seconds how long, roughly
 -- @tparam number deadline of the loop's now()
--- @treturn boolean is there time for the try? A busy machine may sleep for longer than it was told
+-- @treturn boolean false if the deadline would pass during the pause, or has passed after it
 function loops.back_off(loop, seconds, deadline)
   seconds = loops.jitter(seconds)
   if loop.now() + seconds >= deadline then return false end
