@@ -147,11 +147,25 @@ describe("dqlite.migrate", function()
 
   it("waits until the database is restored", function()
     assert(pool:execute "CREATE TABLE dqlite_restoring (id TEXT, step INTEGER)")
-    local version, err = dqlite.migrate(pool, { "CREATE TABLE a (n)" }, { timeout = 0.3 })
+    local version, err = dqlite.migrate(pool, { "CREATE TABLE a (n)" }, { timeout = 1 })
     assert.is_nil(version)
     assert.matches("is being restored", err.message)
     assert(pool:execute "DROP TABLE dqlite_restoring")
     assert.equal(1, dqlite.migrate(pool, { "CREATE TABLE a (n)" }))
+  end)
+
+  it("says what it has waited for if the time runs out in the middle of a try", function()
+    local one, uses = cluster.start { nodes = 1 }, 0
+    local own = assert(dqlite.create_pool(one:addresses(), { setup = function()
+      uses = uses + 1
+      if uses == 3 then one.nodes[1]:freeze() end
+    end }))
+    assert(own:execute "CREATE TABLE dqlite_restoring (id TEXT, step INTEGER)")
+    local _, err = dqlite.migrate(own, { "CREATE TABLE a (n)" }, { timeout = 1 })
+    own:close(0)
+    one:stop()
+    assert.equal(3, uses)
+    assert.matches("is being restored", err.message)
   end)
 
   it("reads numbered files", function()

@@ -171,7 +171,8 @@ end
 function Step:advance(conn)
   local row, err = conn:fetchone(READ)
   if not row then return nil, err end
-  if row.is_unfinished == 1 then return nil, UNFINISHED end
+  self.is_unfinished = row.is_unfinished == 1
+  if self.is_unfinished then return nil, UNFINISHED end
   local version, most = row.user_version, #self.list
   if version > most then
     return refuse("the database has version %d, and this program knows only %d migrations: use a"
@@ -195,12 +196,15 @@ local function take_step(pool, list, names, deadline)
   local step = setmetatable({
     list = list,
     number = nil, -- of the migration
+    is_unfinished = false, -- was the database being restored at the last try?
     needs_no_keys = false, -- must foreign keys be off?
     orphans = nil, -- if they are: how many rows violated them before
   }, Step)
   local version, err = exactly_once.until_known(pool, function(conn) return step:advance(conn) end,
     deadline - pool.loop.now(), is_repeatable, function(conn) return step:prepare(conn) end)
-  if version or not step.number or not errors.is_error(err) then return version, err end
+  if version or not errors.is_error(err) then return version, err end
+  if step.is_unfinished and err.kind == "timeout" then return nil, UNFINISHED end
+  if not step.number then return nil, err end
   local name = names[step.number] or "migration " .. step.number
   return nil, errors.with(err, { message = ("%s: %s"):format(name, err.message) })
 end
