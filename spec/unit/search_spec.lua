@@ -90,7 +90,7 @@ search.describe("a search", function()
     local list = { search.node().address, search.node().address, search.node().address }
     dqlite.run(function()
       local err = search.fails("no_leader", dqlite.connect(list, { timeout = 1e-9 }))
-      assert.matches("(the time was too short to ask all voters; ", err.message, 1, true)
+      assert.matches("(the time was too short to hear from enough nodes; ", err.message, 1, true)
     end)
   end)
 

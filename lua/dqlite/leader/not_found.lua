@@ -59,6 +59,9 @@ end
 local function quorum(search, now)
   local voters, answering, undecided, known = count_voters(search, now)
   local needed = math.floor(voters / 2) + 1
+  if answering < needed and answering + undecided >= needed then
+    return "the time was too short to hear from enough nodes"
+  end
   if not known and answering > 0 then
     return ("%d of %d nodes %s, and know%s no others: not joined yet?"):format(answering, voters,
       answering == 1 and "answers" or "answer", answering == 1 and "s" or "")
@@ -67,7 +70,6 @@ local function quorum(search, now)
     return ("%d of %d voters answer, which is a quorum: an election may be going on"):format(
       answering, voters)
   end
-  if answering + undecided >= needed then return "the time was too short to ask all voters" end
   return ("the quorum is missing: %d of %d voters %s, %d are needed"):format(
     answering, voters, answering == 1 and "answers" or "answer", needed)
 end
