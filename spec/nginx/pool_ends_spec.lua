@@ -63,6 +63,34 @@ describe("a pool in a worker of nginx", function()
     assert.same({ { { 7 }, { 7 }, { 7 } }, 0, 1, 0 }, results)
   end)
 
+  -- As long as timers are due, nginx runs them and resumes nobody who was woken. With this many
+  -- waiters, the first one has no timer of its own in that time.
+  it("takes no slot from a request that timers keep from being resumed", function()
+    start()
+    assert.same({ 1, 1 }, { inside [[
+      local own = assert(dqlite.create_pool(where, { max_size = 1, timeout = 30 }))
+      local conn, threads, users, most = assert(own:acquire()), {}, 0, 0
+      local function use()
+        users = users + 1
+        most = math.max(most, users)
+        ngx.sleep(0.002)
+        users = users - 1
+      end
+      local function keep_busy()
+        for _ = 1, 40 do
+          ngx.sleep(0.001)
+          conn:release()
+          os.execute "sleep 0.02"
+          ngx.update_time()
+        end
+      end
+      for i = 1, 80 do threads[i] = ngx.thread.spawn(own.with, own, use) end
+      ngx.sleep(0.1)
+      for i = 81, 82 do threads[i] = ngx.thread.spawn(keep_busy) end
+      for _, thread in ipairs(threads) do assert(ngx.thread.wait(thread)) end
+      return most, own:stats().connects]] })
+  end)
+
   it("lends no connection to a request whose end it could not notice", function()
     server = nginx_cluster.start_inside(one, { workers = 1, main = "worker_rlimit_nofile 100;" })
     inside = nginx_cluster.inside(server)

@@ -173,6 +173,16 @@ function worker.patience()
   return patience
 end
 
+-- Counts only when it is woken itself. As long as timers are due, nginx runs them and resumes no
+-- coroutine that was woken.
+local function count_patience(beat)
+  while true do
+    beat:wait(DAY)
+    local time = now()
+    patience, looked_at = patience + math.min(time - looked_at, TICK), time
+  end
+end
+
 local tended, is_tending = {}, false -- functions, as keys
 
 local function tend_all()
@@ -188,6 +198,8 @@ end
 -- While requests take connections, one of them may end with the write lock, which others wait for.
 -- So they are looked after more often then, as far as that takes little time.
 local function tend_on()
+  local beat = semaphore.new(0)
+  local counter = spawn(count_patience, beat)
   repeat
     local began = now()
     tend_all()
@@ -196,9 +208,9 @@ local function tend_on()
     else
       watching:wait(TICK)
     end
-    local time = now()
-    patience, looked_at = patience + math.min(time - looked_at, TICK), time
+    if beat:count() < 0 then beat:post(1) end
   until not next(tended)
+  kill(counter)
   is_tending = false
 end
 
