@@ -201,6 +201,25 @@ describe("a pool in a worker of nginx", function()
     eventually("it is closed", function() return front:open_count() == 0 end)
   end)
 
+  -- The request is woken twice at once: to exit, and then because its connection is made.
+  it("lets a worker end whose request has ended just when its connection was made", function()
+    start()
+    nginx_cluster.send_inside(server, ([[
+      local loop, made = require "dqlite.loop.nginx", require "ngx.semaphore".new(0)
+      local own, connect = assert(dqlite.create_pool(%q, { min_size = 0 })), loop.connect
+      function loop.connect(...)
+        kept.stream = connect(...)
+        made:post(1)
+        return kept.stream
+      end
+      ngx.thread.spawn(own.ping, own)
+      made:wait(10)
+      ngx.exit(204)]]):format(one.nodes[1].address)).request:read()
+    assert.is_true(inside "return kept.stream ~= nil")
+    server:quit()
+    server:await_end(10)
+  end)
+
   it("runs finalizers after many light threads", function()
     start()
     inside [[

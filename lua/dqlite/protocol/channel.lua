@@ -103,12 +103,12 @@ end
 -- @treturn true|nil
 -- @treturn table|nil the error
 function Channel:dial(deadline)
-  local stream, kind, reason = connect(self, deadline)
-  self.stream, self.dialling, self.begun = stream or false, false, self.loop.now()
-  if not stream then return not_dialled(self, kind, reason) end
   if self.loop.later_finalize then
     self.guard = cleanup.on_collect(function() self:forsake() end)
   end
+  local stream, kind, reason = connect(self, deadline)
+  self.stream, self.dialling, self.begun = stream or false, false, self.loop.now()
+  if not stream then return not_dialled(self, kind, reason) end
   if self.tls and not self.loop.speaks_tls then
     local filter
     filter, kind, reason = secure.over(self.loop, stream, self.core, self.tls, deadline)

@@ -138,7 +138,7 @@ end
 -- when the loop that was reading the rest of a result is gone.
 -- @tparam table self the channel
 function drain.forsake(self)
-  if not (self.stream or self.abandoned) then return end
+  if not (self.stream or self.abandoned or self.dialling) then return end
   if self:is_inherited() then return self:close() end
   self.loop.later_finalize(function()
     if self.stream and drain.are_due(self) then return drain.abandon(self) end
