@@ -220,6 +220,17 @@ describe("a pool in a worker of nginx", function()
     server:await_end(10)
   end)
 
+  it("lets a worker end whose request has left a connection of a closed pool", function()
+    start()
+    inside [[
+      kept.own = assert(dqlite.create_pool(where))
+      kept.conn = assert(kept.own:acquire())
+      kept.own:close(0)]]
+    eventually("its slot is free", function() return inside "return kept.own:stats().size" == 0 end)
+    server:quit()
+    server:await_end(10)
+  end)
+
   it("runs finalizers after many light threads", function()
     start()
     inside [[

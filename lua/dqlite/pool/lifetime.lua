@@ -87,8 +87,8 @@ end
 -- Looks after a pool between calls. Returns whether there is anything left to do.
 local function look_after(pool, is_ending)
   local slots, now = pool.slots, pool.loop.now()
-  if slots.closed then return slots.size > 0 end
   eviction.reclaim(pool)
+  if slots.closed then return slots.size > 0 end
   if is_ending then
     eviction.drop_all(pool)
     if pool.cache then pool.cache:close() end
