@@ -91,6 +91,14 @@ describe("a pool in a worker of nginx", function()
       return most, own:stats().connects]] })
   end)
 
+  it("can be closed in a filter of a request that has a connection", function()
+    start "header_filter_by_lua_block { if ngx.ctx.pool then ngx.ctx.pool:close(0) end }"
+    assert.is_true(inside [[
+      ngx.ctx.pool = assert(dqlite.create_pool(where))
+      kept.conn = assert(ngx.ctx.pool:acquire())
+      return true]])
+  end)
+
   it("lends no connection to a request whose end it could not notice", function()
     server = nginx_cluster.start_inside(one, { workers = 1, main = "worker_rlimit_nofile 100;" })
     inside = nginx_cluster.inside(server)

@@ -56,6 +56,7 @@ end
 -- @treturn boolean
 function Request:is_over()
   if not self.is_open then return false end -- it could not be opened again
+  if phases.refusal() then return false end -- nor could it in this phase
   local is_ours, closed = pcall(self.sign.close, self.sign)
   if not is_ours then return false end
   if closed then self:open() else watched_at = now() end -- others may end in the same way
