@@ -56,17 +56,19 @@ describe("an app in nginx", function()
     return answers
   end
 
+  local function is_ready_in_one()
+    return table.concat(ask_all "/state", " ") == "elsewhere ready"
+  end
+
   it("is there in each worker, also after a reload", function()
     for _, option in ipairs { "nil",
       TLS:format(made:path "ca", made:path "node", made:key_path "node") } do
       start(option)
       assert.same({ "1", "2" }, ask_all "/write")
-      assert.same({ "elsewhere", "ready" }, ask_all "/state")
+      eventually("a worker runs the node", is_ready_in_one) -- it serves a little earlier
       server:reload()
       -- An INSERT may fail while the node moves from the old worker to a new one.
-      eventually("a new worker runs the node", function()
-        return table.concat(ask_all "/state", " ") == "elsewhere ready"
-      end)
+      eventually("a new worker runs the node", is_ready_in_one)
       assert.same({ "3", "4" }, ask_all "/write")
       server:stop()
     end
