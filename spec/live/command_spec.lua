@@ -305,8 +305,10 @@ describe("luadqlite", function()
     shows("luadqlite status", "The node works. It is the only one of its cluster.\n")
     assert.equal("N1 answers: it leads\n", run(check))
     shows("luadqlite remove " .. node.address, "is the only one of its cluster", "status 1\n")
-    shows(([[kill -STOP %d; { sleep 1.7; kill -CONT %d; } & luadqlite status]]):format(node.pid,
-      node.pid), "The node works.", "N1: it answers slowly, after ")
+    shows(([[kill -STOP %d; luadqlite status &
+      until ss -Htn dst %s | grep -q ESTAB; do sleep 0.02; done
+      sleep 0.6; kill -CONT %d; wait]]):format(node.pid, node.address, node.pid),
+      "The node works.", "N1: it answers slowly, after ")
     node:kill()
     shows(check, "N1 does not answer: Connection refused\nstatus 1\n")
   end)
