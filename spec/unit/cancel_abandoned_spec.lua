@@ -191,10 +191,10 @@ describe("a coroutine that is dropped", function()
       local left = abandon(WAYS["in the middle of rows"])
       collect(function() return not left[1] end)
       dqlite.sleep(0.005)
-      assert.equal(1, server.peers) -- waits for the rest
+      assert.is_falsy(held.peer.closed) -- waits for the rest
       held.release(frame(3, true))
       dqlite.sleep(0.005)
-      assert.equal(1, server.peers)
+      assert.is_falsy(held.peer.closed)
       held.release(frame(4))
       eventually("the connections are closed", function() return server.peers == 0 end)
     end)
