@@ -42,9 +42,10 @@ live.each("the system calls", function(server)
 
   it("of sequential SELECTs are as few as the loop requires", function()
     local expected = EXPECTED[live.loop] or math.huge
-    local calls = count_calls(SELECTS) - count_calls(0)
+    local all = count_calls(SELECTS)
+    local calls = all - count_calls(0) -- those for connecting vary by a few
     print(("\n%d SELECTs, %s: %d system calls"):format(SELECTS, live.loop, calls))
-    assert.is_true(calls >= 2 * SELECTS, "they were not counted")
+    assert.is_true(all >= 2 * SELECTS, "they were not counted")
     -- Memory needs some more, as does a wait that takes longer on a busy machine.
     assert.is_true(calls < (expected + 0.5) * SELECTS, calls .. " system calls")
   end)

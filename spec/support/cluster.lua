@@ -164,7 +164,8 @@ end
 
 local ROLES = { [0] = "voter", "standby", "spare" }
 
--- Demos join by themselves and take their roles.
+-- Demos join by themselves and take their roles. If that fails at their start, the leader assigns
+-- the roles, which it checks every 30 seconds.
 local function await_demos(self)
   eventually("all nodes are members", function()
     local answer = ask(self.nodes[1].address, "CLUSTER", { format = 1 })
@@ -175,7 +176,7 @@ local function await_demos(self)
       if node.role == "voter" then voters = voters + 1 end
     end
     return #members == #self.nodes and voters >= math.min(3, #self.nodes)
-  end)
+  end, 70)
 end
 
 --- Starts another node. With a role, it becomes a member. A demo always does, and chooses its role.
