@@ -3,7 +3,8 @@
 -- and a @{dqlite.error}, which is `ambiguous` if the answer to a write was lost.
 --
 -- Keys are strings of 1 to 65535 bytes; other values are converted by `tostring`. Values are
--- strings, numbers and booleans. Times are seconds, by the clock of the leader's machine.
+-- strings, numbers and booleans. Times are seconds, to the millisecond, by the clock of the
+-- leader's machine.
 -- @classmod dqlite.dict
 
 local check = require "dqlite.util.check"

@@ -9,6 +9,7 @@ local leashed = require "spec.support.leashed"
 local subprocess = require "spec.support.subprocess"
 
 local SKEW, SESSION_TTL, LOCK_TTL = 3, 5, 0.5 -- seconds
+local TICK = 0.0011 -- SQLite's clock counts milliseconds, and julianday() rounds them a little
 
 -- ---- a worker: prints one line for each thing that was confirmed to it ----
 
@@ -41,8 +42,9 @@ local function check_sessions(storage, sessions, id)
   for key, since in pairs(sessions) do
     if core.now() > since + SESSION_TTL - SKEW - 0.2 then
       local value, err = storage:get("session", key)
-      local is_due = core.now() < since + SESSION_TTL - SKEW
-      if is_due and not err then say(value and "alive" or "early", key) end
+      local age = core.now() - since
+      local is_due = age < SESSION_TTL - SKEW - TICK
+      if is_due and not err then say(value and "alive" or "early", ("%s@%.4f"):format(key, age)) end
       sessions[key] = nil
     end
   end
