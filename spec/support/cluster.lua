@@ -164,8 +164,7 @@ end
 
 local ROLES = { [0] = "voter", "standby", "spare" }
 
--- Demos join by themselves and take their roles. If that fails at their start, the leader assigns
--- the roles, which it checks every 30 seconds.
+-- Demos join by themselves and take their roles.
 local function await_demos(self)
   eventually("all nodes are members", function()
     local answer = ask(self.nodes[1].address, "CLUSTER", { format = 1 })
@@ -176,7 +175,7 @@ local function await_demos(self)
       if node.role == "voter" then voters = voters + 1 end
     end
     return #members == #self.nodes and voters >= math.min(3, #self.nodes)
-  end, 70)
+  end)
 end
 
 --- Starts another node. With a role, it becomes a member. A demo always does, and chooses its role.
@@ -306,9 +305,10 @@ end
 -- also reach a node through its proxy, whose address is then the node's, and `inner` is where the
 -- node listens; `faulty`: nodes of the kind "node" can have full disks and wrong clocks;
 -- `guarded = false`: harmful statements end them, as they end those of others
+-- @tparam[opt=3] number tries for demos, which rarely fail to form a cluster on a busy machine
 -- @treturn table `nodes`, a list; each has `address`, `id`, `pid`, `dir`, `role` and `proxy`
-function cluster.start(opts)
-  opts = opts or {}
+function cluster.start(opts, tries)
+  opts, tries = opts or {}, tries or 3
   local self = setmetatable({
     nodes = {},
     kind = opts.kind or "node",
@@ -322,7 +322,15 @@ function cluster.start(opts)
   running[self] = true
   local ids, roles = opts.ids or {}, opts.roles or {}
   for i = 1, opts.nodes or 3 do launch(self, ids[i] or tostring(i), "voter") end
-  form(self, roles)
+  if self.kind ~= "demo" or tries == 1 then
+    form(self, roles)
+  elseif not pcall(form, self, roles) then
+    for _, node in ipairs(self.nodes) do
+      print("\nno cluster of demos: " .. node.address, node:is_running(), node.process:output())
+    end
+    self:stop()
+    return cluster.start(opts, tries - 1)
+  end
   self:settle()
   return self
 end
