@@ -3,6 +3,7 @@
 #include "node/guard.h"
 
 #include <dlfcn.h>
+#include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -11,6 +12,8 @@
 
 enum dqn_age dqn_age;
 int dqn_takes_wide;
+const char dqn_conflict[] =
+    "this build of lua-dqlite replaces a function of libdqlite twice";
 
 /* Debian's 1.11.1 reports 1.10.0, and others the release before them. So what
  * the library calls tells them apart. */
@@ -87,6 +90,8 @@ const char *dqn_guard(const void *library, int version)
    * has asked for, which SQLite then rounds up. */
   if (dqn_age == DQN_SINCE_1_18_2) sqlite3_config(SQLITE_CONFIG_MEMSTATUS, 0);
   dqn_takes_wide = version >= FIRST_WITH_WIDE;
-  if (replace(library)) obstacle = "the functions of libdqlite are sealed";
+  int error = replace(library);
+  if (error) obstacle = "the functions of libdqlite are sealed";
+  if (error == EEXIST || error == E2BIG) obstacle = dqn_conflict;
   return obstacle;
 }

@@ -33,6 +33,9 @@ int dqn_is_wanted(void);
  * NULL, or why the nodes are not protected. */
 const char *dqn_guard(const void *library, int version);
 
+/* A result of dqn_guard that is a bug of ours. No node may run then. */
+extern const char dqn_conflict[];
+
 /* The functions that replace others, in lists that end with an empty name.
  * Each function of libdqlite is replaced in one place only. */
 extern const struct dqn_import dqn_connection_imports[];

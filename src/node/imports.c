@@ -20,6 +20,8 @@
 #define SYMBOL_OF(info) ELF32_R_SYM(info)
 #endif
 
+#define MAX_REPLACEMENTS 128
+
 /* The relocations of calls, and all others */
 enum { CALLS, OTHERS, LISTS };
 
@@ -167,6 +169,25 @@ static int protect(const struct library *library, int protection)
   return mprotect((void *)start, end - start, protection) ? errno : 0;
 }
 
+/* Records that a name is replaced in a library, whether or not this version of the
+ * library imports it. Returns 0 or an errno. */
+static int claim(const struct library *library, const char *name)
+{
+  static struct {
+    uintptr_t library;
+    const char *name;
+  } claims[MAX_REPLACEMENTS];
+  size_t i = 0;
+  for (; i < MAX_REPLACEMENTS && claims[i].name; i++) {
+    if (claims[i].library == library->start && !strcmp(claims[i].name, name))
+      return EEXIST;
+  }
+  if (i == MAX_REPLACEMENTS) return E2BIG;
+  claims[i].library = library->start;
+  claims[i].name = name;
+  return 0;
+}
+
 int dqn_replace_imports(const void *address, const struct dqn_import *imports)
 {
   struct library library;
@@ -174,7 +195,10 @@ int dqn_replace_imports(const void *address, const struct dqn_import *imports)
   const char *name;
   void **entry;
   if (!open_library(address, &library)) return ENOENT;
-  int error = protect(&library, PROT_READ | PROT_WRITE);
+  int error = 0;
+  for (const struct dqn_import *each = imports; each->name && !error; each++)
+    error = claim(&library, each->name);
+  if (!error) error = protect(&library, PROT_READ | PROT_WRITE);
   if (error) return error;
   while ((entry = next_entry(&library, &place, &name))) {
     void *replacement = find_replacement(imports, name);

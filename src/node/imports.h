@@ -17,8 +17,9 @@ struct dqn_import {
 void *dqn_find_import(const void *library, const char *name);
 
 /* Replaces those of the functions that the library imports, while other threads
- * may call them. The list ends with a NULL. Returns 0, or an errno if nothing
- * was replaced, since the memory stays read-only. */
+ * may call them. The list ends with a NULL. Returns 0, or an errno if nothing was
+ * replaced: EEXIST if one of the names was replaced before, since the first
+ * replacement would silently stop working. One thread at a time may call this. */
 int dqn_replace_imports(const void *library, const struct dqn_import *imports);
 
 #pragma GCC visibility pop

@@ -378,18 +378,19 @@ static int core_version_number(lua_State *L)
   return 1;
 }
 
-static const char *find_obstacle(void)
+static const char *find_obstacle(lua_State *L)
 {
   pthread_mutex_lock(&creating);
   const char *obstacle = dqn_guard(LIBRARY, dqlite_version_number());
   pthread_mutex_unlock(&creating);
+  if (obstacle == dqn_conflict) luaL_error(L, "%s", obstacle);
   return obstacle;
 }
 
 /* guard() -> true | nil, why nodes of this process are not protected */
 static int core_guard(lua_State *L)
 {
-  const char *obstacle = find_obstacle();
+  const char *obstacle = find_obstacle(L);
   if (!obstacle) return done(L);
   lua_pushnil(L);
   lua_pushstring(L, obstacle);
@@ -404,7 +405,7 @@ static void set_feature(lua_State *L, const char *name, int value)
 
 static int core_features(lua_State *L)
 {
-  int is_guarded = find_obstacle() == NULL;
+  int is_guarded = find_obstacle(L) == NULL;
   lua_newtable(L);
   dqn_setting_features(L, LIBRARY);
   set_feature(L, "ipv6", dqlite_version_number() >= FIRST_WITH_IPV6);
