@@ -67,8 +67,11 @@ $(core_tests): %: %.o $(sanitized)
 # Links SQLite, whose behaviour the scanner is compared with.
 $(BUILD)/sanitize/spec/core/sqlite_test: LDLIBS += -lsqlite3
 
+# These test files of src/node.
+$(BUILD)/sanitize/spec/core/segment_test: $(BUILD)/sanitize/src/node/storage/segment.o
 $(BUILD)/sanitize/spec/core/imports_test: $(BUILD)/sanitize/src/node/imports.o
 $(BUILD)/sanitize/spec/core/imports_test: LDLIBS += -lsqlite3 -ldl
+
 # Fuzzing -----------------------------------------------------------------------
 
 fuzz_dir := $(BUILD)/sanitize/spec/fuzz

@@ -240,6 +240,18 @@ function Node:stop()
   return true
 end
 
+--- Tells whether the node is waiting for its disk. After a failed write it retries until the disk
+-- works again. Meanwhile it accepts no writes, and hands over the leadership if it can.
+-- @treturn string|nil the error, such as "cannot write to the disk: No space left on device"; nil
+-- if there is none
+-- @treturn bool|nil whether the disk is full
+-- @treturn number|nil seconds that the node has been waiting
+function Node:disk_error()
+  fork.check(self._process, "the node", "make one in this process, after the fork")
+  local message, is_full, seconds = self._handle:disk_error()
+  return message, is_full, seconds
+end
+
 function Node:__tostring()
   return string.format("dqlite.node %s at %s (%s)", self.id, self.address,
     self._running and "running" or "stopped")

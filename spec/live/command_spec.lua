@@ -347,10 +347,10 @@ describe("luadqlite", function()
     return conn
   end
 
-  it("tells that the disk of the leader may be full", function()
+  it("tells that the disk of the leader is full", function()
     nodes = cluster.start { nodes = 1, faulty = true }
     fill(nodes.nodes[1]):close()
-    shows("luadqlite status shop", "look for a full disk")
+    shows("luadqlite status shop", "does not work", "its disk is full", "make room there")
   end)
 
   it("names a node whose disk is full, before another one fails", function()
@@ -360,12 +360,12 @@ describe("luadqlite", function()
     shows("luadqlite backup shop $HOME/whole.db", "whole.db: 30.1 MB")
     assert(conn:begin())
     shows("luadqlite status shop", " stores nothing\n", "but not if another voter fails.\n",
-      "it answers, but does not store what is written.\n", "look for a full disk there",
+      "its disk is full.\n", "make room there",
       ("`luadqlite transfer %s`"):format(run("echo " .. other.address):match "N%d"))
     conn:close()
     other:kill()
     shows("luadqlite status", " leads\n", "The cluster does not work.\n",
-      "no write has been confirmed for 5 seconds", "look for a full disk", "status 1\n")
+      "too few voters can write to their disks", "its disk is full", "status 1\n")
   end)
 
   it("runs a node until a signal", function()

@@ -3,6 +3,7 @@
 local ask = require "spec.support.ask"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
+local faults = require "spec.support.fault_control"
 local leashed = require "spec.support.leashed"
 local ports = require "spec.support.ports"
 local proxy = require "spec.support.proxy"
@@ -32,9 +33,7 @@ function NODE.command(self)
     tostring(self.latency), bind)
   if not self.guarded then command = "env DQLITE_GUARD=0 " .. command end
   if not self.faulty then return command end
-  local library = package.cpath:match "[^;]+":gsub("%?", "spec/support/faults")
-  assert(io.open(library), "`make spec-modules` builds " .. library):close()
-  return ("env LD_PRELOAD=%s FAULTS=%s %s"):format(quote(library), quote(self.dir), command)
+  return faults.preload(self.dir, command)
 end
 
 function NODE.is_ready(self)
@@ -165,12 +164,9 @@ function Node:thaw()
   self.process:thaw()
 end
 
---- Fills or slows its disk, or changes its clock (spec/support/faults.c), also after a restart.
--- @tparam string what "disk", "vote" or "clock"
--- @tparam[opt] number number bytes that stay free, ms, or seconds; nil ends the fault
-function Node:set_fault(what, number)
-  local path = ("%s.%s"):format(self.dir, what)
-  if number then scratch.write(path, ("%d"):format(number)) else os.remove(path) end
+--- Switches a fault on or off, also after a restart: see fault_control.set.
+function Node:set_fault(what, value)
+  faults.set(self.dir, what, value)
 end
 
 --- Stops it in good order, and waits until it is gone.

@@ -18,6 +18,7 @@
 #include "node/peers.h"
 #include "node/requests.h"
 #include "node/sockets.h"
+#include "node/storage/disk.h"
 #include "node/streams.h"
 
 #define MALFORMED 1005 /* DQLITE_PARSE */
@@ -132,6 +133,16 @@ static uv_buf_t name_nobody(uv_buf_t answer)
   return answer;
 }
 
+/* Some ids in a CLIENT request are questions to this node (peers.h). */
+static void answer_question(const struct dqn_limits *limits, uint64_t id,
+                            char *answer)
+{
+  if (id == DQN_WHO && limits->peers)
+    dqc_store64(answer, dqn_who(limits->peers));
+  if (id == DQN_ASK_DISK && limits->disk)
+    dqc_store64(answer, dqn_disk_status(limits->disk).state);
+}
+
 /* Replaces an answer of libdqlite if this node knows better. */
 static uv_buf_t correct(struct connection *connection, uv_buf_t answer)
 {
@@ -142,9 +153,9 @@ static uv_buf_t correct(struct connection *connection, uv_buf_t answer)
   if (answer.base[4] == DQC_RESPONSE_SERVER &&
       dqn_misses(dqc_load64(answer.base + DQC_HEADER)))
     return name_nobody(answer);
-  if (answer.base[4] == DQC_RESPONSE_WELCOME && client->limits->peers &&
-      dqc_load64(connection->request.body.ptr) == DQN_WHO)
-    dqc_store64(answer.base + DQC_HEADER, dqn_who(client->limits->peers));
+  if (answer.base[4] == DQC_RESPONSE_WELCOME)
+    answer_question(client->limits, dqc_load64(connection->request.body.ptr),
+                    answer.base + DQC_HEADER);
   if (answer.base[4] != DQC_RESPONSE_FAILURE) return answer;
   return client->refusal
              ? make_failure(connection, client->code, client->refusal)
@@ -269,6 +280,9 @@ static void on_read(uv_stream_t *handle, ssize_t n, const uv_buf_t *buf)
 {
   struct connection *connection = find(handle);
   const char *refusal = NULL;
+  if (connection->part == RAFT && n > 0 && dqn_disk &&
+      !dqn_disk_admit(dqn_disk, (size_t)n))
+    n = UV_ENOBUFS;
   if (connection->sender && n > 0) {
     dqn_hear(connection->sender, buf, (size_t)n);
   } else if (connection->sender) {

@@ -21,7 +21,7 @@ static int on_commit(void *data)
 {
   struct dqn_client *client = data;
   if (!client) return 0;
-  if (dqn_is_too_large(client)) return 1;
+  if (dqn_is_too_large(client) || dqn_refuse_if_disk_failed(client)) return 1;
   client->has_committed = 1;
   return 0;
 }

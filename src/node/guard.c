@@ -60,19 +60,34 @@ static const char *find_obstacle(const void *library, int version)
   return NULL;
 }
 
-/* Where raft is a library of its own, it takes over connections. */
+/* Takes a list that ends with NULL. Returns like dqn_replace_imports. */
+static int replace_all(const void *library,
+                       const struct dqn_import *const *lists)
+{
+  int error = 0;
+  while (*lists && !error) error = dqn_replace_imports(library, *lists++);
+  return error;
+}
+
 static int replace(const void *library)
 {
+  static const struct dqn_import *const of_dqlite[] = {dqn_database_imports,
+                                                       dqn_statement_imports,
+                                                       dqn_row_imports,
+                                                       dqn_limit_imports,
+                                                       dqn_snapshot_imports,
+                                                       dqn_loop_imports,
+                                                       NULL};
+  static const struct dqn_import *const of_both[] = {
+      dqn_file_imports, dqn_log_write_imports, dqn_compression_imports,
+      dqn_connection_imports, NULL};
+  /* Before 1.17, raft is a library of its own. */
   const void *raft = dqn_find_import(library, "raft_init");
-  return dqn_replace_imports(library, dqn_database_imports) ||
-         dqn_replace_imports(library, dqn_statement_imports) ||
-         dqn_replace_imports(library, dqn_row_imports) ||
-         dqn_replace_imports(library, dqn_limit_imports) ||
-         dqn_replace_imports(library, dqn_snapshot_imports) ||
-         dqn_replace_imports(library, dqn_loop_imports) ||
-         (!dqn_takes_wide && dqn_let_catch_up(library)) ||
-         (raft && dqn_replace_imports(raft, dqn_connection_imports)) ||
-         dqn_replace_imports(library, dqn_connection_imports);
+  int error = replace_all(library, of_dqlite);
+  if (!error && !dqn_takes_wide) error = dqn_let_catch_up(library);
+  if (!error && raft) error = dqn_replace_imports(raft, dqn_raft_pool_imports);
+  if (!error && raft) error = replace_all(raft, of_both);
+  return error ? error : replace_all(library, of_both);
 }
 
 const char *dqn_guard(const void *library, int version)

@@ -45,6 +45,10 @@ extern const struct dqn_import dqn_row_imports[];
 extern const struct dqn_import dqn_limit_imports[];
 extern const struct dqn_import dqn_snapshot_imports[];
 extern const struct dqn_import dqn_loop_imports[];
+extern const struct dqn_import dqn_raft_pool_imports[];
+extern const struct dqn_import dqn_file_imports[];
+extern const struct dqn_import dqn_log_write_imports[];
+extern const struct dqn_import dqn_compression_imports[];
 
 /* Replaces the functions of catch_up.c. Returns like dqn_replace_imports. */
 int dqn_let_catch_up(const void *library);

@@ -2,6 +2,7 @@
 
 #include "node/limits.h"
 
+#include <errno.h>
 #include <poll.h>
 #include <pthread.h>
 #include <string.h>
@@ -13,11 +14,13 @@
 #include "node/loop.h"
 #include "node/schema.h"
 #include "node/statements.h"
+#include "node/storage/disk.h"
 #include "node/streams.h"
 
 #define STEPS 10000 /* of SQLite's machine, some 0.1 ms */
 #define LONGEST_LEGACY 60000 /* ms for a write whose client has left */
 #define VOTER 0 /* a role */
+#define NOT_LEADER 10250 /* SQLITE_IOERR_NOT_LEADER; pools retry elsewhere */
 #define SLOW 200 /* ms, after which a SELECT gets less of the processor */
 #define LOOK 10 /* ms between two looks at the socket of a client */
 
@@ -211,6 +214,27 @@ int dqn_is_too_large(struct dqn_client *client)
   dqn_refuse(client, SQLITE_TOOBIG,
              "the transaction was rolled back, since it changes more than the "
              "node's transaction_size");
+  return 1;
+}
+
+int dqn_refuse_if_disk_failed(struct dqn_client *client)
+{
+  const struct dqn_disk *disk = client->limits->disk;
+  if (!disk) return 0;
+  int error = dqn_is_set(&disk->error);
+  int is_sole_voter = !dqn_is_set(&client->limits->has_rivals);
+  if (!error && is_sole_voter && !dqn_disk_has_room(disk, cached(client->db)))
+    error = ENOSPC;
+  if (!error) return 0;
+  if (!is_sole_voter && !dqn_is_set(&disk->has_no_successor))
+    dqn_refuse(client, NOT_LEADER,
+               "the node cannot write to its disk, and is handing over the "
+               "leadership");
+  else if (dqn_is_no_space(error))
+    dqn_refuse(client, SQLITE_FULL, "the leader's disk is full");
+  else
+    dqn_refuse(client, SQLITE_READONLY,
+               "the leader cannot write to its disk: see its log");
   return 1;
 }
 

@@ -11,6 +11,7 @@
 
 #pragma GCC visibility push(hidden)
 
+struct dqn_disk;
 struct dqn_peers;
 
 struct dqn_limits {
@@ -24,6 +25,7 @@ struct dqn_limits {
   int has_rivals; /* a flag: there are other voters */
   int is_stopping; /* likewise: the node ends all statements */
   const struct dqn_peers *peers; /* of the node, or NULL */
+  struct dqn_disk *disk; /* likewise */
   const void *node; /* these two are for limits.c */
   struct dqn_limits *next;
 };
@@ -61,6 +63,10 @@ enum dqn_wish dqn_look(const struct dqn_client *client);
 
 /* Does the open transaction change too much? Refuses it then. */
 int dqn_is_too_large(struct dqn_client *client);
+
+/* Refuses to commit a transaction that the disk cannot store, and then returns 1.
+ * Once in the log, it would block all reads until the disk has recovered. */
+int dqn_refuse_if_disk_failed(struct dqn_client *client);
 
 /* The node has rolled back the open transaction of a client. Until the client
  * ends it, its writes are refused for this reason. Without that, the rest of the

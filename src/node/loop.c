@@ -17,6 +17,8 @@
 #include "node/core.h"
 #include "node/guard.h"
 #include "node/heir.h"
+#include "node/limits.h"
+#include "node/storage/disk.h"
 
 #define TICK 1000000 /* ns between two looks at a statement */
 #define LONG 500000 /* ns of processor time */
@@ -32,12 +34,14 @@ struct work {
   uv_work_cb run;
   uv_after_work_cb end;
   uv_work_t pooled;
+  struct dqn_disk *disk; /* of the node */
 };
 
 struct threads {
   struct dqn_loop loop; /* comes first */
   struct threads *next; /* of another node */
   uv_loop_t *uv;
+  struct dqn_disk *disk; /* or NULL */
   struct work *first, *last; /* statements to run */
   int is_polling; /* uv_run is at work */
   int n_away; /* statements in threads that do not have the loop any more */
@@ -152,7 +156,9 @@ static void run_pooled(uv_work_t *request)
 {
   struct work *work = request->data;
   pooled = work->run;
+  dqn_disk = work->disk;
   work->run(work->request);
+  dqn_disk = NULL;
   pooled = NULL;
 }
 
@@ -165,6 +171,7 @@ static void end_pooled(uv_work_t *request, int status)
 static int use_pool(uv_loop_t *uv, struct work *work)
 {
   work->pooled.data = work;
+  work->disk = dqn_disk;
   return uv_queue_work(uv, &work->pooled, run_pooled, end_pooled);
 }
 
@@ -221,6 +228,7 @@ static int drive(struct threads *threads)
 {
   int is_alive = 1;
   dqn_loop = &threads->loop;
+  dqn_disk = threads->disk;
   pthread_getcpuclockid(pthread_self(), &threads->clock);
   while (is_alive || threads->first) {
     threads->is_polling = 1;
@@ -229,6 +237,7 @@ static int drive(struct threads *threads)
     threads->is_polling = 0;
     if (!run_statements(threads)) {
       dqn_loop = NULL;
+      dqn_disk = NULL;
       return 0;
     }
   }
@@ -326,16 +335,30 @@ static void add_statement(struct threads *threads, struct work *work)
   if (threads->is_polling) uv_stop(threads->uv);
 }
 
+static struct work *new_work(uv_work_t *request, uv_work_cb run,
+                             uv_after_work_cb end)
+{
+  struct work *work = malloc(sizeof *work);
+  if (work) *work = (struct work){.request = request, .run = run, .end = end};
+  return work;
+}
+
+static int queue_in_pool(uv_loop_t *uv, uv_work_t *request, uv_work_cb run,
+                         uv_after_work_cb end)
+{
+  struct work *work = new_work(request, run, end);
+  return work ? use_pool(uv, work) : UV_ENOMEM;
+}
+
 static int queue_work(uv_loop_t *uv, uv_work_t *request, uv_work_cb run,
                       uv_after_work_cb end)
 {
   struct threads *threads = (struct threads *)dqn_loop;
   uv_work_cb known = __atomic_load_n(&run_any, __ATOMIC_RELAXED);
   if (!threads || (known && run != known))
-    return uv_queue_work(uv, request, run, end);
-  struct work *work = malloc(sizeof *work);
+    return queue_in_pool(uv, request, run, end);
+  struct work *work = new_work(request, run, end);
   if (!work) return UV_ENOMEM;
-  *work = (struct work){.request = request, .run = run, .end = end};
   add_statement(threads, work);
   return 0;
 }
@@ -354,8 +377,10 @@ static void rest_all(void)
   if (getpid() != process) return; /* a fork has no loops */
   dqn_set_flag(&is_exiting, 1);
   pthread_mutex_lock(&running_lock);
-  for (struct threads *each = running; each; each = each->next, n++)
+  for (struct threads *each = running; each; each = each->next, n++) {
     uv_async_send(&each->back);
+    if (each->disk) dqn_disk_stop(each->disk); /* libuv waits for its pool */
+  }
   pthread_mutex_unlock(&running_lock);
   for (int ms = 0; ms < LONGEST_EXIT && dqn_is_set(&n_resting) < n; ms++)
     poll(NULL, 0, 1);
@@ -382,11 +407,20 @@ static void leave(struct threads *threads)
 
 /* ---- the loop ---- */
 
+/* Some handles in the loop of a node have that node as their data. */
+static void find_disk(uv_handle_t *handle, void *data)
+{
+  struct threads *threads = data;
+  if (handle->type == UV_ASYNC && !threads->disk)
+    threads->disk = dqn_limits_of(handle->data)->disk;
+}
+
 /* libdqlite calls this in the thread of a node, and expects it to return there
  * when the node has stopped. */
 static int run(uv_loop_t *uv, uv_run_mode mode)
 {
   struct threads threads = {.uv = uv};
+  uv_walk(uv, find_disk, &threads);
   int rc = uv_async_init(uv, &threads.back, on_back);
   if (rc) return rc;
   threads.back.data = &threads;
@@ -406,6 +440,7 @@ static int run(uv_loop_t *uv, uv_run_mode mode)
   dqn_end_heir(threads.loop.heir);
   rc = uv_run(uv, mode);
   dqn_loop = NULL;
+  dqn_disk = NULL;
   uv_cond_destroy(&threads.left);
   uv_cond_destroy(&threads.news);
   uv_mutex_destroy(&threads.lock);
@@ -415,5 +450,11 @@ static int run(uv_loop_t *uv, uv_run_mode mode)
 const struct dqn_import dqn_loop_imports[] = {
     {"uv_run", run},
     {"uv_queue_work", queue_work},
+    {NULL, NULL},
+};
+
+/* Where raft is a library of its own, its work contains no statements. */
+const struct dqn_import dqn_raft_pool_imports[] = {
+    {"uv_queue_work", queue_in_pool},
     {NULL, NULL},
 };

@@ -33,6 +33,7 @@
 #include "node/relay.h"
 #include "node/setting.h"
 #include "node/sockets.h"
+#include "node/storage/watchdog.h"
 
 static const char NODE_TYPE[] = "dqlite.node_core";
 
@@ -59,6 +60,9 @@ struct node {
   struct relay *door, *relay; /* with TLS: for clients, and to other nodes */
   struct dqn_peers peers;
   struct dqn_limits limits;
+  struct dqn_disk disk;
+  struct dqn_watchdog watchdog;
+  int listener; /* libdqlite's TCP socket while the node is BOUND, or -1 */
   enum state state;
 };
 
@@ -107,7 +111,10 @@ static int halt(struct node *node)
   if (node->state != RUNNING || node->process != getpid()) return 0;
   node->state = BOUND;
   dqn_set_flag(&node->limits.is_stopping, 1);
-  return dqlite_node_stop(node->node);
+  dqn_disk_stop(&node->disk);
+  int code = dqlite_node_stop(node->node);
+  dqn_watchdog_stop(&node->watchdog);
+  return code;
 }
 
 /* Unlocks explicitly: close() alone would not do it while a forked child still
@@ -211,6 +218,8 @@ static int node_create(lua_State *L)
   int code;
   luaL_argcheck(L, id != 0, 2, "0 is no node id");
   node->limits = dqn_limits_default(dqlite_version_number());
+  node->limits.disk = &node->disk;
+  dqn_disk_init(&node->disk, node->lock);
   code = create(node, id, address, dir);
   if (code) return failed(L, dir, node->node, code);
   node->peers.id = id;
@@ -281,12 +290,14 @@ static int node_bind(lua_State *L)
   if (code && code != DQLITE_MISUSE && errno)
     return dqn_failed_os(L, "cannot listen", errno);
   if (code) return failed(L, "cannot listen", node->node, code);
-  dqn_close_on_exec(fd, dqlite_node_get_bind_address(node->node));
+  const char *bound = dqlite_node_get_bind_address(node->node);
+  fd = dqn_find_listener(fd, bound);
+  if (fd >= 0) fcntl(fd, F_SETFD, FD_CLOEXEC);
+  node->listener = *bound == '@' ? -1 : fd;
   int error = set_dial(node, endpoint, address);
   if (error) return dqn_failed_os(L, "cannot listen", error);
   node->state = BOUND;
-  lua_pushstring(L, endpoint ? address
-                             : dqlite_node_get_bind_address(node->node));
+  lua_pushstring(L, endpoint ? address : bound);
   return 1;
 }
 
@@ -301,9 +312,26 @@ static int node_run(lua_State *L)
   dqn_block_signals(&before);
   code = dqlite_node_start(node->node);
   pthread_sigmask(SIG_SETMASK, &before, NULL);
+  /* After a failure, libdqlite would keep listening without ever answering. */
+  if (code && node->listener >= 0) shutdown(node->listener, SHUT_RDWR);
   if (code) return failed(L, "cannot start", node->node, code);
   node->state = RUNNING;
-  return done(L);
+  int error = dqn_watchdog_start(&node->watchdog, &node->disk, &node->peers);
+  return error ? dqn_failed_os(L, "cannot start a thread", error) : done(L);
+}
+
+/* disk_error() -> nil | message, whether the disk is full, for how many seconds
+ * the node has been waiting for it */
+static int node_disk_error(lua_State *L)
+{
+  struct node *node = dql_checkclass(L, 1, NODE_TYPE);
+  if (node->state != RUNNING) return 0;
+  struct dqn_disk_status status = dqn_disk_status(&node->disk);
+  if (!status.error) return 0;
+  dqn_failed_os(L, "cannot write to the disk", status.error);
+  lua_pushboolean(L, status.state == DQN_DISK_FULL);
+  lua_pushnumber(L, status.waiting_ms / 1000.0);
+  return 3;
 }
 
 static int node_stop(lua_State *L)
@@ -418,10 +446,15 @@ static int core_features(lua_State *L)
 static const luaL_Reg metamethods[] = {{"__gc", node_gc}, {NULL, NULL}};
 
 static const luaL_Reg methods[] = {
-    {"lock", node_lock},       {"create", node_create},
-    {"set", node_set},         {"bind", node_bind},
-    {"run", node_run},         {"stop", node_stop},
-    {"recover", node_recover}, {NULL, NULL},
+    {"lock", node_lock},
+    {"create", node_create},
+    {"set", node_set},
+    {"bind", node_bind},
+    {"run", node_run},
+    {"stop", node_stop},
+    {"recover", node_recover},
+    {"disk_error", node_disk_error},
+    {NULL, NULL},
 };
 
 static const luaL_Reg functions[] = {

@@ -74,25 +74,45 @@ static int read_members(struct dqn_view *view, size_t size)
   return view->n == n;
 }
 
+/* Connects and sends the handshake and requests. Returns the socket, or -1. */
+static int send_requests(dqn_dial *dial, void *data, const char *address,
+                         const uint8_t *bytes, size_t size)
+{
+  struct timeval limit = {.tv_sec = PATIENCE};
+  int fd;
+  if (dial(data, address, &fd) != 0) return -1;
+  setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &limit, sizeof limit);
+  if (send(fd, bytes, size, MSG_NOSIGNAL) != (ssize_t)size) dqn_close(&fd);
+  return fd;
+}
+
 int dqn_ask(dqn_dial *dial, void *data, const char *address,
             struct dqn_view *view)
 {
-  uint8_t questions[7 * DQC_WORD] = {1}; /* the version of the protocol */
+  uint8_t questions[9 * DQC_WORD] = {1}; /* the version of the protocol */
   put_question(questions + DQC_WORD, DQC_REQUEST_CLIENT, DQN_WHO);
-  put_question(questions + 3 * DQC_WORD, DQC_REQUEST_LEADER, 0);
-  put_question(questions + 5 * DQC_WORD, DQC_REQUEST_CLUSTER, FORMAT);
-  struct timeval limit = {.tv_sec = PATIENCE};
-  int fd;
-  if (dial(data, address, &fd) != 0) return 0;
-  setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &limit, sizeof limit);
+  put_question(questions + 3 * DQC_WORD, DQC_REQUEST_CLIENT, DQN_ASK_DISK);
+  put_question(questions + 5 * DQC_WORD, DQC_REQUEST_LEADER, 0);
+  put_question(questions + 7 * DQC_WORD, DQC_REQUEST_CLUSTER, FORMAT);
+  int fd = send_requests(dial, data, address, questions, sizeof questions);
   int answers =
-      send(fd, questions, sizeof questions, MSG_NOSIGNAL) ==
-          sizeof questions &&
-      read_word(fd, DQC_RESPONSE_WELCOME, view->body, &view->who) &&
+      fd >= 0 && read_word(fd, DQC_RESPONSE_WELCOME, view->body, &view->who) &&
+      read_word(fd, DQC_RESPONSE_WELCOME, view->body, &view->disk) &&
       read_word(fd, DQC_RESPONSE_SERVER, view->body, &view->leader) &&
       read_members(view, read_answer(fd, DQC_RESPONSE_SERVERS, view->body));
-  close(fd);
+  dqn_close(&fd);
   return answers;
+}
+
+void dqn_transfer(const struct dqn_peers *peers, uint64_t id)
+{
+  uint8_t request[3 * DQC_WORD] = {1}; /* the version of the protocol */
+  uint8_t answer[DQN_MAX_ANSWER];
+  put_question(request + DQC_WORD, DQC_REQUEST_TRANSFER, id);
+  int fd =
+      send_requests(dqn_dial_plain, NULL, peers->own, request, sizeof request);
+  if (fd >= 0) read_answer(fd, DQC_RESPONSE_EMPTY, answer);
+  dqn_close(&fd);
 }
 
 int dqn_introduce(int fd, uint64_t id, const char *address)

@@ -28,9 +28,14 @@ struct dqn_peers {
 #define DQN_WHO UINT64_C(0x3f756f79206f6877)
 uint64_t dqn_who(const struct dqn_peers *peers);
 
+/* Likewise, this id asks for the enum dqn_disk_state. Other nodes answer with the
+ * heartbeat interval, which is a larger number. */
+#define DQN_ASK_DISK UINT64_C(0x3f6b736964)
+
 /* What a node says of itself and its cluster */
 struct dqn_view {
   uint64_t who; /* the answer to DQN_WHO */
+  uint64_t disk; /* the answer to DQN_ASK_DISK */
   uint64_t leader; /* 0: it knows none */
   size_t n;
   struct dqc_server members[DQN_MAX_MEMBERS];
@@ -41,6 +46,9 @@ struct dqn_view {
  * if it does not answer. */
 int dqn_ask(dqn_dial *dial, void *data, const char *address,
             struct dqn_view *view);
+
+/* Asks the own node to transfer the leadership, and waits briefly for the result. */
+void dqn_transfer(const struct dqn_peers *peers, uint64_t id);
 
 /* Begins to send messages of raft on a new connection, in the name of a node.
  * Returns 0 if that is not possible. */

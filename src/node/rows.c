@@ -1,12 +1,10 @@
 /* The rows that libdqlite reads from SQLite, and the memory of its answers */
-#define _GNU_SOURCE /* syscall */
+#define _GNU_SOURCE
 
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
-#include <sys/syscall.h>
-#include <unistd.h>
 
 #include "node/guard.h"
 #include "node/loop.h"
@@ -156,16 +154,6 @@ static void *resize(void *memory, size_t size)
   return memory && size == 0 ? NULL : realloc(memory, with_room(size));
 }
 
-/* Since 1.18.2, libdqlite asks for the number of its thread some 16 times for each
- * request. */
-static long call(long number, long a, long b, long c, long d, long e, long f)
-{
-  static __thread long thread;
-  if (number != SYS_gettid) return syscall(number, a, b, c, d, e, f);
-  if (!thread) thread = syscall(SYS_gettid);
-  return thread;
-}
-
 const struct dqn_import dqn_row_imports[] = {
     {"sqlite3_step", next_row},
     {"sqlite3_column_count", column_count},
@@ -173,6 +161,5 @@ const struct dqn_import dqn_row_imports[] = {
     {"sqlite3_column_decltype", column_decltype},
     {"malloc", allocate},
     {"realloc", resize},
-    {"syscall", call},
     {NULL, NULL},
 };

@@ -184,11 +184,11 @@ static int has_port(int fd, unsigned long port)
          name.sin6_family != AF_UNIX && ntohs(name.sin6_port) == port;
 }
 
-void dqn_close_on_exec(int fd, const char *address)
+int dqn_find_listener(int fd, const char *address)
 {
   const char *port = strrchr(address, ':');
   const int last = fd + 1000;
-  if (fd < 0) return;
+  if (fd < 0) return -1;
   while (port && fd < last && !has_port(fd, strtoul(port + 1, NULL, 10))) fd++;
-  if (fd < last) fcntl(fd, F_SETFD, FD_CLOEXEC);
+  return fd < last ? fd : -1;
 }

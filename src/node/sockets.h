@@ -49,9 +49,9 @@ void dqn_set_patience(int fd, int time);
  * one. */
 int dqn_next_descriptor(int any);
 
-/* Sets FD_CLOEXEC for the socket that was bound to an address. Its descriptor is
- * `fd`, or little more if other threads have taken that one. */
-void dqn_close_on_exec(int fd, const char *address);
+/* Returns the socket that was just bound to an address, or -1. Its descriptor is
+ * `fd`, or a little higher if other threads have taken that one. */
+int dqn_find_listener(int fd, const char *address);
 
 #pragma GCC visibility pop
 

@@ -37,7 +37,8 @@ end
 local function read_nodes(cluster, health, is_led, options)
   local nodes, listed = {}, is_led and cluster:node(health.leader):nodes()
   for i, node in ipairs(health.nodes) do
-    local found = node.answers and node.id and version.find(node.address, options) or nil
+    local found = node.answers and node.id and not node.waits
+      and version.find(node.address, options) or nil
     nodes[i] = {
       id = node.id, -- nil if it is not a member
       address = node.address,
@@ -50,6 +51,7 @@ local function read_nodes(cluster, health, is_led, options)
       behind = node.answers and node.address ~= health.leader
         and is_behind(cluster, node.address, listed),
       stores = nil, -- what the leader writes? nil if that is unknown
+      disk = found and storage.find_disk_failure(node.address, options), -- "full" or "failed"
       version = found,
       guarded = node.guarded,
       seconds = node.seconds,
@@ -67,7 +69,8 @@ local function await(cluster, nodes, number)
   local deadline = core.now() + LATE
   for _, node in ipairs(nodes) do
     if node.answers and (node.role == "voter" or node.role == "standby") then
-      node.stores = node.leads or storage.await(cluster, node.address, number, deadline)
+      node.stores = not node.disk
+        and (node.leads or storage.await(cluster, node.address, number, deadline))
     end
   end
 end

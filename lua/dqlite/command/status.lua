@@ -34,14 +34,26 @@ end
 local LOOK_UP = "look at the name server of this machine, and at /etc/hosts. A container has no"
   .. " name while it is stopped: start it, or remove its node"
 
+-- A node with damaged data answers with what it is waiting for (dqlite.app.repair).
+local function find_damage(node)
+  local message = node.error and node.error.message or ""
+  return message:match "^the data of this node are damaged (%b())%. (.*)$"
+end
+
 -- Returns how a cluster gets a majority again.
 local function find_voters(nodes)
-  local silent = {}
+  local silent, intact = {}, {}
   for _, node in ipairs(nodes) do
     if is_nameless(node) then return "some names were not found: " .. LOOK_UP end
     if node.role == "voter" and not node.answers then silent[#silent + 1] = node.address end
+    if node.role == "voter" and node.answers and not node.waits then
+      intact[#intact + 1] = node.address
+    end
   end
-  if not silent[1] then return "the others have lost their data: see `luadqlite recover --help`" end
+  if not silent[1] then
+    return "the data of the others are lost or damaged: see `luadqlite recover --help`"
+      .. (intact[1] and ". Intact data remain at " .. table.concat(intact, ", ") or "")
+  end
   return ("start %s. If too many are lost for good, see `luadqlite recover --help`"):format(
     table.concat(silent, ", "))
 end
@@ -52,6 +64,19 @@ local function find_heir(report)
     local is_able = node.role == "voter" and node.answers and node.stores ~= false
     if is_able and not node.leads then return node.address end
   end
+end
+
+local DISK_PROBLEMS = {
+  full = { "its disk is full", "make room there. The node then continues by itself" },
+  failed = { "it cannot write to its disk", "see its log for the error. The node continues by"
+    .. " itself when the disk works again" },
+}
+
+-- Returns what a node itself reports about its disk or its data.
+local function judge_storage(node)
+  if node.disk then return DISK_PROBLEMS[node.disk][1], DISK_PROBLEMS[node.disk][2] end
+  local damage, outlook = find_damage(node)
+  return damage and ("its data are damaged %s. %s"):format(damage, outlook)
 end
 
 -- Returns why a node is slow or silent, if that can be told.
@@ -89,6 +114,7 @@ end
 -- The leader has answered, but has not confirmed a write.
 local function judge_refusal(report)
   local err = report.refusal
+  if count(report.nodes, "disk") > 0 then return "too few voters can write to their disks" end
   if err.kind ~= "timeout" and err.kind ~= "busy" then
     return "nothing can be written: " .. errors.describe(err), ("ask again. If it stays so, look"
       .. " for a full disk at %s, make room, and restart its node"):format(report.leader)
@@ -213,7 +239,11 @@ local function judge(report)
     local problem, advice = judge_answer(node, report)
     add(node.address, problem, advice)
     add(node.address, certificates.judge(node.certificate))
-    if report.works and (node.answers or not problem) then add(node.address, judge_node(node)) end
+    local fault, remedy = judge_storage(node)
+    add(node.address, fault, remedy)
+    if report.works and not fault and (node.answers or not problem) then
+      add(node.address, judge_node(node))
+    end
   end
   add("this command", certificates.judge(report.certificate))
   if not report.works then return list end
@@ -224,14 +254,19 @@ end
 
 -- ---- what is printed ----
 
+local function state_of(node)
+  if node.leads then return "leads" end
+  if find_damage(node) then return "damaged" end
+  if node.stores == false then return "stores nothing" end
+  return node.error and node.error.message or "answers"
+end
+
 local function print_nodes(nodes, context)
   local rows = {}
   for i, node in ipairs(nodes) do
     local guard = node.guarded and ", guarded" or ", not guarded"
     rows[i] = { node.id, node.address, node.role, node.version and node.version .. guard,
-      node.seconds and ("%.1f ms"):format(node.seconds * 1000),
-      node.leads and "leads" or node.stores == false and "stores nothing"
-        or node.error and node.error.message or "answers" }
+      node.seconds and ("%.1f ms"):format(node.seconds * 1000), state_of(node) }
   end
   context:print_table({ "ID", "ADDRESS", "ROLE", "LIBDQLITE", "TIME", "STATE" }, rows)
 end

@@ -169,7 +169,7 @@ local function swell(self)
   return done and "others go on" or tostring(err)
 end
 
--- A node whose disk was full is restarted, as an administrator would do after making room.
+-- The node is killed while its disk is full, which leaves its files in the most awkward state.
 function actions.fill_disk(self)
   local node, left = any_voter(self), choose { 0, 4096 }
   node:set_fault("disk", left)

@@ -1,0 +1,110 @@
+/* The reader of libdqlite's segments. spec/live/node_files_spec.lua has real ones. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "core/le.h"
+#include "node/storage/segment.h"
+#include "support/check.h"
+
+#define BATCH 48 /* bytes of a batch with one entry of 16 bytes */
+#define BATCHES 4
+#define SIZE (DQN_SEGMENT_HEADER + BATCHES * BATCH)
+
+static uint8_t *batch_at(uint8_t *segment, size_t i)
+{
+  return segment + DQN_SEGMENT_HEADER + i * BATCH;
+}
+
+/* The terms are 1 to BATCHES, and the second entry is a configuration. */
+static void make_segment(uint8_t segment[SIZE])
+{
+  memset(segment, 0, SIZE);
+  segment[0] = 1;
+  for (size_t i = 0; i < BATCHES; i++) {
+    uint8_t *batch = batch_at(segment, i);
+    dqc_store64(batch + 8, 1);
+    dqc_store64(batch + 16, i + 1);
+    batch[24] = i == 1 ? 3 : 1;
+    dqc_store32(batch + 28, 16);
+    memset(batch + 32, 'a' + (int)i, 16);
+    dqc_store32(batch, dqn_checksum((struct dqc_bytes){batch + 8, 24}));
+    dqc_store32(batch + 4, dqn_checksum((struct dqc_bytes){batch + 32, 16}));
+  }
+}
+
+/* Reads from memory of the exact size, so that ASan sees any read beyond it. */
+static uint64_t count_entries(const uint8_t *segment, size_t size)
+{
+  uint8_t *copy = memcpy(malloc(size), segment, size);
+  struct dqn_run run = {.end = DQN_SEGMENT_HEADER};
+  uint64_t entries = 0;
+  while (dqn_next_run((struct dqc_bytes){copy, size}, run.end, 1, &run))
+    entries += run.entries;
+  free(copy);
+  return entries;
+}
+
+static void test_checksum(void)
+{
+  /* The check value of CRC-32/CKSUM, before its final inversion */
+  struct dqc_bytes digits = {(const uint8_t *)"123456789", 9};
+  CHECK_EQ(dqn_checksum(digits), ~UINT32_C(0x765E7680));
+}
+
+static void test_intact(void)
+{
+  uint8_t segment[SIZE];
+  struct dqn_run run;
+  make_segment(segment);
+  CHECK(dqn_next_run((struct dqc_bytes){segment, SIZE}, DQN_SEGMENT_HEADER, 1,
+                     &run));
+  CHECK_EQ(run.end, SIZE);
+  CHECK_EQ(run.entries, BATCHES);
+  CHECK_EQ(run.last_term, BATCHES);
+  CHECK_BYTES(run.configuration,
+              ((struct dqc_bytes){batch_at(segment, 1) + 32, 16}));
+}
+
+static void test_damage(void)
+{
+  uint8_t segment[SIZE];
+  int wrong_flips = 0, wrong_cuts = 0;
+  for (size_t bit = 8 * DQN_SEGMENT_HEADER; bit < 8 * SIZE; bit++) {
+    make_segment(segment);
+    segment[bit / 8] ^= (uint8_t)(1 << bit % 8);
+    wrong_flips += count_entries(segment, SIZE) != BATCHES - 1;
+  }
+  make_segment(segment);
+  for (size_t size = DQN_SEGMENT_HEADER; size <= SIZE; size++)
+    wrong_cuts +=
+        count_entries(segment, size) != (size - DQN_SEGMENT_HEADER) / BATCH;
+  CHECK_EQ(wrong_flips, 0);
+  CHECK_EQ(wrong_cuts, 0);
+}
+
+/* Returns whether a write begins after the damaged batch, if the first write has
+ * one batch and the second has the others. */
+static int has_later_write(size_t damaged)
+{
+  uint8_t segment[SIZE];
+  struct dqn_run run;
+  make_segment(segment);
+  CHECK_EQ(dqn_mark_write(batch_at(segment, 0), BATCH), BATCH);
+  CHECK_EQ(dqn_mark_write(batch_at(segment, 1), 3 * BATCH), 3 * BATCH);
+  CHECK_EQ(count_entries(segment, SIZE), BATCHES);
+  memset(batch_at(segment, damaged), 0, BATCH);
+  CHECK(dqn_next_run((struct dqc_bytes){segment, SIZE},
+                     DQN_SEGMENT_HEADER + damaged * BATCH, 1, &run));
+  return run.begins_write;
+}
+
+int main(void)
+{
+  test_checksum();
+  test_intact();
+  test_damage();
+  CHECK(has_later_write(0));
+  CHECK(!has_later_write(1));
+  CHECK(!has_later_write(2));
+  return check_done();
+}

@@ -1,0 +1,169 @@
+#define _DEFAULT_SOURCE
+
+#include "node/storage/disk.h"
+
+#include <errno.h>
+#include <limits.h>
+#include <poll.h>
+#include <sys/statvfs.h>
+#include <unistd.h>
+
+#include "node/guard.h"
+
+#define PAUSE_STEP_MS 50
+#define MAX_PAUSE_MS 1000
+#define SLOW_MS 1000
+#define SEGMENT_BYTES (8 << 20) /* libdqlite reserves space in these units */
+#define MAX_BACKLOG_BYTES (64 << 20)
+
+__thread struct dqn_disk *dqn_disk;
+
+void dqn_disk_init(struct dqn_disk *disk, int fd)
+{
+  *disk = (struct dqn_disk){
+      .fd = fd, .lock = PTHREAD_MUTEX_INITIALIZER, .log_fd = -1};
+}
+
+void dqn_disk_stop(struct dqn_disk *disk)
+{
+  dqn_set_flag(&disk->is_stopping, 1);
+}
+
+int dqn_is_no_space(int error)
+{
+  return error == ENOSPC || error == EDQUOT;
+}
+
+/* ---- operations ---- */
+
+/* Finds the most serious error of all operations. Needs the lock. */
+static void update_error(struct dqn_disk *disk)
+{
+  int error = 0;
+  for (const struct dqn_disk_op *op = disk->ops; op; op = op->next) {
+    if (op->error && (!error || dqn_is_no_space(error))) error = op->error;
+  }
+  dqn_set_flag(&disk->error, error);
+  if (!error) disk->backlog = 0;
+}
+
+void dqn_disk_begin(struct dqn_disk_op *op)
+{
+  struct dqn_disk *disk = op->disk = dqn_disk;
+  op->age_ms = 0;
+  pthread_mutex_lock(&disk->lock);
+  op->next = disk->ops;
+  disk->ops = op;
+  pthread_mutex_unlock(&disk->lock);
+}
+
+void dqn_disk_end(struct dqn_disk_op *op)
+{
+  struct dqn_disk *disk = op->disk;
+  pthread_mutex_lock(&disk->lock);
+  struct dqn_disk_op **link = &disk->ops;
+  while (*link != op) link = &(*link)->next;
+  *link = op->next;
+  update_error(disk);
+  pthread_mutex_unlock(&disk->lock);
+}
+
+/* Records a failure and pauses, the longer the older the operation is. Returns 0
+ * if the node stops instead. */
+static int await_retry(struct dqn_disk_op *op)
+{
+  struct dqn_disk *disk = op->disk;
+  pthread_mutex_lock(&disk->lock);
+  op->error = (int)-op->result;
+  update_error(disk);
+  int pause_ms = op->age_ms / 4 < MAX_PAUSE_MS ? op->age_ms / 4 : MAX_PAUSE_MS;
+  pthread_mutex_unlock(&disk->lock);
+  do {
+    poll(NULL, 0, PAUSE_STEP_MS);
+    pause_ms -= PAUSE_STEP_MS;
+  } while (pause_ms > 0 && !dqn_is_set(&disk->is_stopping));
+  return !dqn_is_set(&disk->is_stopping);
+}
+
+static int first_attempt(struct dqn_disk_op *op)
+{
+  static struct dqn_disk no_disk;
+  op->result = -EIO;
+  if (!dqn_disk)
+    op->disk = &no_disk;
+  else if (!dqn_is_set(&dqn_disk->is_fenced))
+    dqn_disk_begin(op);
+  return op->disk != NULL;
+}
+
+int dqn_disk_attempt(struct dqn_disk_op *op)
+{
+  if (!op->disk) return first_attempt(op);
+  if (!dqn_disk) return 0;
+  if (op->result < 0 && op->result != op->expected) {
+    if (await_retry(op)) return 1;
+    /* The files stay as a power cut would have left them. */
+    dqn_set_flag(&op->disk->is_fenced, 1);
+  }
+  dqn_disk_end(op);
+  return 0;
+}
+
+long dqn_disk_result(const struct dqn_disk_op *op)
+{
+  if (op->result >= 0) return op->result;
+  errno = (int)-op->result;
+  return -1;
+}
+
+/* ---- the state ---- */
+
+void dqn_disk_tick(struct dqn_disk *disk, int ms)
+{
+  pthread_mutex_lock(&disk->lock);
+  for (struct dqn_disk_op *op = disk->ops; op; op = op->next) {
+    if (op->age_ms < INT_MAX - ms) op->age_ms += ms;
+  }
+  pthread_mutex_unlock(&disk->lock);
+}
+
+struct dqn_disk_status dqn_disk_status(struct dqn_disk *disk)
+{
+  struct dqn_disk_status status = {DQN_DISK_OK, 0, 0};
+  pthread_mutex_lock(&disk->lock);
+  status.error = disk->error;
+  for (const struct dqn_disk_op *op = disk->ops; op; op = op->next) {
+    if (op->age_ms > status.waiting_ms) status.waiting_ms = op->age_ms;
+  }
+  pthread_mutex_unlock(&disk->lock);
+  if (status.waiting_ms >= SLOW_MS) status.state = DQN_DISK_SLOW;
+  if (status.error)
+    status.state =
+        dqn_is_no_space(status.error) ? DQN_DISK_FULL : DQN_DISK_FAILED;
+  return status;
+}
+
+/* The first entry after a start has no reserved space, and a large one outgrows
+ * it while libdqlite reserves two more segments. Copy-on-write file systems cannot
+ * reserve space at all. */
+int dqn_disk_has_room(const struct dqn_disk *disk, int64_t entry_size)
+{
+  struct statvfs space;
+  if (fstatvfs(disk->fd, &space) != 0 || space.f_blocks == 0) return 1;
+  uint64_t needed = (uint64_t)entry_size;
+  if (!dqn_is_set(&disk->has_segment) || entry_size > SEGMENT_BYTES)
+    needed += 2 * SEGMENT_BYTES;
+  return (uint64_t)space.f_bavail * space.f_frsize >= needed ||
+         (geteuid() == 0 &&
+          (uint64_t)space.f_bfree * space.f_frsize >= needed);
+}
+
+int dqn_disk_admit(struct dqn_disk *disk, size_t size)
+{
+  if (!dqn_is_set(&disk->error)) return 1;
+  pthread_mutex_lock(&disk->lock);
+  int has_room = disk->backlog < MAX_BACKLOG_BYTES;
+  if (has_room) disk->backlog += size;
+  pthread_mutex_unlock(&disk->lock);
+  return has_room;
+}

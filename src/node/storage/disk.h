@@ -1,0 +1,100 @@
+/* The state of a node's disk.
+ *
+ * libdqlite does not survive a failed file operation: it carries on, and later
+ * gives the entries of its log the wrong indexes (docs/internals/durability.md).
+ * So it never sees a failure. The operation is retried until it succeeds, and to
+ * libdqlite the disk is merely slow. Any thread may call these functions. */
+#ifndef DQN_DISK_H
+#define DQN_DISK_H
+
+#include <pthread.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#pragma GCC visibility push(hidden)
+
+/* Nodes report these numbers to each other (DQN_ASK_DISK in node/peers.h). */
+enum dqn_disk_state {
+  DQN_DISK_OK,
+  DQN_DISK_SLOW, /* an operation has been running for a second */
+  DQN_DISK_FULL,
+  DQN_DISK_FAILED
+};
+
+struct dqn_disk_status {
+  enum dqn_disk_state state;
+  int error; /* the errno if the disk is full or has failed, otherwise 0 */
+  int waiting_ms; /* the age of the oldest operation */
+};
+
+/* A file operation, from its first attempt until it succeeds. Start with all
+ * fields zero, except for `expected`. */
+struct dqn_disk_op {
+  int expected; /* a negative errno that is a valid result, or 0 */
+  long result; /* of the last attempt; a negative errno if that failed */
+  struct dqn_disk *disk; /* NULL before the first attempt */
+  struct dqn_disk_op *next;
+  int error; /* the errno of the last failure */
+  int age_ms;
+};
+
+struct dqn_disk {
+  int fd; /* any descriptor in the node's directory */
+  /* These are read without the lock. */
+  int error; /* as in dqn_disk_status */
+  int is_stopping;
+  int is_fenced; /* a failure has reached libdqlite, so no file may change */
+  int has_segment; /* space for the log has been reserved since the start */
+  int has_no_successor; /* set by the watchdog: no other voter can lead */
+  pthread_mutex_t lock; /* Protects the next two. Never held during I/O. */
+  struct dqn_disk_op *ops; /* in progress */
+  size_t backlog; /* bytes of raft messages received since the failure */
+  /* For log_writes.c. libdqlite has at most one write to its log in flight. */
+  struct dqn_disk_op log_write;
+  int log_fd; /* the open segment, or -1 */
+  int64_t log_end; /* the offset of its next batch */
+};
+
+/* The disk of the running node that this thread works for, or NULL. It is NULL
+ * while a node starts, so that failures then make the start fail. */
+extern __thread struct dqn_disk *dqn_disk;
+
+void dqn_disk_init(struct dqn_disk *disk, int fd);
+
+/* Lets operations give up instead of retrying, so that the node can stop. */
+void dqn_disk_stop(struct dqn_disk *disk);
+
+/* Returns 1 if the operation must be attempted, after a pause if it has just
+ * failed. Use it like this:
+ *
+ *   while (dqn_disk_attempt(&op)) op.result = uv_fs_rename(...);
+ *
+ * The result is a failure only if the node is not running, or is stopping. */
+int dqn_disk_attempt(struct dqn_disk_op *op);
+
+/* Returns the result as a function of libc does: -1 and errno for a failure. */
+long dqn_disk_result(const struct dqn_disk_op *op);
+
+/* Bracket an asynchronous operation, which is timed but not retried. */
+void dqn_disk_begin(struct dqn_disk_op *op);
+void dqn_disk_end(struct dqn_disk_op *op);
+
+/* Adds to the age of all operations. Ages are counted rather than read from a
+ * clock, so that a pause of the whole process is not blamed on the disk. */
+void dqn_disk_tick(struct dqn_disk *disk, int ms);
+
+struct dqn_disk_status dqn_disk_status(struct dqn_disk *disk);
+
+/* True if this errno means that the disk or a quota is full. */
+int dqn_is_no_space(int error);
+
+/* True unless the file system lacks the space for a log entry of this size. */
+int dqn_disk_has_room(const struct dqn_disk *disk, int64_t entry_size);
+
+/* Counts bytes received from other nodes. Returns 0 if they must be refused:
+ * raft keeps in memory what it cannot store yet, without any limit. */
+int dqn_disk_admit(struct dqn_disk *disk, size_t size);
+
+#pragma GCC visibility pop
+
+#endif

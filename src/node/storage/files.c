@@ -1,0 +1,313 @@
+/* Replaces libdqlite's file operations by ones that are retried until they
+ * succeed (disk.h). Writes to the log are in log_writes.c. All of these calls are
+ * synchronous, and run in libuv's thread pool or in the thread of the loop. */
+#define _GNU_SOURCE
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/eventfd.h>
+#include <unistd.h>
+#include <uv.h>
+
+#include "node/guard.h"
+#include "node/storage/disk.h"
+
+#define WRITE_BUFFER_BYTES ((size_t)8 << 20)
+
+typedef int sync_function(uv_loop_t *, uv_fs_t *, uv_file, uv_fs_cb);
+
+/* ---- writing ---- */
+
+/* After a failed fsync the kernel has discarded the data, and a second fsync
+ * reports success. So data stay in this buffer until they have been synced, and a
+ * retry writes them again. */
+static __thread struct {
+  char *bytes; /* NULL unless a file is being written */
+  size_t size;
+  uv_file fd;
+  int64_t offset; /* of the buffer in that file */
+} unsynced;
+
+static int is_buffered(uv_file fd)
+{
+  return unsynced.bytes && unsynced.fd == fd;
+}
+
+static int write_unsynced(void)
+{
+  uv_fs_t request;
+  for (size_t done = 0; done < unsynced.size;) {
+    uv_buf_t rest = {unsynced.bytes + done, unsynced.size - done};
+    int n = uv_fs_write(NULL, &request, unsynced.fd, &rest, 1,
+                        unsynced.offset + (int64_t)done, NULL);
+    if (n <= 0) return n < 0 ? n : UV_EIO;
+    done += (size_t)n;
+  }
+  return 0;
+}
+
+static int flush(sync_function *sync)
+{
+  struct dqn_disk_op op = {0};
+  uv_fs_t request;
+  while (dqn_disk_attempt(&op)) {
+    op.result = write_unsynced();
+    if (op.result == 0) op.result = sync(NULL, &request, unsynced.fd, NULL);
+  }
+  unsynced.offset += (int64_t)unsynced.size;
+  unsynced.size = 0;
+  return (int)op.result;
+}
+
+static int start_buffer(uv_file fd, int64_t offset)
+{
+  struct dqn_disk_op op = {0};
+  int rc = unsynced.size > 0 ? flush(uv_fs_fdatasync) : 0;
+  if (rc) return rc;
+  unsynced.fd = fd;
+  unsynced.offset = offset >= 0 ? offset : lseek(fd, 0, SEEK_CUR);
+  while (dqn_disk_attempt(&op)) {
+    if (!unsynced.bytes) unsynced.bytes = malloc(WRITE_BUFFER_BYTES);
+    op.result = unsynced.bytes ? 0 : UV_ENOMEM;
+  }
+  return (int)op.result;
+}
+
+static int append(uv_buf_t data)
+{
+  int rc = 0;
+  while (data.len > 0 && !rc) {
+    size_t room = WRITE_BUFFER_BYTES - unsynced.size;
+    size_t n = data.len < room ? data.len : room;
+    memcpy(unsynced.bytes + unsynced.size, data.base, n);
+    unsynced.size += n;
+    data = (uv_buf_t){data.base + n, data.len - n};
+    if (n == room) rc = flush(uv_fs_fdatasync);
+  }
+  return rc;
+}
+
+/* An offset of -1 continues the previous write. */
+static int write_file(uv_loop_t *loop, uv_fs_t *request, uv_file fd,
+                      const uv_buf_t bufs[], unsigned n, int64_t offset,
+                      uv_fs_cb cb)
+{
+  if (!dqn_disk) return uv_fs_write(loop, request, fd, bufs, n, offset, cb);
+  int rc = is_buffered(fd) && offset < 0 ? 0 : start_buffer(fd, offset);
+  size_t size = 0;
+  for (unsigned i = 0; i < n && !rc; i++) {
+    rc = append(bufs[i]);
+    size += bufs[i].len;
+  }
+  return rc ? rc : (int)size;
+}
+
+static int close_file(uv_loop_t *loop, uv_fs_t *request, uv_file fd,
+                      uv_fs_cb cb)
+{
+  int rc = 0;
+  if (is_buffered(fd)) {
+    if (unsynced.size > 0) rc = flush(uv_fs_fdatasync);
+    free(unsynced.bytes);
+    unsynced.bytes = NULL;
+  }
+  if (dqn_disk && dqn_is_set(&dqn_disk->log_fd) == fd)
+    dqn_set_flag(&dqn_disk->log_fd, -1);
+  /* The data are on the disk, so a failure of close() means nothing. */
+  uv_fs_close(loop, request, fd, cb);
+  return rc;
+}
+
+/* ---- removing ---- */
+
+/* To truncate its log, libdqlite removes segments from the oldest to the newest,
+ * and then syncs the directory. A crash in between would leave a gap that looks
+ * like a lost file. So segments are removed at that sync, the newest first. */
+static __thread struct removal {
+  struct removal *next;
+  char path[];
+} * removals;
+
+static int remove_now(const char *path)
+{
+  struct dqn_disk_op op = {.expected = UV_ENOENT};
+  uv_fs_t request;
+  while (dqn_disk_attempt(&op))
+    op.result = uv_fs_unlink(NULL, &request, path, NULL);
+  return op.result == UV_ENOENT ? 0 : (int)op.result;
+}
+
+static int is_closed_segment(const char *path)
+{
+  const char *name = strrchr(path, '/');
+  return name && name[1 + strspn(name + 1, "0123456789-")] == '\0';
+}
+
+static int remove_file(uv_loop_t *loop, uv_fs_t *request, const char *path,
+                       uv_fs_cb cb)
+{
+  if (!dqn_disk) return uv_fs_unlink(loop, request, path, cb);
+  struct removal *removal = is_closed_segment(path)
+                                ? malloc(sizeof *removal + strlen(path) + 1)
+                                : NULL;
+  if (!removal) return remove_now(path);
+  strcpy(removal->path, path);
+  removal->next = removals;
+  removals = removal;
+  return 0;
+}
+
+/* If a removal fails, the disk is fenced and the sync that follows fails too. */
+static void finish_removals(void)
+{
+  while (removals) {
+    struct removal *removal = removals;
+    removals = removal->next;
+    remove_now(removal->path);
+    free(removal);
+  }
+}
+
+/* ---- syncing ---- */
+
+static int sync_with(sync_function *sync, uv_fs_t *request, uv_file fd)
+{
+  struct dqn_disk_op op = {0};
+  finish_removals();
+  if (is_buffered(fd)) return flush(sync);
+  while (dqn_disk_attempt(&op)) op.result = sync(NULL, request, fd, NULL);
+  return (int)op.result;
+}
+
+static int sync_file(uv_loop_t *loop, uv_fs_t *request, uv_file fd,
+                     uv_fs_cb cb)
+{
+  if (!dqn_disk) return uv_fs_fsync(loop, request, fd, cb);
+  return sync_with(uv_fs_fsync, request, fd);
+}
+
+static int sync_data(uv_loop_t *loop, uv_fs_t *request, uv_file fd,
+                     uv_fs_cb cb)
+{
+  if (!dqn_disk) return uv_fs_fdatasync(loop, request, fd, cb);
+  return sync_with(uv_fs_fdatasync, request, fd);
+}
+
+/* ---- operations that can simply be repeated ---- */
+
+/* A missing file is normal for metadata that were never written and for a snapshot
+ * that was just replaced, but not for a segment that is about to be closed. */
+static int may_be_missing(int flags)
+{
+  return (flags & O_ACCMODE) != O_RDWR && !(flags & (O_CREAT | O_DIRECTORY));
+}
+
+static int open_file(uv_loop_t *loop, uv_fs_t *request, const char *path,
+                     int flags, int mode, uv_fs_cb cb)
+{
+  struct dqn_disk_op op = {.expected = may_be_missing(flags) ? UV_ENOENT : 0};
+  while (dqn_disk_attempt(&op))
+    op.result = uv_fs_open(loop, request, path, flags, mode, cb);
+  return (int)op.result;
+}
+
+/* libdqlite takes -1 for the only failure, and after any other it uses the
+ * request. */
+static int open_temporary(uv_loop_t *loop, uv_fs_t *request,
+                          const char *pattern, uv_fs_cb cb)
+{
+  struct dqn_disk_op op = {0};
+  while (dqn_disk_attempt(&op)) {
+    op.result = uv_fs_mkstemp(loop, request, pattern, cb);
+    if (op.result < 0) uv_fs_req_cleanup(request);
+  }
+  return (int)dqn_disk_result(&op);
+}
+
+static int rename_file(uv_loop_t *loop, uv_fs_t *request, const char *from,
+                       const char *to, uv_fs_cb cb)
+{
+  struct dqn_disk_op op = {0};
+  while (dqn_disk_attempt(&op))
+    op.result = uv_fs_rename(loop, request, from, to, cb);
+  return (int)op.result;
+}
+
+static int truncate_file(uv_loop_t *loop, uv_fs_t *request, uv_file fd,
+                         int64_t size, uv_fs_cb cb)
+{
+  struct dqn_disk_op op = {0};
+  while (dqn_disk_attempt(&op))
+    op.result = uv_fs_ftruncate(loop, request, fd, size, cb);
+  return (int)op.result;
+}
+
+static int stat_file(uv_loop_t *loop, uv_fs_t *request, const char *path,
+                     uv_fs_cb cb)
+{
+  struct dqn_disk_op op = {.expected = UV_ENOENT};
+  while (dqn_disk_attempt(&op))
+    op.result = uv_fs_stat(loop, request, path, cb);
+  return (int)op.result;
+}
+
+static int list_directory(uv_loop_t *loop, uv_fs_t *request, const char *path,
+                          int flags, uv_fs_cb cb)
+{
+  struct dqn_disk_op op = {0};
+  while (dqn_disk_attempt(&op))
+    op.result = uv_fs_scandir(loop, request, path, flags, cb);
+  return (int)op.result;
+}
+
+static int allocate(int fd, off_t offset, off_t size)
+{
+  struct dqn_disk_op op = {.expected = -EOPNOTSUPP};
+  while (dqn_disk_attempt(&op)) op.result = -posix_fallocate(fd, offset, size);
+  if (dqn_disk) dqn_set_flag(&dqn_disk->has_segment, 1);
+  return (int)-op.result;
+}
+
+/* Each open segment needs one of these. */
+static int open_eventfd(unsigned value, int flags)
+{
+  struct dqn_disk_op op = {0};
+  while (dqn_disk_attempt(&op)) {
+    int fd = eventfd(value, flags);
+    op.result = fd < 0 ? -errno : fd;
+  }
+  return (int)dqn_disk_result(&op);
+}
+
+/* libdqlite also reads sockets and eventfds, whose errors are not retried. */
+static ssize_t read_file(int fd, void *bytes, size_t size)
+{
+  struct dqn_disk_op op = {0};
+  ssize_t n = read(fd, bytes, size);
+  if (n >= 0 || errno != EIO || !dqn_disk) return n;
+  while (dqn_disk_attempt(&op)) {
+    n = read(fd, bytes, size);
+    op.result = n < 0 ? -errno : n;
+  }
+  return dqn_disk_result(&op);
+}
+
+const struct dqn_import dqn_file_imports[] = {
+    {"uv_fs_write", write_file},
+    {"uv_fs_close", close_file},
+    {"uv_fs_unlink", remove_file},
+    {"uv_fs_fsync", sync_file},
+    {"uv_fs_fdatasync", sync_data},
+    {"uv_fs_open", open_file},
+    {"uv_fs_mkstemp", open_temporary},
+    {"uv_fs_rename", rename_file},
+    {"uv_fs_ftruncate", truncate_file},
+    {"uv_fs_stat", stat_file},
+    {"uv_fs_scandir", list_directory},
+    {"posix_fallocate", allocate},
+    {"eventfd", open_eventfd},
+    {"read", read_file},
+    {NULL, NULL},
+};

@@ -1,0 +1,177 @@
+/* Replaces the system calls with which libdqlite writes its log, so that a failed
+ * write is retried until it succeeds (disk.h).
+ *
+ * libdqlite uses the kernel's asynchronous I/O, one write at a time. It first
+ * submits a write from the thread of its loop, with RWF_NOWAIT. If that returns
+ * EAGAIN, it submits the write again from the thread pool and waits there. Every
+ * failure of the first kind is turned into EAGAIN, so retries need only the second
+ * kind. Segments are opened with O_DSYNC, which makes a repeated write safe. */
+#define _GNU_SOURCE /* syscall */
+
+#include <errno.h>
+#include <linux/aio_abi.h>
+#include <poll.h>
+#include <sys/syscall.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+#include "node/guard.h"
+#include "node/storage/disk.h"
+#include "node/storage/segment.h"
+
+#define RECHECK_MS 20
+
+/* The result of a write in the thread pool, until libdqlite asks for it */
+static __thread struct {
+  int is_ready;
+  struct io_event event;
+} completed;
+
+static const struct iovec *data_of(const struct iocb *write)
+{
+  return (const struct iovec *)(uintptr_t)write->aio_buf;
+}
+
+/* Marks the batches of a write (segment.h). The write begins at a block boundary,
+ * so it may repeat the end of the previous one. */
+static void mark_batches(struct dqn_disk *disk, const struct iocb *write)
+{
+  const struct iovec *data = data_of(write);
+  if (dqn_is_set(&disk->log_fd) != (int)write->aio_fildes) {
+    dqn_set_flag(&disk->log_fd, (int)write->aio_fildes);
+    disk->log_end = DQN_SEGMENT_HEADER;
+  }
+  int64_t start = disk->log_end - write->aio_offset;
+  if (start < 0 || (uint64_t)start >= data->iov_len) return;
+  disk->log_end += (int64_t)dqn_mark_write((uint8_t *)data->iov_base + start,
+                                           data->iov_len - (size_t)start);
+}
+
+/* A disk that has reported an error is not trusted with further entries. A full
+ * one can still use the space that was reserved for them. */
+static int is_failing(const struct dqn_disk *disk)
+{
+  int error = dqn_is_set(&disk->error);
+  return (error && !dqn_is_no_space(error)) || dqn_is_set(&disk->is_fenced);
+}
+
+/* Returns 0 or a negative errno. */
+static long submit(long context, const struct iocb *write)
+{
+  struct iocb copy = *write, *list = &copy;
+  return syscall(SYS_io_submit, context, 1L, &list) < 0 ? -errno : 0;
+}
+
+static long get_event(long context, struct io_event *event)
+{
+  long n;
+  do {
+    n = syscall(SYS_io_getevents, context, 1L, 1L, event, NULL);
+  } while (n < 0 && errno == EINTR);
+  return n;
+}
+
+/* ---- in the thread of the loop ---- */
+
+static long start_write(struct dqn_disk *disk, long context,
+                        const struct iocb *write)
+{
+  if (is_failing(disk) || submit(context, write) != 0) {
+    errno = EAGAIN;
+    return -1;
+  }
+  disk->log_write.result = (long)data_of(write)->iov_len;
+  dqn_disk_begin(&disk->log_write);
+  return 1;
+}
+
+static long finish_write(struct dqn_disk *disk, long context,
+                         struct io_event *event)
+{
+  long n = get_event(context, event);
+  if (n != 1) return n;
+  dqn_disk_end(&disk->log_write);
+  if (event->res != disk->log_write.result) event->res = -EAGAIN;
+  return 1;
+}
+
+/* ---- in the thread pool ---- */
+
+/* Returns the bytes written, or a negative errno. */
+static long write_once(long context, const struct iocb *write)
+{
+  struct io_event event;
+  long rc = submit(context, write);
+  if (rc) return rc;
+  if (get_event(context, &event) != 1) return -errno;
+  if (event.res >= 0 && (uint64_t)event.res < data_of(write)->iov_len)
+    return -ENOSPC;
+  return (long)event.res;
+}
+
+static long write_and_wait(struct dqn_disk *disk, long context,
+                           const struct iocb *write)
+{
+  struct dqn_disk_op op = {0};
+  while (is_failing(disk) && !dqn_is_set(&disk->is_stopping))
+    poll(NULL, 0, RECHECK_MS);
+  while (dqn_disk_attempt(&op)) op.result = write_once(context, write);
+  completed.event = (struct io_event){
+      .data = write->aio_data, .obj = (uintptr_t)write, .res = op.result};
+  completed.is_ready = 1;
+  return 1;
+}
+
+/* ---- the system calls ---- */
+
+static long io_submit(struct dqn_disk *disk, long context, struct iocb **list)
+{
+  mark_batches(disk, *list);
+  return (*list)->aio_flags & IOCB_FLAG_RESFD
+             ? start_write(disk, context, *list)
+             : write_and_wait(disk, context, *list);
+}
+
+static long io_getevents(struct dqn_disk *disk, long context,
+                         struct io_event *event)
+{
+  if (!completed.is_ready) return finish_write(disk, context, event);
+  completed.is_ready = 0;
+  *event = completed.event;
+  return 1;
+}
+
+/* Each open segment needs a context. This fails at the limit fs.aio-max-nr. */
+static long io_setup(long size, long context)
+{
+  struct dqn_disk_op op = {0};
+  while (dqn_disk_attempt(&op))
+    op.result = syscall(SYS_io_setup, size, context) < 0 ? -errno : 0;
+  return dqn_disk_result(&op);
+}
+
+/* Since 1.18.2, libdqlite asks for this some 16 times for each request. */
+static long cached_gettid(void)
+{
+  static __thread long thread;
+  if (!thread) thread = syscall(SYS_gettid);
+  return thread;
+}
+
+static long system_call(long number, long a, long b, long c, long d, long e,
+                        long f)
+{
+  if (number == SYS_gettid) return cached_gettid();
+  switch (dqn_disk ? number : -1) {
+  case SYS_io_submit: return io_submit(dqn_disk, a, (struct iocb **)c);
+  case SYS_io_getevents:
+    return io_getevents(dqn_disk, a, (struct io_event *)d);
+  case SYS_io_setup: return io_setup(a, b);
+  default: return syscall(number, a, b, c, d, e, f);
+  }
+}
+
+const struct dqn_import dqn_log_write_imports[] = {
+    {"syscall", system_call},
+    {NULL, NULL},
+};

@@ -1,0 +1,50 @@
+/* The format of the segment files in which libdqlite keeps its log. It is the same
+ * from 1.11.1 to 1.18.7, and all numbers are little-endian. Pure functions.
+ *
+ *   segment  format (8 bytes, always 1), batch..., zeros if it is still open
+ *   batch    checksum of the count and the headers (4), checksum of the data (4),
+ *            count of entries (8), header..., data of the entries
+ *   header   term (8), type (1), unused (3), size of the data (4)
+ *
+ * One write may contain several batches, and a power cut may keep any subset of
+ * its sectors. To tell that from damage in the middle of the log, a node marks
+ * all batches of a write but the first, in the unused bytes of their first
+ * header. libdqlite ignores these bytes. */
+#ifndef DQN_SEGMENT_H
+#define DQN_SEGMENT_H
+
+#include "core/buf.h"
+
+#pragma GCC visibility push(hidden)
+
+#define DQN_SEGMENT_HEADER 8 /* bytes */
+
+/* Consecutive batches that are intact */
+struct dqn_run {
+  size_t start, end; /* offsets in the segment */
+  uint64_t entries;
+  uint64_t last_term;
+  struct dqc_bytes
+      configuration; /* the last one among the entries, or empty */
+  int begins_write; /* one of the batches was the first of its write */
+};
+
+/* The CRC-32 of libdqlite: polynomial 0x04C11DB7, most significant bit first, no
+ * inversion. */
+uint32_t dqn_checksum(struct dqc_bytes bytes);
+
+/* Finds the first run at or after an offset. Returns 0 if there is none. Without
+ * `verifies_data`, only the checksums of headers are compared. */
+int dqn_next_run(struct dqc_bytes segment, size_t offset, int verifies_data,
+                 struct dqn_run *run);
+
+/* True if the bytes are all zero. */
+int dqn_is_zero(struct dqc_bytes bytes);
+
+/* Marks the batches of one write, which may be followed by zeros. Returns their
+ * total size. */
+size_t dqn_mark_write(uint8_t *batches, size_t size);
+
+#pragma GCC visibility pop
+
+#endif
