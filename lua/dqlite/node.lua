@@ -16,12 +16,12 @@
 -- * `"connect"`: the address could not be bound (`err.retryable` where somebody
 --   else listens there), or libdqlite could not create, start, stop or recover
 --   the node (`err.code` is libdqlite's code; 1.11.1 often has no text for it).
+--   If the node's files are damaged, `err.name` is `"SQLITE_CORRUPT"`.
 --
 -- An option that is unknown, has a wrong type or is out of range raises.
 --
 -- If `start` fails, except because of a lock or a port in use, some file descriptors of libdqlite's
--- event loop stay open until the process ends. If the data were the reason, the port stays bound,
--- too. libdqlite has no way to release them.
+-- event loop stay open until the process ends. libdqlite has no way to release them.
 --
 -- @module dqlite.node
 
@@ -33,14 +33,18 @@ local node_core = native.load "dqlite.node_core"
 local address = require "dqlite.node.address"
 local errors = require "dqlite.error"
 local fork = require "dqlite.util.fork"
+local integrity = require "dqlite.node.integrity"
 local library = require "dqlite.node.library"
 local options = require "dqlite.node.options"
 local tls = require "dqlite.config.tls"
 
-local io, string, ipairs, setmetatable, type = io, string, ipairs, setmetatable, type
+local io, string, ipairs, pcall = io, string, ipairs, pcall
+local setmetatable, tostring, type = setmetatable, tostring, type
 
 -- raft's UV__DIR_LEN is a little under 900 bytes.
 local DIR_MAX = 800
+
+local SQLITE_CORRUPT = 11
 
 -- The options that have a setter each, in the order of the calls.
 local SETTINGS = {
@@ -76,6 +80,28 @@ local function failed(message, code, where)
   }
 end
 
+-- Calls a function of dqlite.node.integrity. Returns true unless it finds damage or fails.
+local function examine(check, dir, where)
+  if not library.has_known_files then return true end
+  local ok, damage = pcall(check, dir, where)
+  if not ok then return failed(tostring(damage), nil, where) end
+  if not damage then return true end
+  return nil, errors.new {
+    kind = "connect",
+    message = ("the files in %s are damaged: %s"):format(errors.visible(dir), damage),
+    code = SQLITE_CORRUPT,
+    name = "SQLITE_CORRUPT",
+    raw = damage,
+  }
+end
+
+-- libdqlite's own messages do not tell damage from other failures, so the files are verified.
+local function explain_failure(dir, message, code, where)
+  local _, err = examine(integrity.find_damage, dir, where)
+  if err and err.code == SQLITE_CORRUPT then return nil, err end
+  return failed(message, code, where)
+end
+
 -- Steps -------------------------------------------------------------------
 
 -- Returns the setter for a checked option, with its arguments.
@@ -91,6 +117,7 @@ local function plan(checked)
   local calls = {}
   for _, name in ipairs(SETTINGS) do
     local value = checked[name]
+    if name == "auto_recovery" and library.features[name] then value = value or "0" end
     -- Role management can be turned on only, and is off from the start.
     if value ~= nil and not (name == "role_management" and value == "0") then
       local call = setter_call(name, value)
@@ -162,6 +189,18 @@ local function bring_up(self)
   return ok and bound, message, code
 end
 
+-- Returns the bound address, or nil and the error.
+local function start_locked(self)
+  local ready, err = check_port(self._bind)
+  if ready and not self._auto_recovery then
+    ready, err = examine(integrity.prepare, self.dir, self.address)
+  end
+  if not ready then return nil, err end
+  local bound, message, code = bring_up(self)
+  if bound then return bound end
+  return explain_failure(self.dir, message, code, self._bind)
+end
+
 local function rewrite(handle, checked)
   local ok, message, code = handle:create(checked.id, checked.address, checked.dir)
   if not ok then return nil, message, code end
@@ -172,6 +211,14 @@ local function rewrite(handle, checked)
     flat[#flat + 1] = member.role
   end
   return handle:recover(flat)
+end
+
+local function recover_locked(handle, checked)
+  local ready, err = examine(integrity.prepare, checked.dir, checked.address)
+  if not ready then return nil, err end
+  local done, message, code = rewrite(handle, checked)
+  if done then return true end
+  return explain_failure(checked.dir, message, code, checked.address)
 end
 
 -- The node ----------------------------------------------------------------
@@ -201,6 +248,10 @@ local Node = {}
 -- libdqlite probes the file system and loads the data (30 to 60 ms on an empty directory). A
 -- stopped node can be started again. Starting a running node raises.
 --
+-- What a crash has left in the directory is tidied first. Damaged files make the start fail, since
+-- the node may have forgotten writes or votes: remove it from its cluster, and add a new node with
+-- another id. dqlite.app does that by itself.
+--
 -- Creates the directory if it is missing (mode 0700; the parent must exist), and locks it through
 -- the file `lua-dqlite.lock` in it, which stays there.
 --
@@ -214,15 +265,11 @@ function Node:start()
   self._handle:stop() -- in case an earlier start ran out of memory
   local locked, err = lock(self._handle, self.dir, true)
   if not locked then return nil, err end
-  local free, taken = check_port(self._bind)
-  if not free then
-    self._handle:stop()
-    return nil, taken
-  end
-  local bound, message, code = bring_up(self)
+  local bound
+  bound, err = start_locked(self)
   if not bound then
     self._handle:stop()
-    return failed(message, code, self._bind)
+    return nil, err
   end
   self._running = true
   self.bind_address = bound
@@ -289,8 +336,8 @@ Node.__close = Node.stop
 --   demote each other; since 1.15
 -- @int[opt=3] opts.target_voters for role management; since 1.15
 -- @int[opt=0] opts.target_standbys for role management; since 1.15
--- @bool[opt=true] opts.auto_recovery move damaged files aside at start, which loses what is in
---   them; since 1.16 it can be turned off
+-- @bool[opt=false] opts.auto_recovery start even if files are damaged, and let libdqlite move them
+--   aside. That can lose confirmed writes in the whole cluster; since 1.16
 -- @bool[opt] opts.snapshot_compression since 1.16.2
 -- @number[opt=0] opts.busy_timeout seconds that a write waits in the server's
 --   queue before it fails as busy; since 1.18.2
@@ -333,6 +380,7 @@ function node.new(opts)
     bind_address = nil,
     _bind = bind,                 -- what libdqlite is told to listen on
     _calls = calls,               -- setters to call before each start
+    _auto_recovery = checked.auto_recovery == "1",
     _endpoint = endpoint, -- for TLS; made before the handle, and so collected after it
     _handle = node_core.handle(), -- owns the node and the lock; its __gc stops
     _running = false,
@@ -412,11 +460,9 @@ function node.recover(opts)
   local handle = node_core.handle()
   ok, err = lock(handle, checked.dir, false)
   if not ok then return nil, err end
-  local message, code
-  ok, message, code = rewrite(handle, checked)
+  ok, err = recover_locked(handle, checked)
   handle:stop()
-  if not ok then return failed(message, code, checked.address) end
-  return true
+  return ok, err
 end
 
 classes.lock(Node)

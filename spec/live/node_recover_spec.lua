@@ -1,8 +1,8 @@
 -- node.recover gives the data of a node a new membership.
 
-local log = require "dqlite.node.log"
 local node = require "dqlite.node"
 local nodes = require "spec.support.nodes"
+local salvage = require "dqlite.node.salvage"
 local subprocess = require "spec.support.subprocess"
 
 local make, start, answer, fresh_dir = nodes.make, nodes.start, nodes.answer, nodes.fresh_dir
@@ -66,11 +66,15 @@ describe("dqlite.node", function()
       local copy = fresh_dir()
       subprocess.output_of(("cp -r %s %s"):format(second.dir, copy))
       second:stop()
-      local found = log.read(second.dir)
-      assert.is_true(found.entry > 35)
-      assert.same({ term = 1, entry = found.entry, voters = { second.address } }, found)
-      assert.same(found, log.read(copy))
-      assert.same({ term = 0, entry = 0, voters = {} }, log.read(fresh_dir()))
+      local function read(dir)
+        local history = salvage.plan(dir)
+        return { history.term, history.index, history.members }
+      end
+      local found = read(second.dir)
+      assert.is_true(found[2] > 35)
+      assert.same({ 1, found[2], { { address = second.address, is_voter = true } } }, found)
+      assert.same(found, read(copy))
+      assert.same({ 0, 0, {} }, read(fresh_dir()))
     end)
 
     it("refuses a directory in use", function()

@@ -224,7 +224,7 @@ describe("dqlite.node", function()
     -- work.
     it("makes the creation fail, and the next node works", function()
       local dir = fresh_dir()
-      start({ dir = dir }):stop()
+      scratch.run(".", "mkdir " .. dir) -- its only file is in an unknown format, left to libdqlite
       scratch.write(dir .. "/metadata1", ("\255"):rep(32))
       for _ = 1, 3 do fails(dir) end
       assert.equal(42, answer(start({}).address))

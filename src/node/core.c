@@ -131,5 +131,6 @@ int luaopen_dqlite_node_core(lua_State *L)
   dqn_open_signal(L);
   dqn_open_sqlite(L);
   dqn_open_stand_in(L);
+  dqn_open_storage(L);
   return 1;
 }

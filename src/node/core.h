@@ -47,6 +47,7 @@ void dqn_open_child(lua_State *L);
 void dqn_open_signal(lua_State *L);
 void dqn_open_sqlite(lua_State *L);
 void dqn_open_stand_in(lua_State *L);
+void dqn_open_storage(lua_State *L);
 
 #pragma GCC visibility pop
 

@@ -29,6 +29,8 @@ end
 local library = {
   features = node_core.features(),
   version = dotted(node_core.version_number()),
+  -- A later version may treat its files differently, so they are left to it.
+  has_known_files = node_core.version_number() < 11900,
 }
 
 function library.unsupported(name)

@@ -1,0 +1,309 @@
+--- Checks the files of a node before it starts (docs/internals/durability.md). What a crash can
+-- leave behind is tidied, which loses nothing that was acknowledged. Anything else is damage: the
+-- node may have forgotten a write or a vote, and libdqlite would often start regardless.
+--
+-- The functions raise a message if a file cannot be read or changed.
+-- @module dqlite.node.integrity
+
+local files = require "dqlite.node.files"
+local storage = require "dqlite.node_core".storage
+
+local ipairs, math, table = ipairs, math, table
+
+local integrity = {}
+
+local BATCH_PREAMBLE = 16 -- bytes; libdqlite fails if an open segment ends with fewer zeros
+local OPEN_SEGMENT_BYTES = 8 * 2 ^ 20 -- are allocated before the first write
+local MAX_EXACT_TERM = 2 ^ 53
+local MAX_TERM_STEP = 2 ^ 32 -- no cluster holds so many elections while a node is away
+
+-- Each check takes the state of an inspection, and returns a description of the damage or nil:
+--
+--   list         the files
+--   is_thorough  verify all data, also those that libdqlite verifies when it loads them
+--   fixes        what a crash has left: `path`, and `size` unless the file is to be removed
+--   snapshot     the one that libdqlite loads, or nil
+--   closed       the closed segments that it loads
+--   open         the open segments, each with its `runs`
+--   has_open_entries, last_index, last_term, configuration, metadata   what has been found so far
+
+local function note_run(state, run)
+  state.last_term = run.term
+  state.configuration = run.configuration or state.configuration
+end
+
+-- ---- snapshots ----
+
+-- The .meta file is written first and removed first. libdqlite itself removes one without data.
+local function check_snapshot(state)
+  for _, each in ipairs(state.list.snapshots) do
+    if each.has_data and each.has_meta then state.snapshot = each end
+  end
+  local snapshot = state.snapshot
+  if not snapshot then return end
+  state.last_index, state.last_term = snapshot.index, snapshot.term
+  if not files.snapshot_configuration(snapshot) then return snapshot.name .. ".meta is corrupt" end
+  if not files.has_intact_data(snapshot, state.is_thorough) then
+    return snapshot.name .. " is corrupt"
+  end
+end
+
+local function check_orphans(state)
+  for _, each in ipairs(state.list.snapshots) do
+    if each.has_data and each.index > state.last_index then
+      return each.name .. ".meta is missing"
+    end
+  end
+end
+
+-- ---- closed segments ----
+
+--- To truncate its log, a node writes a shorter copy of a segment and then removes the original.
+-- After a crash in between, the one that the next segment continues is the right one.
+-- @tparam table closed all closed segments, in order
+-- @treturn table those to keep
+-- @treturn table the others
+function integrity.resolve_duplicates(closed)
+  local kept, dropped = {}, {}
+  for i = #closed, 1, -1 do
+    local segment, rival, following = closed[i], kept[1], kept[2]
+    if not rival or rival.first ~= segment.first then
+      table.insert(kept, 1, segment)
+    elseif following and following.first == segment.last + 1 then
+      kept[1], dropped[#dropped + 1] = segment, rival
+    else
+      dropped[#dropped + 1] = segment
+    end
+  end
+  return kept, dropped
+end
+
+local function check_duplicates(state)
+  local kept, dropped = integrity.resolve_duplicates(state.list.closed)
+  state.closed = kept
+  for _, segment in ipairs(dropped) do
+    if state.has_open_entries and segment.first == kept[#kept].first then
+      return ("it is unclear whether the log continues %s or %s"):format(segment.name,
+        kept[#kept].name)
+    end
+    table.insert(state.fixes, { path = segment.path })
+  end
+end
+
+-- A node that installs a leader's snapshot removes its old log afterwards. If that stayed, the next
+-- open segment would be numbered from the end of the old log.
+local function check_replaced_log(state)
+  local last = state.closed[#state.closed]
+  if not last or last.last >= state.last_index then return end
+  if state.has_open_entries then return "a closed segment is missing after " .. last.name end
+  for i = #state.closed, 1, -1 do table.insert(state.fixes, { path = state.closed[i].path }) end
+  state.closed = {}
+end
+
+-- libdqlite ignores everything before a gap, which the snapshot has to cover.
+local function check_gaps(state)
+  local closed = state.closed
+  local i = #closed
+  while i > 1 and closed[i - 1].last + 1 == closed[i].first do i = i - 1 end
+  for _ = 2, i do table.remove(closed, 1) end
+  if not closed[1] then return end
+  if closed[1].first > state.last_index + 1 then
+    return "a snapshot or segment is missing before closed segment " .. closed[1].name
+  end
+  state.last_index = closed[#closed].last
+end
+
+-- libdqlite 1.11 silently drops the last closed segment if that is corrupt.
+local function check_closed(state)
+  for i = state.is_thorough and 1 or math.max(#state.closed, 1), #state.closed do
+    local segment = state.closed[i]
+    local runs = files.scan(segment, true)
+    local run = runs[1]
+    if not run or runs.format ~= files.FORMAT or run.start ~= files.SEGMENT_HEADER
+      or run.stop ~= runs.size or run.entries ~= segment.last - segment.first + 1 then
+      return "closed segment " .. segment.name .. " is corrupt"
+    end
+    note_run(state, run)
+  end
+end
+
+-- ---- open segments ----
+
+local function scan_open(state)
+  for _, segment in ipairs(state.list.open) do
+    local runs = files.scan(segment, true)
+    table.insert(state.open,
+      { name = segment.name, path = segment.path, counter = segment.counter, runs = runs })
+    state.has_open_entries = state.has_open_entries or runs[1] ~= nil
+  end
+end
+
+--- Returns the intact entries at the beginning of a segment, as a run, or nil.
+-- @tparam table runs from files.scan
+function integrity.leading_run(runs)
+  return runs[1] and runs[1].start == files.SEGMENT_HEADER and runs[1] or nil
+end
+
+--- Returns true if an open segment has lost its end. After a crash, one that is too small either
+-- ends with a batch, since it was being closed, or is the newest and was being allocated.
+-- @tparam table runs from files.scan
+-- @tparam boolean is_newest
+function integrity.is_truncated(runs, is_newest)
+  if runs.size >= OPEN_SEGMENT_BYTES then return false end
+  if runs.format == 0 then return runs.size == 0 and not is_newest end
+  return not runs.is_padded
+end
+
+local function tidy_open(state, segment, run)
+  local runs = segment.runs
+  local padding = runs.size - (run and run.stop or files.SEGMENT_HEADER)
+  local is_unused = not runs[1] and runs.format == 0
+  if runs.is_padded and (run or is_unused) and (padding == 0 or padding >= BATCH_PREAMBLE) then
+    return
+  end
+  table.insert(state.fixes, { path = segment.path, size = run and run.stop })
+end
+
+-- Only the last write can be torn, so no later write may follow a gap.
+local function check_open(state)
+  local ended, previous -- the segment in which the log ends, and the last one with entries
+  for i, segment in ipairs(state.open) do
+    local runs = segment.runs
+    local run = integrity.leading_run(runs)
+    if integrity.is_truncated(runs, i == #state.open) then
+      return "open segment " .. segment.name .. " is truncated"
+    end
+    if runs[1] and ended then return "open segment " .. ended.name .. " is corrupt" end
+    if run and previous and previous.counter + 1 ~= segment.counter then
+      return "an open segment is missing before " .. segment.name
+    end
+    for _, each in ipairs(runs) do
+      if each ~= run and each.begins_write or each == run and runs.format ~= files.FORMAT then
+        return "open segment " .. segment.name .. " is corrupt"
+      end
+    end
+    if run then
+      note_run(state, run)
+      state.last_index, previous = state.last_index + run.entries, segment
+    end
+    if not (run and runs.is_padded and not runs[2]) then ended = ended or segment end
+    tidy_open(state, segment, run)
+  end
+end
+
+local function check_beginning(state)
+  if state.snapshot or state.closed[1] then return end
+  for _, segment in ipairs(state.open) do
+    if integrity.leading_run(segment.runs) then
+      return not files.has_first_entry(segment) and "the beginning of the log is missing" or nil
+    end
+  end
+end
+
+-- ---- the term and the vote ----
+
+local function is_successor(newer, older)
+  if not older then return newer.version == 1 end
+  -- a version without a vote begins a new term
+  local least = (newer.has_voted or newer.term >= MAX_EXACT_TERM) and 0 or 1
+  return newer.version == older.version + 1 and newer.term - older.term >= least
+end
+
+-- A node with a huge term would pass it on to all others.
+local function is_plausible(term, older, last_term)
+  return term >= last_term and term - math.max(older and older.term or 0, last_term) < MAX_TERM_STEP
+end
+
+local function check_metadata(state)
+  local newer, older
+  for _, file in ipairs(state.list.metadata) do
+    local metadata = files.read_metadata(file)
+    if not metadata then
+      table.insert(state.fixes, { path = file.path })
+    elseif not metadata.is_well_formed then
+      return file.name .. " is corrupt"
+    elseif newer and newer.version > metadata.version then
+      older = metadata
+    else
+      newer, older = metadata, newer
+    end
+  end
+  state.metadata = newer
+  if not newer then return state.last_index > 0 and "metadata1 and metadata2 are missing" or nil end
+  if not is_successor(newer, older) or not is_plausible(newer.term, older, state.last_term) then
+    return "metadata1 or metadata2 is corrupt or missing"
+  end
+end
+
+-- The first node stores term 1 and then its first entry, and never does so a second time.
+local function check_bootstrap(state)
+  local metadata = state.metadata
+  if state.last_index == 0 and metadata and metadata.version == 1 and metadata.term == 1
+    and not metadata.has_voted then
+    table.insert(state.fixes, { path = state.list.dir .. "/metadata1" })
+  end
+end
+
+-- ---- the whole directory ----
+
+local CHECKS = {
+  check_snapshot, scan_open, check_duplicates, check_replaced_log, check_gaps, check_closed,
+  check_open, check_beginning, check_orphans, check_metadata, check_bootstrap,
+}
+
+local function inspect(dir, is_thorough)
+  local state = { list = files.list(dir), is_thorough = is_thorough, fixes = {}, open = {},
+    last_index = 0, last_term = 0 }
+  if not files.is_known_format(state.list) then return state end -- libdqlite refuses it
+  for _, check in ipairs(CHECKS) do
+    local damage = check(state)
+    if damage then return nil, damage end
+  end
+  return state
+end
+
+local function find_configuration(state)
+  local covered = state.snapshot and state.snapshot.index or 0
+  for i = #state.closed - 1, 1, -1 do
+    if state.configuration or state.closed[i].last <= covered then break end
+    local run = files.scan(state.closed[i], false)[1]
+    state.configuration = run and run.configuration
+  end
+  return state.configuration or state.snapshot and files.snapshot_configuration(state.snapshot)
+end
+
+-- A sole voter leads again in the same term after a restart. If its last entry had reached another
+-- member but not its own disk, a different entry would get the same index and term, and that member
+-- would keep the first one.
+local function advance_term_of_sole_voter(state, address)
+  local members = files.members(state.last_index > 0 and find_configuration(state) or "")
+  for _, member in ipairs(members) do
+    if member.is_voter ~= (member.address == address) then return end
+  end
+  if not members[2] or state.metadata.term >= MAX_EXACT_TERM then return end
+  files.write_metadata(state.list.dir, state.metadata.version + 1, state.metadata.term + 1)
+end
+
+--- Gets the files of a node ready for its start, unless they are damaged. To be quick, this leaves
+-- to libdqlite what that verifies reliably: call `find_damage` if the start fails.
+-- @tparam string dir locked by the caller
+-- @tparam string address of the node
+-- @treturn string|nil what is damaged; then nothing was changed
+function integrity.prepare(dir, address)
+  local state, damage = inspect(dir, false)
+  if not state then return damage end
+  for _, fix in ipairs(state.fixes) do
+    files.expect((fix.size and storage.truncate or storage.remove)(fix.path, fix.size))
+  end
+  advance_term_of_sole_voter(state, address)
+end
+
+--- Verifies everything that libdqlite would load. Changes nothing.
+-- @tparam string dir
+-- @treturn string|nil what is damaged
+function integrity.find_damage(dir)
+  local _, damage = inspect(dir, true)
+  return damage
+end
+
+return integrity

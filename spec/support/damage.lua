@@ -1,0 +1,76 @@
+--- Changes the files of a node that is not running, as bad disks and bugs do.
+local files = require "dqlite.node.files"
+local scratch = require "spec.support.scratch"
+local storage = require "dqlite.node_core".storage
+
+local damage = {}
+
+--- Writes bytes at an offset.
+function damage.overwrite(path, offset, bytes)
+  local file = assert(io.open(path, "r+b"))
+  assert(file:seek("set", offset))
+  assert(file:write(bytes))
+  assert(file:close())
+end
+
+--- Flips a bit, 0 to 7, of the byte at an offset.
+function damage.flip(path, offset, bit)
+  local byte, value = scratch.read(path):byte(offset + 1), 2 ^ (bit or 0)
+  local flipped = math.floor(byte / value) % 2 == 1 and byte - value or byte + value
+  damage.overwrite(path, offset, string.char(math.floor(flipped)))
+end
+
+--- Finds the first occurrence of a text in the log.
+-- @treturn string the path of the segment
+-- @treturn number the offset
+function damage.find(dir, text)
+  local list = files.list(dir)
+  for _, kind in ipairs { "closed", "open" } do
+    for _, segment in ipairs(list[kind]) do
+      local at = scratch.read(segment.path):find(text, 1, true)
+      if at then return segment.path, at - 1 end
+    end
+  end
+  error("the log does not contain " .. text)
+end
+
+local function read_u32(bytes, offset)
+  local a, b, c, d = bytes:byte(offset + 1, offset + 4)
+  return a + 256 * (b + 256 * (c + 256 * d))
+end
+
+--- Lists the batches of an intact segment (src/node/storage/segment.h).
+-- @treturn table each with the offsets `start`, `data` and `stop`, and the number of `entries`
+function damage.batches(path)
+  local bytes, batches, start = scratch.read(path), {}, files.SEGMENT_HEADER
+  while start + 16 <= #bytes and read_u32(bytes, start + 8) > 0 do
+    local entries = read_u32(bytes, start + 8)
+    local data = start + 16 + 16 * entries
+    local stop = data
+    for header = start + 16, data - 1, 16 do stop = stop + read_u32(bytes, header + 12) end
+    batches[#batches + 1] = { start = start, data = data, stop = stop, entries = entries }
+    start = stop
+  end
+  return batches
+end
+
+--- Replaces bytes in the data of an entry and corrects the checksum, so that the node starts with a
+-- database that differs from the others.
+function damage.forge(path, offset, bytes)
+  damage.overwrite(path, offset, bytes)
+  for _, batch in ipairs(damage.batches(path)) do
+    if batch.data <= offset and offset < batch.stop then
+      local sum = storage.checksum(scratch.read(path):sub(batch.data + 1, batch.stop))
+      for i = 0, 3 do
+        damage.overwrite(path, batch.start + 4 + i, string.char(math.floor(sum / 256 ^ i) % 256))
+      end
+    end
+  end
+end
+
+--- Returns the names and checksums of all files in a directory and below, as text.
+function damage.fingerprint(dir)
+  return scratch.run(dir, "find . -type f ! -name '*lock' | sort | xargs cksum")
+end
+
+return damage
