@@ -70,6 +70,7 @@ build = {
     ["dqlite.command.node"] = "lua/dqlite/command/node.lua",
     ["dqlite.command.output"] = "lua/dqlite/command/output.lua",
     ["dqlite.command.recover"] = "lua/dqlite/command/recover.lua",
+    ["dqlite.command.replicas"] = "lua/dqlite/command/replicas.lua",
     ["dqlite.command.report"] = "lua/dqlite/command/report.lua",
     ["dqlite.command.sql"] = "lua/dqlite/command/sql.lua",
     ["dqlite.command.status"] = "lua/dqlite/command/status.lua",

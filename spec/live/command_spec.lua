@@ -155,7 +155,7 @@ END]], "a\na;\\x0ab\nn\n0\nluadqlite: line 5: sql: near \"SELEKT\": syntax error
   { "luadqlite sql shop " .. ROWS .. " | head -n 2", "n    name\n1    row 1\n" },
   { "echo " .. ROWS .. " | luadqlite sql shop | head -n 2", "n    name\n1    row 1\n" },
   { [[luadqlite sql plain "CREATE TABLE t (a)"; luadqlite check plain]],
-    "plain: no column is a date or a boolean\n" },
+    "plain: the only copy is intact\nplain: no column is a date or a boolean\n" },
 }
 
 -- The same, on three nodes.
@@ -172,6 +172,7 @@ local DATA = {
   { "luadqlite backup none $HOME/none; ls $HOME | grep -c none",
     "luadqlite: there is no database none, or it has no tables\n0\nstatus 1\n" },
   { "luadqlite check shop", [[
+shop: all 3 copies are intact and identical
 TABLE  COLUMN  TYPE     HAS A CHECK  WRONG VALUES
 t      due     DATE     no           1
 t      paid    BOOLEAN  yes          0
@@ -444,7 +445,7 @@ END
       options = function() return { loop = "blocking" } end,
       progress = function() end,
     }
-    assert.is_true(assert(copy(context, "shop", path)) > 0)
+    assert.is_true(assert(copy.from_cluster(context, "shop", path)) > 0)
   end)
 
   -- Only what the command prints is used to decide what to do next.

@@ -31,6 +31,7 @@ local ONLY = {
   ["spec/live/pool_loops_spec.lua"] = { "blocking", "it begins the others itself" },
   ["spec/live/pool_many_spec.lua"] = { "concurrent", AT_ONCE },
   ["spec/live/pool_waits_spec.lua"] = { "concurrent", AT_ONCE },
+  ["spec/live/replicas_spec.lua"] = { "blocking", "the command runs in other processes" },
   ["spec/live/script_calls_spec.lua"] = { "blocking", "the script runs in other processes",
     lua = "Lua 5.4" },
   ["spec/live/sharing_spec.lua"] = { "concurrent", AT_ONCE },

@@ -192,6 +192,13 @@ static int new_file_merge(lua_State *L)
   return 1;
 }
 
+/* descriptor() -> its file descriptor, to read it before it has a name */
+static int new_file_descriptor(lua_State *L)
+{
+  lua_pushinteger(L, check_new(L)->file.fd);
+  return 1;
+}
+
 /* finish() -> true | nil, kind, reason */
 static int new_file_finish(lua_State *L)
 {
@@ -245,11 +252,10 @@ void dql_register_file(lua_State *L)
 {
   static const luaL_Reg metamethods[] = {{"__gc", new_file_discard},
                                          {NULL, NULL}};
-  static const luaL_Reg methods[] = {{"write", new_file_write},
-                                     {"merge", new_file_merge},
-                                     {"finish", new_file_finish},
-                                     {"discard", new_file_discard},
-                                     {NULL, NULL}};
+  static const luaL_Reg methods[] = {
+      {"write", new_file_write},           {"merge", new_file_merge},
+      {"descriptor", new_file_descriptor}, {"finish", new_file_finish},
+      {"discard", new_file_discard},       {NULL, NULL}};
   static const luaL_Reg functions[] = {
       {"read_file", read_file},  {"replace_file", replace_file},
       {"new_file", create_file}, {"list_files", list_files},

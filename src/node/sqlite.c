@@ -1,9 +1,12 @@
 /* Reads SQLite files, by the SQLite that libdqlite brings along. */
 #define _POSIX_C_SOURCE 200809L /* for node/core.h */
 
+#include <errno.h>
 #include <sqlite3.h>
 #include <stdint.h>
 #include <string.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
 
 #include "lua/compat.h"
 #include "node/core.h"
@@ -15,6 +18,8 @@ static const char FILE_TYPE[] = "dqlite.sqlite_file";
 struct file {
   sqlite3 *db;
   sqlite3_stmt *query; /* NULL if there is none, or at the end of its rows */
+  void *mapping; /* the database, if it was opened by a descriptor */
+  size_t size;
 };
 
 /* Both are safe on an object that is closed. */
@@ -32,6 +37,8 @@ static int file_close(lua_State *L)
   end_query(file);
   file->db = NULL;
   sqlite3_close(db);
+  if (file->mapping) munmap(file->mapping, file->size);
+  file->mapping = NULL;
   return 0;
 }
 
@@ -212,19 +219,38 @@ static int file_columns(lua_State *L)
 
 /* ---- functions ---- */
 
-/* sqlite_file(path) -> file | nil, message. It is opened for writing if that is
- * allowed: otherwise SQLite does not roll back what a killed program has left,
- * and its integrity_check ignores CHECKs. Other VFS than "unix" may belong to
- * a node in this process. */
+/* SQLite cannot open a file that has no name, so it gets a mapping of it. Returns 0
+ * or an errno. */
+static int map(struct file *file, int fd)
+{
+  struct stat info;
+  if (fstat(fd, &info) != 0) return errno;
+  file->size = (size_t)info.st_size;
+  void *bytes = mmap(NULL, file->size, PROT_READ, MAP_SHARED, fd, 0);
+  if (bytes == MAP_FAILED) return errno;
+  file->mapping = bytes;
+  return sqlite3_deserialize(file->db, "main", bytes, info.st_size,
+                             info.st_size, SQLITE_DESERIALIZE_READONLY)
+             ? ENOMEM
+             : 0;
+}
+
+/* sqlite_file(path or descriptor) -> file | nil, message. A path is opened for
+ * writing if that is allowed: otherwise SQLite does not roll back what a killed
+ * program has left, and its integrity_check ignores CHECKs. Other VFS than "unix"
+ * may belong to a node in this process. */
 static int core_sqlite_file(lua_State *L)
 {
-  const char *path = luaL_checkstring(L, 1);
+  int is_descriptor = lua_type(L, 1) == LUA_TNUMBER;
+  const char *path = is_descriptor ? ":memory:" : luaL_checkstring(L, 1);
   struct file *file = dql_newuserdata(L, sizeof *file, 0);
   memset(file, 0, sizeof *file);
   dql_setclass(L, FILE_TYPE);
   int rc = sqlite3_open_v2(path, &file->db, SQLITE_OPEN_READWRITE, "unix");
   if (!file->db) return luaL_error(L, "not enough memory");
-  return rc ? failed(L, file) : 1;
+  if (rc) return failed(L, file);
+  int error = is_descriptor ? map(file, (int)lua_tointeger(L, 1)) : 0;
+  return error ? dqn_failed_os(L, "cannot map the file", error) : 1;
 }
 
 static const luaL_Reg metamethods[] = {{"__gc", file_close}, {NULL, NULL}};

@@ -2,13 +2,14 @@
 -- @module dqlite.cluster.source
 
 local core = require "dqlite.core"
+local coroutines = require "dqlite.util.coroutine"
 local database_files = require "dqlite.util.database_files"
 local errors = require "dqlite.error"
 local native = require "dqlite.util.native"
 local wrong_values = require "dqlite.client.wrong_values"
 
 local math, os, table, ipairs, pairs = math, os, table, ipairs, pairs
-local setmetatable, type = setmetatable, type
+local error, setmetatable, type = error, setmetatable, type
 
 local source = {}
 
@@ -18,7 +19,7 @@ Source.__index = Source
 local refuse = errors.refuse
 
 --- Opens a file, for reading it as it is now.
--- @tparam string path
+-- @tparam string|int path or a descriptor
 -- @treturn table|nil
 -- @treturn dqlite.error|nil
 function source.open(path)
@@ -28,23 +29,35 @@ function source.open(path)
   local begun, err = self:select "BEGIN"
   if begun then begun, err = self:select "SELECT count(*) FROM sqlite_schema" end -- reads it
   if begun then return self end
+  self:close()
   return nil, err
 end
 
---- Opens a file that is only needed now. It is in a directory of its own, since SQLite makes others
--- beside it, and is removed at once: SQLite goes on reading it.
--- @tparam function write makes the file; returns a true value, or nil and the error
--- @param ... its arguments behind the name of the file
--- @return as `open`
-function source.open_temporary(write, ...)
+--- Calls a function with the name of a temporary file, and then removes that. It is in a directory
+-- of its own, since SQLite makes others beside it.
+-- @tparam function use
+-- @return its first two results, or nil and the error
+function source.with_temporary(use)
   local dir, reason = native.load "dqlite.node_core".temporary_directory()
   if not dir then return refuse("%s", reason) end
-  local path, self = dir .. "/copy", nil
-  local written, err = write(path, ...)
-  if written then self, err = source.open(path) end
+  local path = dir .. "/copy"
+  local ok, result, err = coroutines.pcall(use, path)
   database_files.remove(path)
   os.remove(dir)
-  return self, err
+  if not ok then error(result, 0) end
+  return result, err
+end
+
+--- Opens a file that is only needed now, and removes it at once: SQLite keeps reading it.
+-- @tparam function write makes the file; returns a true value, or nil and the error
+-- @param argument for it, behind the name of the file
+-- @return as `open`
+function source.open_temporary(write, argument)
+  return source.with_temporary(function(path)
+    local written, err = write(path, argument)
+    if not written then return nil, err end
+    return source.open(path)
+  end)
 end
 
 local function write(path, files)
@@ -176,13 +189,42 @@ function Source:examine()
   return list
 end
 
+-- ---- integrity ----
+
+local function check_integrity(self)
+  local rows, err = self:select "PRAGMA integrity_check(1)"
+  if not rows then return nil, err end
+  return (rows[1][1]:gsub("^%*%*%*.-\n", "")) -- without its heading
+end
+
+-- SQLite's messages for SQLITE_CORRUPT and SQLITE_NOTADB
+local function is_corruption(err)
+  return err.message:find "malformed" or err.message:find "not a database"
+end
+
+--- Runs SQLite's integrity check on a file. Rows that violate a CHECK are not damage.
+-- @tparam string|int file its name, or a descriptor
+-- @treturn string|nil the first damage
+-- @treturn dqlite.error|nil why that could not be decided
+function source.find_damage(file)
+  local self, err = source.open(file)
+  local found
+  if self then
+    self:select "PRAGMA ignore_check_constraints = ON"
+    found, err = check_integrity(self)
+    self:close()
+  end
+  if found then return found ~= "ok" and errors.visible(found) or nil end
+  if is_corruption(err) then return (err.message:gsub("^.-: ", "")) end
+  return nil, err
+end
+
 -- ---- whether it can be restored ----
 
 -- Damage in an index counts, too: rows could break a UNIQUE constraint.
 local function check_whole(self)
-  local rows, err = self:select "PRAGMA integrity_check(1)"
-  if not rows then return nil, err end
-  local found = rows[1][1]:gsub("^%*%*%*.-\n", "") -- without its heading
+  local found, err = check_integrity(self)
+  if not found then return nil, err end
   if found == "ok" then return true end
   return refuse("the file is damaged: %s. See whether `REINDEX` or `.recover` in sqlite3 mends it",
     errors.visible(found))

@@ -10,7 +10,7 @@ local backup = { summary = "Copy a database into an SQLite file." }
 
 function backup.define(command)
   command:argument("database", "Its name.")
-  command:argument("file", "Where to write it. An older copy stays until the new one is complete.")
+  command:argument("file", "Where to write it. An older copy stays until the new one is verified.")
   command:epilog [[
 Example:
    luadqlite backup shop /var/backups/shop.db
@@ -19,7 +19,7 @@ The cluster goes on working, and `sqlite3` opens the file. A database can have u
 end
 
 function backup.run(args, context)
-  local size, err = copy(context, args.database, args.file)
+  local size, err = copy.from_cluster(context, args.database, args.file)
   if not size then return nil, err end
   context:progress()
   output.write(("%s: %.1f MB\n"):format(args.file, size / MB))

@@ -1,30 +1,93 @@
---- `luadqlite check`: columns that may hold values which stop a node (docs/limits.md, Dates and
--- booleans). It looks at a copy, since a long SELECT may cost the leader its place.
+--- `luadqlite check`: whether all copies of a database are intact and identical, and whether it has
+-- values that stop a node (docs/limits.md, Dates and booleans). It looks at copies, since a long
+-- SELECT may cost the leader its place.
 -- @module dqlite.command.check
 
 local copy = require "dqlite.command.copy"
 local output = require "dqlite.command.output"
+local replicas = require "dqlite.command.replicas"
 local source = require "dqlite.cluster.source"
 
-local ipairs = ipairs
+local ipairs, table = ipairs, table
 
-local check = { summary = "Find dates and booleans that stop nodes which are not guarded." }
+local check = { summary = "Verify and compare all copies of a database." }
 
 function check.define(command)
   command:argument("database", "Its name.")
   command:epilog [[
-A node that is not guarded (see `luadqlite status`) stops when it reads a REAL or BLOB from a column
-that is declared DATE, DATETIME or TIMESTAMP, or anything but an INTEGER from a BOOLEAN one. Only a
-CHECK in the table keeps such values out:
+Runs SQLite's integrity check on the copy of each voter and standby, and compares the copies.
+Programs can keep writing. They wait while the leader is copied, and while a difference is
+confirmed. The directory TMPDIR (default: /tmp) needs room for one copy.
+
+It also looks for dates and booleans that stop nodes which are not guarded (see `luadqlite status`):
+a REAL or BLOB in a column that is declared DATE, DATETIME or TIMESTAMP, or anything but an INTEGER
+in a BOOLEAN one. Only a CHECK in the table keeps such values out:
    due DATETIME CHECK (typeof(due) IN ('integer', 'text', 'null'))
    paid BOOLEAN CHECK (typeof(paid) IN ('integer', 'null'))
 
-The exit status is 1 if the database has such values.]]
+The exit status is 1 if a copy is corrupt, differs or could not be checked, or if there are such
+values. With --json, the output lists the columns, and problems with copies go to standard error.]]
 end
 
--- Returns the columns that dqlite.cluster.source finds in a copy.
-local function examine(context, database)
-  local file, err = source.open_temporary(function(path) return copy(context, database, path) end)
+-- ---- the copies ----
+
+local PROBLEMS = {
+  corrupt = "its copy is corrupt (%s)",
+  different = "its copy differs from the others",
+  uncompared = "its copy is intact, but could not be compared (%s)",
+  unchecked = "its copy could not be checked (%s)",
+}
+
+local REBUILD = "rebuild %s from the others, one node at a time: stop it, move its directory away,"
+  .. " and start it again with --members. Wait until `luadqlite status` shows that the cluster can"
+  .. " lose a voter, and check again"
+
+local NO_MAJORITY = "no copy is confirmed by a majority, so do not remove any. Save each one with"
+  .. " cluster:node(address):dump(name) in Lua, compare them with your last backup, and write"
+  .. " the best one back with `luadqlite restore --replace`"
+
+local ALL_CORRUPT = "restore your last backup into a new database: see `luadqlite restore --help`"
+
+local CHECK_AGAIN = "check again when all nodes work: see `luadqlite status`"
+
+-- Rebuilding a node discards its copy, which is safe only if most copies are known to be good, not
+-- counting corrupt ones.
+local function advise(list, counts, faulty)
+  if not faulty[1] then return CHECK_AGAIN end
+  if counts.intact > (#list - counts.corrupt) / 2 then
+    return REBUILD:format(table.concat(faulty, " and "))
+  end
+  if counts.unchecked + counts.uncompared > 0 then return CHECK_AGAIN end
+  if counts.corrupt == #list then return ALL_CORRUPT end
+  return NO_MAJORITY
+end
+
+-- Returns what is wrong with the copies and what to do about it, or nil.
+local function describe_problems(database, list)
+  local lines, faulty = {}, {}
+  local counts = { intact = 0, corrupt = 0, different = 0, uncompared = 0, unchecked = 0 }
+  for _, each in ipairs(list) do
+    counts[each.state] = counts[each.state] + 1
+    if each.state ~= "intact" then
+      lines[#lines + 1] = ("  %s: %s"):format(each.address,
+        PROBLEMS[each.state]:format(each.detail))
+    end
+    if each.state == "corrupt" or each.state == "different" then
+      faulty[#faulty + 1] = each.address
+    end
+  end
+  if not lines[1] then return nil end
+  return ("some copies of %s have problems:\n%s\nWhat to do: %s."):format(database,
+    table.concat(lines, "\n"), advise(list, counts, faulty))
+end
+
+-- ---- dates and booleans ----
+
+-- Returns the columns that dqlite.cluster.source finds in a node's copy.
+local function find_columns(context, database, address)
+  local file, err = source.open_temporary(function(path)
+    return copy.from_node(context:cluster(), address, database, path)
+  end)
   if not file then return nil, err end
   context:progress "looking at the values"
   local columns, failed = file:examine()
@@ -32,12 +95,10 @@ local function examine(context, database)
   return columns, failed
 end
 
-function check.run(args, context)
-  local columns, err = examine(context, args.database)
-  if not columns then return nil, err end
-  context:progress()
+-- Returns true if there are no wrong values.
+local function print_columns(context, database, columns)
   if not columns[1] and not context.json then
-    output.write(args.database, ": no column is a date or a boolean\n")
+    output.write(database, ": no column is a date or a boolean\n")
     return true
   end
   local rows, searches = {}, {}
@@ -46,14 +107,55 @@ function check.run(args, context)
     if each.wrong > 0 then searches[#searches + 1] = each.search end
   end
   context:print_table({ "TABLE", "COLUMN", "TYPE", "HAS A CHECK", "WRONG VALUES" }, rows)
-  if not searches[1] then return true end
-  if not context.json then
+  if searches[1] and not context.json then
     output.write("\nReading the wrong values stops a node that is not"
       .. " guarded. These statements show them without harm:\n")
     for _, each in ipairs(searches) do output.write("  ", each, "\n") end
     output.write("What to do: ", source.ADVICE, ".\n")
   end
-  return false
+  return not searches[1]
+end
+
+-- ---- the command ----
+
+-- A copy from the leader stops its writers.
+local function choose_intact(list)
+  local chosen
+  for _, each in ipairs(list) do
+    local is_readable = each.state == "intact" or each.state == "uncompared"
+    if is_readable and (not chosen or chosen.leads) then chosen = each end
+  end
+  return chosen and chosen.address
+end
+
+local function check_copies(context, database)
+  context:progress "asking the nodes"
+  local health, err = context:cluster():health()
+  if not health then return nil, err end
+  if health.leader then
+    local is_possible, refused = copy.is_possible(context:cluster(), database)
+    if not is_possible then return nil, refused end
+  end
+  local list = replicas.check(context, database, health)
+  if list[1] then return list end
+  return nil, "no member of a cluster answers: see `luadqlite status`"
+end
+
+function check.run(args, context)
+  local database = args.database
+  local list, err = check_copies(context, database)
+  if not list then return nil, err end
+  local problems, address = describe_problems(database, list), choose_intact(list)
+  if not address then return nil, problems end
+  local columns, failed = find_columns(context, database, address)
+  if not columns then return nil, problems or failed end
+  context:progress()
+  if not problems and not context.json then
+    output.write(database, list[2] and (": all %d copies are intact and identical\n"):format(#list)
+      or ": the only copy is intact\n")
+  end
+  local has_right_values = print_columns(context, database, columns)
+  return has_right_values and not problems, problems
 end
 
 return { check = check }

@@ -191,17 +191,21 @@ local function receive(channel, deadline, files, max_size, path)
 end
 
 -- Merges the log into the database, which then takes the place of an older copy. Returns its size.
-local function finish(main, log, path)
+local function finish(main, log, path, verify)
   local size, _, reason = main:merge(log)
   local done = size
   if size == 0 then done, reason = false, "there is no such database" end
+  if done and verify then
+    reason = verify(main:descriptor())
+    done = not reason
+  end
   if done then done, reason = database_files.make_room(path) end
   if done then done, _, reason = main:finish() end
   if done then return size end
   return not_written(path, reason)
 end
 
-local function dump_to(path, channel, deadline, database, max_size)
+local function dump_to(path, channel, deadline, database, max_size, verify)
   local main, _, reason = core.new_file(path)
   if not main then return not_written(path, reason) end
   local log
@@ -212,7 +216,7 @@ local function dump_to(path, channel, deadline, database, max_size)
   end
   local files = { [database] = main, [database .. LOG] = log }
   local size, err = receive(channel, deadline, files, max_size, path)
-  if size then size, err = finish(main, log, path) end
+  if size then size, err = finish(main, log, path, verify) end
   main:discard()
   log:discard()
   return size and { [database] = size }, err
@@ -226,13 +230,15 @@ end
 -- @tparam string database
 -- @tparam number max_size largest total size of the files in bytes
 -- @tparam[opt] string path of a file that gets both
+-- @tparam[opt] function verify gets the descriptor of that file before it replaces an older one,
+-- and returns why it must not, or nil
 -- @treturn table|nil contents by file name; with `path`, the size by the name of the database
 -- @treturn table|nil the error
-function requests.dump(channel, deadline, database, max_size, path)
+function requests.dump(channel, deadline, database, max_size, path, verify)
   channel.core:split_files()
   local sent, refused = requests.send(channel, "DUMP", { database = database })
   if not sent then return nil, refused end
-  if path then return dump_to(path, channel, deadline, database, max_size) end
+  if path then return dump_to(path, channel, deadline, database, max_size, verify) end
   local files = { [database] = new_memory(), [database .. LOG] = new_memory() }
   local done, err = receive(channel, deadline, files, max_size)
   if not done then return nil, err end

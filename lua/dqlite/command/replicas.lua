@@ -1,0 +1,225 @@
+--- Checks and compares the copies that the nodes have of a database, while programs keep writing.
+--
+-- Replication copies whole pages, so healthy copies are identical page by page. They cannot be
+-- dumped at the same moment, though. So each is dumped before and after a reference copy, and only
+-- pages that did not change in between are compared. The others were just replicated anyway.
+-- A page may also have changed and changed back, so a difference is confirmed by dumping all nodes
+-- once more, with the write lock held.
+-- @module dqlite.command.replicas
+
+local copy = require "dqlite.command.copy"
+local core = require "dqlite.core"
+local errors = require "dqlite.error"
+local native = require "dqlite.util.native"
+local source = require "dqlite.cluster.source"
+local storage = require "dqlite.command.storage"
+
+local io, ipairs, math, pairs, table = io, ipairs, math, pairs, table
+
+local replicas = {}
+
+local PAGE_BYTES = 4096
+local HEARTBEAT_SECONDS = 1 -- after this, a follower knows all that was committed before
+
+-- ---- pages ----
+
+local function read_u32(page, offset)
+  local a, b, c, d = page:byte(offset + 1, offset + 4)
+  return d and ((a * 256 + b) * 256 + c) * 256 + d or 0
+end
+
+local function read_page(file, number)
+  file:seek("set", (number - 1) * PAGE_BYTES)
+  return file:read(PAGE_BYTES) or ""
+end
+
+-- SQLite does not write the leaves of its freelist, so their contents mean nothing (the SQLite file
+-- format, 1.5).
+local function ignore_free_pages(file, checksums)
+  local trunk, seen = read_u32(read_page(file, 1), 32), {}
+  while checksums[trunk] and not seen[trunk] do
+    local page = read_page(file, trunk)
+    for i = 1, math.min(read_u32(page, 4), PAGE_BYTES / 4 - 2) do
+      local leaf = read_u32(page, 4 + 4 * i)
+      if checksums[leaf] then checksums[leaf] = 0 end
+    end
+    seen[trunk], trunk = true, read_u32(page, 0)
+  end
+end
+
+local function checksum_pages(path)
+  local checksum, checksums = native.load "dqlite.node_core".storage.checksum, {}
+  local file, reason = io.open(path, "rb")
+  if not file then return errors.refuse("%s", reason) end
+  for page in function() return file:read(PAGE_BYTES) end do
+    checksums[#checksums + 1] = checksum(page)
+  end
+  ignore_free_pages(file, checksums)
+  file:close()
+  return checksums
+end
+
+-- True if a page is the same before and after, but different in the reference.
+local function has_stable_difference(before, reference, after)
+  for i = 1, math.max(#before, #reference) do
+    if before[i] == after[i] and before[i] ~= reference[i] then return true end
+  end
+  return false
+end
+
+-- ---- nodes ----
+
+-- A replica is `address`, `leads`, and `state` with `detail` once something is wrong with it.
+local function fail(replica, state, detail)
+  replica.state, replica.detail = replica.state or state, replica.detail or detail
+end
+
+local function list_replicas(health)
+  local list = {}
+  for _, node in ipairs(health.nodes) do
+    if node.role == "voter" or node.role == "standby" then
+      local replica = { address = node.address, leads = node.address == health.leader }
+      if not node.answers or node.waits then
+        fail(replica, "unchecked", node.error and node.error.message or "it has no data yet")
+      end
+      list[#list + 1] = replica
+    end
+  end
+  return list
+end
+
+local function check_integrity(replica, path)
+  local damage, err = source.find_damage(path)
+  if damage then fail(replica, "corrupt", damage) end
+  return not err, err
+end
+
+-- Returns the checksums of a replica's pages, or nil after noting why there are none.
+local function fetch(job, replica, checks_integrity)
+  if replica.state then return nil end
+  job.context:progress("copying from " .. replica.address)
+  local checksums, err = source.with_temporary(function(path)
+    local done, failed = copy.from_node(job.cluster, replica.address, job.database, path)
+    if done and checks_integrity then done, failed = check_integrity(replica, path) end
+    if not done then return nil, failed end
+    return checksum_pages(path)
+  end)
+  if checksums then return checksums end
+  local is_corrupt = errors.is_error(err) and err.name == "SQLITE_CORRUPT"
+  fail(replica, is_corrupt and "corrupt" or "unchecked", errors.describe(err))
+end
+
+-- Waits until each follower has applied all that is committed now. One that does not is still
+-- checked for corruption, which may be why it has stopped.
+local function synchronize(job)
+  if not job.replicas[2] then return true end
+  if not job.health.leader then return nil, "there is no leader" end
+  local number, err = storage.write(job.health.leader, job.context:options(), job.health.nodes)
+  if err then return nil, err end
+  if not number then core.sleep(HEARTBEAT_SECONDS) end
+  for _, replica in ipairs(number and job.replicas or {}) do
+    local deadline = core.now() + job.cluster.settings.timeout
+    if not replica.state and not storage.await(job.cluster, replica.address, number, deadline) then
+      fetch(job, replica, true)
+      fail(replica, "unchecked", "it does not store what is written")
+    end
+  end
+  return true
+end
+
+-- Dumps the replicas that `is_wanted` selects, each in a state at least as new as all before.
+local function fetch_all(job, is_wanted, checks_integrity)
+  local synchronized, err = synchronize(job)
+  if not synchronized then return nil, err end
+  local pages = {}
+  for _, replica in ipairs(job.replicas) do
+    if is_wanted(replica) then pages[replica] = fetch(job, replica, checks_integrity) end
+  end
+  return pages
+end
+
+-- ---- comparing ----
+
+-- A dump stops the leader's writers, and the reference is dumped only once.
+local function choose_reference(job)
+  local reference
+  for _, replica in ipairs(job.replicas) do
+    if not replica.state and (not reference or replica.leads) then reference = replica end
+  end
+  return reference
+end
+
+-- Returns true if the copies are certainly identical, false if they may not be, or nil and an
+-- error.
+local function compare_without_lock(job)
+  local reference, passes = choose_reference(job), {}
+  for i = 1, 3 do
+    local err
+    passes[i], err = fetch_all(job, function(replica) return (replica == reference) == (i == 2) end,
+      i < 3)
+    if not passes[i] then return nil, err end
+  end
+  if reference and reference.state then return compare_without_lock(job) end
+  for replica, after in pairs(passes[3]) do
+    if has_stable_difference(passes[1][replica], passes[2][reference], after) then return false end
+  end
+  return true
+end
+
+-- The SELECT fails if the lock was lost meanwhile.
+local function fetch_with_lock(job)
+  local conn, err = job.cluster:connect { database = job.database, create = false }
+  if not conn then return nil, err end
+  local done, pages
+  done, err = conn:execute "BEGIN IMMEDIATE"
+  if done then pages, err = fetch_all(job, function() return true end) end
+  if pages then done, err = conn:fetchval "SELECT 1" end
+  conn:close()
+  return pages and done and pages, err
+end
+
+-- A copy differs unless more than half of the intact ones are identical to it.
+local function mark_minority(job, pages)
+  local counts, contents, total = {}, {}, 0
+  for _, replica in ipairs(job.replicas) do
+    if pages[replica] then
+      local content = table.concat(pages[replica], " ")
+      contents[replica], counts[content], total = content, (counts[content] or 0) + 1, total + 1
+    end
+  end
+  for _, replica in ipairs(job.replicas) do
+    if contents[replica] and counts[contents[replica]] <= total / 2 then
+      fail(replica, "different")
+    end
+  end
+end
+
+local function compare(job)
+  local are_identical, err = compare_without_lock(job)
+  if are_identical ~= false then return are_identical, err end
+  local pages, failed = fetch_with_lock(job)
+  if not pages then return nil, failed end
+  mark_minority(job, pages)
+  return true
+end
+
+--- Checks all copies of a database.
+-- @tparam table context of the command
+-- @tparam string database
+-- @tparam table health from cluster:health()
+-- @treturn table a list with `address`, `leads`, `state` and perhaps a `detail` for each voter and
+-- standby. The state is "intact", "corrupt", "different", "uncompared" or "unchecked"
+function replicas.check(context, database, health)
+  local job = { context = context, cluster = context:cluster(), database = database,
+    health = health, replicas = list_replicas(health) }
+  local compared, err = compare(job)
+  for _, replica in ipairs(job.replicas) do
+    if not compared and fetch(job, replica, true) then
+      fail(replica, "uncompared", errors.describe(err))
+    end
+    fail(replica, "intact")
+  end
+  return job.replicas
+end
+
+return replicas
