@@ -53,7 +53,10 @@ build = {
       .. " src/node/peers.c src/node/relay.c src/node/requests.c src/node/rows.c"
       .. " src/node/schema.c src/node/setting.c src/node/signal.c src/node/snapshots.c"
       .. " src/node/sockets.c src/node/spawn.c src/node/sqlite.c src/node/stand_in.c"
-      .. " src/node/statements.c src/node/streams.c",
+      .. " src/node/statements.c src/node/streams.c src/node/compat/raft_0_15.c"
+      .. " src/node/storage/binding.c src/node/storage/compression.c src/node/storage/disk.c"
+      .. " src/node/storage/files.c src/node/storage/log_writes.c src/node/storage/segment.c"
+      .. " src/node/storage/watchdog.c",
   },
   install = { bin = { "bin/luadqlite" } },
 }

@@ -15,6 +15,7 @@ local ONLY = {
   ["spec/live/child_spec.lua"] = { "blocking", "a child is supervised without a loop" },
   ["spec/live/command_spec.lua"] = { "blocking", "the command runs in other processes" },
   ["spec/live/command_tls_spec.lua"] = { "blocking", "the command runs in other processes" },
+  ["spec/live/durability_spec.lua"] = { "blocking", "the nodes run in other processes" },
   ["spec/live/http_server_spec.lua"] = { "blocking",
     "it asks a program with a loop of its own, by Debian's lua-http", lua = "LuaJIT" },
   ["spec/live/many_coroutines_spec.lua"] = { "concurrent", AT_ONCE, alone = true },
@@ -56,7 +57,7 @@ local WAITING = set_of_files("unit/", [[abandoned_wait adapter agreement busy_co
 -- runs them in one Lua only. EVERYWHERE=1 and make test-long run them in each.
 local CLUSTERS = set_of_files("live/", [[admin app app_killed app_tls command command_tls
   leader_change demo_cluster failover harness leader linearizable migrate pool_leader overdue_answer
-  restore]])
+  restore durability replicas]])
 local LONG = set_of_files("live/",
   "busy executemany fork large exactly_once node_tls returning rows_stream system_calls")
 local LUA = rawget(_G, "jit") and "LuaJIT" or _VERSION

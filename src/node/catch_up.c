@@ -12,8 +12,7 @@
 
 #define LEADER 3 /* RAFT_LEADER */
 
-/* Milliseconds for which a leader hides at most. Raft may leave old entries
- * uncommitted until there is a new one, which takes a client. */
+/* Milliseconds for which a leader hides at most, if no follower answers */
 #define LONGEST 1000
 
 typedef unsigned long long raft_number; /* an index, or the id of a node */

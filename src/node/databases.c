@@ -81,6 +81,9 @@ static int open_v2(const char *name, sqlite3 **db, int flags, const char *vfs)
   if (is_internal && is_early(name, vfs)) return SQLITE_BUSY;
   /* Each connection is used by one thread at a time. */
   int rc = sqlite3_open_v2(name, db, flags | SQLITE_OPEN_NOMUTEX, vfs);
+  /* Since 1.18.3, libdqlite turns automatic checkpoints off before SQLite turns
+   * them on. One would then copy an unreplicated transaction into the database. */
+  if (!rc) sqlite3_wal_autocheckpoint(*db, 0);
   if (rc || is_internal) return rc;
   client->db = *db;
   avoid_files(*db);

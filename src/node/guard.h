@@ -50,8 +50,10 @@ extern const struct dqn_import dqn_file_imports[];
 extern const struct dqn_import dqn_log_write_imports[];
 extern const struct dqn_import dqn_compression_imports[];
 
-/* Replaces the functions of catch_up.c. Returns like dqn_replace_imports. */
+/* Replace the functions of catch_up.c and compat/raft_0_15.c. Return like
+ * dqn_replace_imports. */
 int dqn_let_catch_up(const void *library);
+int dqn_fix_raft_0_15(const void *library);
 
 /* Flags that several threads use at the same time */
 static inline int dqn_is_set(const int *flag)

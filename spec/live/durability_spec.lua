@@ -1,0 +1,207 @@
+-- Faults of libdqlite that lose confirmed writes or let replicas differ, on nodes of dqlite.node
+-- (docs/internals/server-hazards.md, Lost and diverging data). spec/faults/crash has more.
+local cluster = require "spec.support.cluster"
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local faults = require "spec.support.fault_control"
+local files = require "dqlite.node.files"
+local scratch = require "spec.support.scratch"
+local source = require "dqlite.cluster.source"
+local subprocess = require "spec.support.subprocess"
+
+local PATIENCE = 60 -- seconds
+
+local nodes
+
+local function execute(node, sql, timeout)
+  local conn = node:connect { database = "d" }
+  local done, err = conn:execute(sql, {}, { timeout = timeout or PATIENCE })
+  conn:close()
+  return done, err
+end
+
+-- Returns the values of a table, by default t, in a node's own copy, or nil.
+local function values_at(node, name)
+  local object = assert(dqlite.cluster(node.address))
+  local dump = object:node(node.address):dump "d"
+  object:close()
+  local file = dump and source.open_dump(dump)
+  if not file then return nil end
+  local rows = file:select("SELECT group_concat(v) FROM " .. (name or "t"))
+  file:close()
+  return rows and rows[1][1]
+end
+
+local function await_values(expected)
+  for _, node in ipairs(nodes.nodes) do
+    local found
+    local ok = pcall(eventually, expected, function()
+      found = values_at(node)
+      return found == expected
+    end, PATIENCE)
+    assert(ok, ("node %s has %s, not %s"):format(node.id, tostring(found), expected))
+  end
+end
+
+local function start(opts)
+  nodes = cluster.start(opts)
+  assert(execute(nodes:leader(), "CREATE TABLE t AS SELECT 'first' AS v"))
+  await_values "first"
+  return nodes:leader(), nodes:followers()
+end
+
+local function has_stored(node, text)
+  local list = files.list(node.dir)
+  for _, kind in ipairs { "closed", "open" } do
+    for _, segment in ipairs(list[kind]) do
+      if scratch.read(segment.path):find(text, 1, true) then return true end
+    end
+  end
+  return false
+end
+
+-- Sends a write from another process, without waiting for its result.
+local function send(node, sql)
+  subprocess.output_of(subprocess.lua_command("bin/luadqlite", "--cluster", node.address,
+    "--timeout", "2", "sql", "d", sql) .. " >/dev/null 2>&1 &")
+end
+
+describe("a cluster", function()
+  after_each(cluster.stop_all)
+
+  it("forgets a large transaction that its deposed leader could not replicate", function()
+    local leader, followers = start { latency = 0.1 }
+    assert(execute(leader, "CREATE TABLE large AS SELECT 'kept' AS v, randomblob(5e6) AS filler"))
+    assert(execute(leader, "INSERT INTO t VALUES ('second')"))
+    await_values "first,second"
+    for _, each in ipairs(followers) do each:kill() end
+    assert.is_nil((execute(leader, "UPDATE large SET v = 'lost', filler = randomblob(5e6)")))
+    leader:freeze()
+    for _, each in ipairs(followers) do each:restart() end
+    assert(execute(nodes:wait_for_leader(leader, PATIENCE), "INSERT INTO t VALUES ('third')"))
+    leader:thaw()
+    await_values "first,second,third"
+    assert.equal("kept", values_at(leader, "large"))
+  end)
+
+  -- The former leader has a longer log than the new one, but cannot store anything more.
+  it("confirms no write because of a follower's stale entries", function()
+    local old, followers = start { faulty = true, latency = 0.2 }
+    for _, each in ipairs(followers) do each:kill() end
+    for i = 1, 4 do
+      local conn = old:connect { database = "stale" .. i }
+      conn:execute("CREATE TABLE t (v)", {}, { timeout = 0.1 })
+      conn:close()
+    end
+    old:kill()
+    for _, each in ipairs(followers) do each:restart() end
+    local new = nodes:wait_for_leader(old, PATIENCE)
+    local third = new == followers[1] and followers[2] or followers[1]
+    local conn = new:connect { database = "d" }
+    assert(conn:fetchval "SELECT 1")
+    old:set_fault("plan", "hang 0 0 append *")
+    old:restart()
+    eventually("the former leader follows", function()
+      return assert(dqlite.cluster(old.address)):node(old.address):leader()
+    end, PATIENCE)
+    third:kill()
+    old:freeze()
+    dqlite.sleep(0.4) -- a heartbeat waits for it
+    subprocess.output_of(("(sleep 0.3; kill -CONT %d) >/dev/null 2>&1 &"):format(old.pid))
+    assert.is_nil((conn:execute("INSERT INTO t VALUES ('on one disk')", {}, { timeout = 1.5 })))
+    conn:close()
+  end)
+
+  -- Figure 8 of the Raft paper
+  it("keeps an entry of an earlier term once it has applied it", function()
+    local first, followers = start { latency = 0.1 }
+    for _, each in ipairs(followers) do each:kill() end
+    execute(first, "INSERT INTO t VALUES ('applied')", 0.3)
+    first:kill()
+
+    for _, each in ipairs(followers) do each:restart() end
+    local second = nodes:wait_for_leader(first, PATIENCE)
+    local third = second == followers[1] and followers[2] or followers[1]
+    third:kill()
+    execute(second, "INSERT INTO t VALUES ('rival')", 0.3)
+    second:kill()
+
+    -- the third node has at most a barrier of the second term, and both may lead
+    first:restart()
+    third:restart()
+    local leader = nodes:wait_for_leader(second, PATIENCE)
+    local seen = eventually("the log is applied", function() return values_at(leader) end)
+    dqlite.sleep(0.5)
+    seen = values_at(leader) or seen
+    first:kill()
+    third:kill()
+
+    second:restart()
+    third:restart()
+    assert(execute(nodes:wait_for_leader(first, PATIENCE), "INSERT INTO t VALUES ('last')"))
+    first:restart()
+    await_values(seen .. ",last")
+  end)
+
+  it("does not let a standby keep a write that its sole voter has lost", function()
+    local voter, others = start { nodes = 2, roles = { "voter", "standby" }, faulty = true }
+    voter:set_fault("plan", "hang 0 0 append *")
+    send(voter, "INSERT INTO t VALUES ('lost')")
+    eventually("the standby has it", function() return has_stored(others[1], "lost") end, PATIENCE)
+    others[1]:freeze()
+    voter:kill()
+    voter:set_fault "plan"
+    voter:restart()
+    assert(execute(voter, "INSERT INTO t VALUES ('kept')"))
+    others[1]:thaw()
+    await_values "first,kept"
+  end)
+
+  for title, plan in pairs { fails = "eio 0 1000000 append *", hangs = "hang 0 0 append *" } do
+    it("gets a new leader if the disk " .. title .. ", and the old one catches up", function()
+      local leader = start { faulty = true }
+      leader:set_fault("plan", plan)
+      send(leader, "INSERT INTO t VALUES ('during')")
+      local new = nodes:wait_for_leader(leader, PATIENCE)
+      assert(execute(new, "INSERT INTO t VALUES ('after')"))
+      leader:set_fault "plan"
+      await_values "first,during,after"
+      leader:kill()
+      leader:restart()
+      await_values "first,during,after"
+    end)
+  end
+
+  it("can be stopped while a disk fails", function()
+    local leader = start { nodes = 1, faulty = true }
+    leader:set_fault("plan", "eio 0 1000000 append *")
+    send(leader, "INSERT INTO t VALUES ('lost')")
+    eventually("the write fails", function() return faults.first_hit(leader.dir) end, PATIENCE)
+    leader:stop()
+    assert.equal("", (select(2, leader.process:output())))
+    leader:set_fault "plan"
+    leader:restart()
+    await_values "first"
+  end)
+end)
+
+describe("a program whose node waits for its disk", function()
+  it("is told so, and can exit", function()
+    local place = scratch.new()
+    finally(function() place:close() end)
+    local dir = place:fresh "node"
+    local output = subprocess.output_of(faults.preload(dir, subprocess.lua_command("-e", ([[
+      local dqlite = require "dqlite"
+      local node = assert(dqlite.node.new { address = "127.0.0.1:0", dir = %q })
+      assert(node:start())
+      print(node:disk_error())
+      require "spec.support.fault_control".set(node.dir, "disk", 0)
+      assert(dqlite.connect(node.address)):execute("CREATE TABLE t (v)", {}, { timeout = 0.1 })
+      while not node:disk_error() do dqlite.sleep(0.01) end
+      local message, is_full = node:disk_error()
+      print(message, is_full)
+      os.exit(3)]]):format(dir))) .. " 2>&1; echo $?")
+    assert.equal("nil\tnil\tnil\ncannot write to the disk: No space left on device\ttrue\n3\n",
+      output)
+  end)
+end)

@@ -1,0 +1,279 @@
+/* Fixes two violations of Raft in libraft 0.15, which libdqlite 1.11.1 uses
+ * (docs/internals/server-hazards.md, Lost and diverging data):
+ *
+ * - A follower acknowledges the length of its log, even if the end of that log came
+ *   from an earlier leader. The new leader counts its own entries with those
+ *   indexes as replicated. Here a follower acknowledges only what it has matched.
+ * - A leader commits entries of earlier terms by counting their replicas (figure 8
+ *   of the Raft paper). Here it begins its term with a barrier entry, and counts no
+ *   acknowledgement before it has stored that entry itself.
+ *
+ * Both wrap the struct raft_io through which raft reaches the network and the
+ * disk. Everything runs in the one thread of a node. */
+#define _GNU_SOURCE /* dladdr */
+
+#include <dlfcn.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "node/guard.h"
+
+/* ---- the ABI of libraft.so.2, as far as it is needed ---- */
+
+enum { APPEND_ENTRIES = 1, APPEND_ENTRIES_RESULT = 2, INSTALL_SNAPSHOT = 5 };
+#define RAFT_NOCONNECTION 16
+
+struct entry {
+  uint64_t term;
+  unsigned short type;
+  void *data;
+  size_t size;
+  void *batch;
+};
+
+struct message {
+  unsigned short type;
+  uint64_t server_id;
+  const char *server_address;
+  uint64_t term;
+  union {
+    struct {
+      uint64_t previous_index, previous_term, commit_index;
+      const struct entry *entries;
+      unsigned n;
+    } append;
+    struct {
+      uint64_t rejected, last_index;
+    } result;
+    struct {
+      uint64_t last_index;
+    } snapshot;
+  } as;
+};
+
+struct barrier {
+  void *data;
+  int type;
+  uint64_t index;
+  void *queue[2], *callback;
+};
+
+struct io;
+typedef void tick_callback(struct io *io);
+typedef void receive_callback(struct io *io, struct message *message);
+typedef void callback(void *request, int status);
+
+struct io {
+  int version;
+  void *raft, *implementation;
+  char error[256];
+  void *init, *close, *load;
+  int (*start)(struct io *io, unsigned ms, tick_callback *tick,
+               receive_callback *receive);
+  void *bootstrap, *recover, *set_term, *set_vote;
+  int (*send)(struct io *io, void *request, struct message *message,
+              callback *sent);
+  int (*append)(struct io *io, void *request, const struct entry *entries,
+                unsigned n, callback *stored);
+  void *truncate;
+  int (*snapshot_put)(struct io *io, unsigned trailing, void *request,
+                      const void *snapshot, callback *stored);
+};
+
+static int (*raft_uv_init)(struct io *, void *, const char *, void *);
+static int (*raft_barrier)(void *raft, struct barrier *request,
+                           callback *done);
+static struct io original; /* the same functions for all nodes */
+
+/* ---- the state of a node ---- */
+
+#define MAX_DEFERRED 32 /* further results are dropped, which raft tolerates */
+
+/* A position in the log of the leader of a term */
+struct position {
+  uint64_t term, index;
+};
+
+static __thread struct {
+  struct io *io;
+  tick_callback *tick;
+  receive_callback *receive;
+  struct position offered; /* by the message that is being handled */
+  struct position matched; /* the own log equals the leader's up to here */
+  enum { BARRIER_NONE, BARRIER_NEEDED, BARRIER_APPENDING } barrier;
+  callback *barrier_stored; /* raft's own callback */
+  int unstored_barriers;
+  struct message deferred[MAX_DEFERRED];
+  int n_deferred;
+} node;
+
+/* ---- as a follower ---- */
+
+/* Raft has found that the message being handled fits its log. */
+static void accept_offer(void)
+{
+  if (node.offered.term > node.matched.term ||
+      (node.offered.term == node.matched.term &&
+       node.offered.index > node.matched.index))
+    node.matched = node.offered;
+}
+
+static struct position offer_of(const struct message *message)
+{
+  if (message->type == APPEND_ENTRIES)
+    return (struct position){message->term, message->as.append.previous_index +
+                                                message->as.append.n};
+  if (message->type == INSTALL_SNAPSHOT)
+    return (struct position){message->term, message->as.snapshot.last_index};
+  return (struct position){0, 0};
+}
+
+static int is_acknowledgement(const struct message *message)
+{
+  return message->type == APPEND_ENTRIES_RESULT &&
+         message->as.result.rejected == 0;
+}
+
+static void limit_acknowledgement(struct message *message)
+{
+  uint64_t limit = node.matched.term == message->term ? node.matched.index : 0;
+  if (message->as.result.last_index > limit)
+    message->as.result.last_index = limit;
+}
+
+/* ---- as a leader ---- */
+
+/* AppendEntries always extends to the end of the leader's log. */
+static int lacks_entry_of_term(const struct message *message)
+{
+  unsigned n = message->as.append.n;
+  uint64_t last_term = n > 0 ? message->as.append.entries[n - 1].term
+                             : message->as.append.previous_term;
+  return last_term != message->term;
+}
+
+static void free_barrier(void *request, int status)
+{
+  (void)status;
+  free(request);
+}
+
+/* After a failure, the next heartbeat asks for the barrier again. */
+static void append_barrier_if_needed(void)
+{
+  if (node.barrier != BARRIER_NEEDED) return;
+  struct barrier *request = calloc(1, sizeof *request);
+  node.barrier = BARRIER_APPENDING;
+  if (request && raft_barrier(node.io->raft, request, free_barrier) != 0)
+    free(request);
+  node.barrier = BARRIER_NONE;
+}
+
+static void defer(const struct message *result)
+{
+  if (node.n_deferred == MAX_DEFERRED) return;
+  struct message *copy = &node.deferred[node.n_deferred++];
+  *copy = *result;
+  copy->server_address = ""; /* only needed for tracing */
+}
+
+static void on_barrier_stored(void *request, int status)
+{
+  node.barrier_stored(request, status);
+  if (--node.unstored_barriers > 0) return;
+  for (int i = 0; i < node.n_deferred && status == 0; i++)
+    node.receive(node.io, &node.deferred[i]);
+  node.n_deferred = 0;
+}
+
+/* ---- the wrappers ---- */
+
+static void tick(struct io *io)
+{
+  node.tick(io);
+  append_barrier_if_needed();
+}
+
+static void receive(struct io *io, struct message *message)
+{
+  if (node.unstored_barriers > 0 && is_acknowledgement(message)) {
+    defer(message);
+    return;
+  }
+  node.offered = offer_of(message);
+  node.receive(io, message);
+  node.offered = (struct position){0, 0};
+  append_barrier_if_needed();
+}
+
+/* Even followers without this fix acknowledge correctly if the first message of a
+ * term has an entry of that term, because it makes them discard stale entries. */
+static int send(struct io *io, void *request, struct message *message,
+                callback *sent)
+{
+  if (message->type == APPEND_ENTRIES && lacks_entry_of_term(message)) {
+    node.barrier = BARRIER_NEEDED;
+    return RAFT_NOCONNECTION;
+  }
+  if (is_acknowledgement(message)) {
+    accept_offer();
+    limit_acknowledgement(message);
+  }
+  return original.send(io, request, message, sent);
+}
+
+static int append(struct io *io, void *request, const struct entry *entries,
+                  unsigned n, callback *stored)
+{
+  accept_offer();
+  if (node.barrier != BARRIER_APPENDING)
+    return original.append(io, request, entries, n, stored);
+  node.barrier_stored = stored;
+  int rc = original.append(io, request, entries, n, on_barrier_stored);
+  node.unstored_barriers += rc == 0;
+  return rc;
+}
+
+/* No trailing entries are kept of a log that a leader's snapshot replaces. */
+static int snapshot_put(struct io *io, unsigned trailing, void *request,
+                        const void *snapshot, callback *stored)
+{
+  if (trailing == 0) accept_offer();
+  return original.snapshot_put(io, trailing, request, snapshot, stored);
+}
+
+static int start(struct io *io, unsigned ms, tick_callback *raft_tick,
+                 receive_callback *raft_receive)
+{
+  node.io = io;
+  node.tick = raft_tick;
+  node.receive = raft_receive;
+  return original.start(io, ms, tick, receive);
+}
+
+/* Nodes are created one at a time (node.c). */
+static int init(struct io *io, void *loop, const char *dir, void *transport)
+{
+  int rc = raft_uv_init(io, loop, dir, transport);
+  if (rc) return rc;
+  if (!original.start) original = *io;
+  io->start = start;
+  io->send = send;
+  io->append = append;
+  io->snapshot_put = snapshot_put;
+  return 0;
+}
+
+int dqn_fix_raft_0_15(const void *library)
+{
+  static const struct dqn_import imports[] = {{"raft_uv_init", init},
+                                              {NULL, NULL}};
+  Dl_info raft;
+  raft_uv_init = dqn_find_import(library, "raft_uv_init");
+  raft_barrier = dqn_find_import(library, "raft_barrier");
+  if (!raft_uv_init || !raft_barrier || !dladdr(raft_uv_init, &raft) ||
+      !strstr(raft.dli_fname, "libraft.so.2"))
+    return 0;
+  return dqn_replace_imports(library, imports);
+}
