@@ -66,14 +66,14 @@ local function waits(id, ...)
 end
 
 -- Runs a machine until it starts its node or pauses. Returns the node's id, or nil and the report.
-local function run(address, ask)
+local function run(address, ask, state)
   local id, report
   local world = {
     address = address,
     members = { A, B, C },
     id = "11",
     ask = ask,
-    load = function() end,
+    load = function() return state end,
     save = function() end,
     wait_here = function() end,
     join = function() return nil, "no leader" end,
@@ -95,6 +95,8 @@ describe("a machine that waits", function()
       "10.0.0.2:9001 waits with other members: 10.0.0.2:9001, 10.0.0.3:9001" },
     { "has no data yet", A, { [B] = {} }, "10.0.0.2:9001 was added to a cluster and has"
       .. " no data yet; 10.0.0.3:9001 does not answer" },
+    { "is being repaired", A, { [B] = membership.repairing(B, "12"), [C] = waits("13", C, A, B) },
+      "10.0.0.2:9001 has damaged data" },
     { "has no leader", A, { [C] = { { id = "7", address = C } } },
       "cannot join the cluster yet: no leader" },
   }
@@ -106,6 +108,13 @@ describe("a machine that waits", function()
       assert.equal(expected, report)
     end)
   end
+
+  it("never begins a cluster after a repair, even if all others are empty", function()
+    local answers = { [B] = waits("12", B, A, C), [C] = waits("13", C, A, B) }
+    local id, report = run(A, function(asked) return answers[asked] end, { rejoin = { B, C } })
+    assert.is_nil(id)
+    assert.matches("cannot rejoin the cluster after a repair yet (no leader)", report, 1, true)
+  end)
 
   -- Between two questions, the second may have joined a cluster, and the third lost the only data.
   it("asks once more when another one has a new id", function()

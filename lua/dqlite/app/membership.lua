@@ -6,7 +6,8 @@
 -- lost its disk, its id would be a new one. Silence says nothing.
 --
 -- A machine that waits runs no node. It answers CLUSTER with itself and then with the other
--- members, whose ids are 0.
+-- members, whose ids are 0. One that is being repaired has been a member, so it answers with a list
+-- that matches nobody's, and no machine founds a cluster beside it.
 -- @module dqlite.app.membership
 
 local node_list = require "dqlite.util.node_list"
@@ -31,6 +32,15 @@ local function waiting(address, id, members)
   return nodes
 end
 
+--- Returns what a machine answers to CLUSTER while it is being repaired.
+-- @tparam string address of the machine
+-- @tparam string id its next one
+-- @treturn table a list of nodes
+function membership.repairing(address, id)
+  return { { id = id, address = address, role = "spare" },
+    { id = "0", address = address, role = "spare" } }
+end
+
 local function addresses_of(nodes)
   local addresses = {}
   for i, node in ipairs(nodes) do addresses[i] = node.address end
@@ -43,6 +53,7 @@ local function examine(nodes, reason, address, members)
   if not nodes then return false, "does not answer" .. (reason and ": " .. reason or "") end
   if not nodes[1] then return false, "was added to a cluster and has no data yet" end
   if node_list.is_cluster(nodes) then return true end
+  if nodes[2] and nodes[2].address == nodes[1].address then return false, "has damaged data" end
   local found = table.concat(addresses_of(nodes), ", ")
   local expected = table.concat(addresses_of(waiting(address, "", members)), ", ")
   return false, found ~= expected and "waits with other members: " .. found or nil
@@ -90,6 +101,17 @@ local function wait(world, members)
   end
 end
 
+-- Waits until this machine is a member of its former cluster again. Returns its id there.
+local function rejoin(world, others)
+  while true do
+    local joined, err = world.join(world.id, others)
+    if joined then return world.id end
+    world.report(("cannot rejoin the cluster after a repair yet (%s). If it is lost, see"
+      .. " `luadqlite recover --help`"):format(tostring(err)))
+    world.pause(PAUSE)
+  end
+end
+
 --- Makes this machine a member, and starts its node. The process may end anywhere in it, and the
 -- next run goes on: a directory with a log belongs to a member; any other machine waits, under a
 -- new id. `join` removes what an earlier id has left in the cluster.
@@ -105,7 +127,8 @@ end
 --   earlier start are used, or else the machine is a cluster of one
 -- @string world.id a random id that was never used before
 -- @tparam function world.load `() -> state|nil`: what was saved last, without `id` if the directory
---   has no log of a node. Raises if it has one and no id was saved
+--   has no log of a node. Raises if it has one and no id was saved. After a repair, it also has
+--   `rejoin`, the addresses through which to join: the machine then never begins a cluster
 -- @tparam function world.save `(state)`: `{ members =, id = }`, durable and atomic
 -- @tparam function world.wait_here `(nodes)`: answers CLUSTER with them until the node starts
 -- @tparam function world.ask `(address) -> nodes | nil, reason`: what CLUSTER answers there
@@ -120,10 +143,12 @@ end
 function membership.run(world)
   local state = world.load() or {}
   if not state.id then
+    local others = state.rejoin
     state = { members = world.members or state.members or { world.address } }
     world.save(state)
-    world.wait_here(waiting(world.address, world.id, state.members))
-    state.id = wait(world, state.members)
+    world.wait_here(others and membership.repairing(world.address, world.id)
+      or waiting(world.address, world.id, state.members))
+    state.id = others and rejoin(world, others) or wait(world, state.members)
     world.save(state)
   end
   world.start(state.id)

@@ -2,24 +2,24 @@
 -- and gives all members their roles while its node leads. Whenever its state changes it prints a
 -- line for the host: "waiting <for whom>", "ready <id>" or "failed <why>". The host sends commands,
 -- and closes the pipe to end the process.
---
--- The app's directory has `member` (the node's id and address, and the addresses that it was
--- started with), `cluster.yaml` (the members, as go-dqlite writes them) and `data`, which is the
--- node's own.
 -- @module dqlite.app.process
 
 local addresses = require "dqlite.util.address"
 local core = require "dqlite.core"
 local clusters = require "dqlite.cluster"
+local directory = require "dqlite.app.directory"
+local files = require "dqlite.node.files"
 local membership = require "dqlite.app.membership"
 local node = require "dqlite.node"
 local node_core = require "dqlite.node_core"
+local repair = require "dqlite.app.repair"
+local replacement = require "dqlite.app.replacement"
 local roles = require "dqlite.app.roles"
 local stores = require "dqlite.store"
 local tls = require "dqlite.config.tls"
 local wire = require "dqlite.wire"
 
-local io, os, table, assert, error, ipairs = io, os, table, assert, error, ipairs
+local io, os, assert, error, ipairs = io, os, assert, error, ipairs
 local pcall, tostring = pcall, tostring
 local load = rawget(_G, "loadstring") or load
 
@@ -32,18 +32,26 @@ local PATIENCE = 5 -- seconds for a question to the cluster
 local ONE = 1 -- and for a node to accept a connection
 local INTERVAL = 3 -- seconds between two looks at the roles
 local LOST = 30 -- seconds without a leader after which a member without data begins anew
+local DISK_RESTART_SECONDS = 10 -- of a failing file operation, on a disk that works otherwise
 
 local config -- what the host has said
 local id -- of the node, once that is a member
 local endpoint -- for TLS; older than what uses it, and so collected later
 local stand_in = false -- answers on the node's address until the node starts
 local server -- the node
+local damage -- what is wrong with its files, if that has kept it from starting
+local disk_error -- the last one that was logged
 
 -- ---- the host ----
 
 local function tell(state, text)
   io.stdout:write(state, " ", (text:gsub("%c+", " ")), "\n")
   io.stdout:flush()
+end
+
+-- For events that must not be missed: the host sees only the latest state.
+local function log(text)
+  io.stderr:write("dqlite node at ", config.address, ": ", text, "\n")
 end
 
 -- This process reaches its own node also while nobody knows the machine's name yet.
@@ -86,7 +94,7 @@ end
 
 -- ---- what membership needs ----
 
-local world = {}
+local world = { give_up = give_up, log = log }
 
 local function path(name)
   return config.dir .. "/" .. name
@@ -105,68 +113,37 @@ local function find_here(nodes)
   end
 end
 
--- Ends the process for a reason that the host will show: assert() would add a position.
-local function expect(value, reason)
-  if not value then error(reason, 0) end
-  return value
-end
-
--- The names of the node's files. Few of them hold anything that the cluster has agreed on.
-local function files()
-  local names, kind, reason = core.list_files(path "data")
-  return kind == "missing" and {} or expect(names, reason)
-end
-
-local function is_empty(name)
-  local file = expect(io.open(path("data/" .. name), "rb"))
-  local head, reason = file:read(8)
-  file:close()
-  expect(head or not reason, reason)
-  return not head or not head:find "[^%z]"
-end
-
--- Has the node a log? That begins with its first entry, or with a snapshot.
-local function has_log()
-  for _, name in ipairs(files()) do
-    local is_segment = name:find "^%d+%-%d+$" or name:find "^open%-"
-    if name:find "^snapshot%-" or is_segment and not is_empty(name) then return true end
-  end
-  return false
-end
-
 function world.save(state)
-  local text = ("%s %s\n%s\n"):format(state.id or "0", config.address,
-    table.concat(state.members, "\n"))
-  local done, _, reason = core.replace_file(path "member", text)
-  expect(done, reason)
+  directory.save_member(config.dir,
+    { id = state.id, address = config.address, members = state.members })
 end
 
--- Writes the file `member` anew, from what the cluster has said about this machine.
-local function restore_member()
-  local known = stores.yaml(path "cluster.yaml"):get() or {}
-  local member, members = find_here(known), {}
-  if not member or member.id == "0" then
-    give_up("%s is damaged, and cluster.yaml beside it does not name the node", path "member")
+function world.known_addresses()
+  local known, record = {}, directory.load_repair(config.dir)
+  for i, each in ipairs(directory.last_members(config.dir)) do known[i] = each.address end
+  for _, list in ipairs { config.members or {}, record and record.others or {} } do
+    for _, address in ipairs(list) do known[#known + 1] = address end
   end
-  for i, each in ipairs(known) do members[i] = each.address end
-  world.save { id = member.id, members = members }
-  return expect(core.read_file(path "member", 65536))
+  known[#known + 1] = config.address
+  return known
 end
 
 function world.load()
-  local text, kind, reason = core.read_file(path "member", 65536)
-  if kind == "missing" and not has_log() then return nil end
-  if kind ~= "missing" then expect(text, reason) end
-  if not (text or ""):find "^%d+ %S+\n" then text = restore_member() end
-  local saved, address, rest = text:match "^(%d+) (%S+)\n(.*)$"
-  if not addresses.same(address, config.address) then
+  local dir = config.dir
+  local state, has_log = directory.load_member(dir), directory.has_log(dir)
+  state = state or has_log and directory.restore_member(dir, config.address)
+  if has_log and not state then
+    give_up("%s is damaged, and cluster.yaml beside it does not name the node", path "member")
+  elseif state and not addresses.same(state.address, config.address) then
     give_up("%s belongs to the node at %s, which keeps its address. Another machine begins with an"
-      .. " empty directory. If all have new addresses, see `luadqlite recover --help`", config.dir,
-      address)
+      .. " empty directory. If all have new addresses, see `luadqlite recover --help`", dir,
+      state.address)
   end
-  local members = {}
-  for each in rest:gmatch "%S+" do members[#members + 1] = each end
-  return { id = saved ~= "0" and has_log() and saved or nil, members = members }
+  return {
+    id = has_log and state.id or nil,
+    members = state and state.members or nil,
+    rejoin = directory.load_repair(dir) and world.known_addresses(),
+  }
 end
 
 function world.report(text)
@@ -194,20 +171,43 @@ function world.ask(address)
   return nodes, err and err.message
 end
 
+-- A leader keeps its title for some seconds after it has lost its majority.
+function world.ask_leader(known)
+  local health, following = open(known):health(), 0
+  for _, each in ipairs(health and health.leader and health.nodes or {}) do
+    if each.role == "voter" and each.leader == health.leader then following = following + 1 end
+  end
+  return following > 0 and following > health.voters / 2 and health.nodes or nil
+end
+
 local function connect_to_itself()
   local is_name = addresses.is_name(config.address) -- which its certificate has to have
   local nodes, reason = world.ask(is_name and config.address or config.bind_address)
   return nodes, reason and "this machine cannot connect to itself: " .. reason
 end
 
-function world.wait_here(nodes)
+local function answer_with(nodes, message)
+  if stand_in then stand_in:stop() end
   stand_in = insist(node_core.stand_in, config.bind_address, {
     [wire.messages.requests.CLUSTER.number] = wire.encode("SERVERS", { servers = nodes }),
     [wire.messages.requests.LEADER.number] = wire.encode("SERVER", { id = "0", address = "" }),
-    default = wire.encode("FAILURE", { code = 1, message = "this node waits for the others" }),
+    default = wire.encode("FAILURE", { code = 1, message = message }),
   }, endpoint)
+end
+
+function world.wait_here(nodes)
+  answer_with(nodes, "this node waits for the others")
   -- a certificate that the others would refuse is best noticed on its own machine
   if endpoint then insist(connect_to_itself) end
+end
+
+local reported_damage
+
+function world.report_damage(text)
+  if text == reported_damage then return end
+  reported_damage = text
+  answer_with(membership.repairing(config.address, world.id), text)
+  world.report(text)
 end
 
 -- Is the leader an earlier machine with this address? Nobody can reach it there any more.
@@ -226,26 +226,27 @@ function world.join(new, known)
     return nil, "another machine leads the cluster under this address: stop it"
   end
   if not nodes then return nil, err end
-  if find(nodes, new) then return true end
-  local earlier = find_here(nodes)
-  if earlier then
-    local removed, failed = cluster:remove(earlier.id)
-    if not removed then return nil, failed end
-  end
-  return cluster:add { id = new, address = config.address, role = "spare" }
+  return replacement.admit(cluster, nodes, new, config.address)
 end
 
 local function start()
   local started, err = server:start()
+  if err and err.name == "SQLITE_CORRUPT" then
+    server, damage = nil, err.raw
+    return true
+  end
   if not started and not err.retryable then error(err, 0) end
   return started, err and err.message
 end
 
+-- Sets `damage` instead if the node must not start.
 function world.start(new)
   if stand_in then stand_in:stop() end
   stand_in = false
-  if not has_log() then
-    for _, name in ipairs(files()) do os.remove(path("data/" .. name)) end
+  damage = directory.recorded_damage(config.dir, new)
+  if damage then return end
+  if not directory.has_log(config.dir) then
+    for _, name in ipairs(files.names(path "data")) do os.remove(path("data/" .. name)) end
   end
   local settings = {
     id = new,
@@ -259,8 +260,6 @@ function world.start(new)
     idle_in_transaction_timeout = config.idle_in_transaction_timeout,
     tls = config.tls,
   }
-  -- libdqlite would go on without the entries that it cannot read
-  if node.features.auto_recovery then settings.auto_recovery = false end
   world.report "the node starts"
   server = assert(node.new(settings))
   insist(start)
@@ -320,7 +319,9 @@ end
 -- cluster may be lost: the next process looks again.
 local function is_member(nodes, began)
   if nodes and find(nodes, id) then return not is_divided(nodes) end
-  if not has_log() and (nodes or core.now() - began > LOST) then error("the cluster is gone", 0) end
+  if not directory.has_log(config.dir) and (nodes or core.now() - began > LOST) then
+    error("the cluster is gone", 0)
+  end
   if nodes then
     world.report(("this machine was removed from the cluster: empty %s to join it again"):format(
       config.dir))
@@ -328,9 +329,26 @@ local function is_member(nodes, began)
   return false
 end
 
+-- The node retries a failed file operation by itself. But if other files can be written meanwhile,
+-- the fault is in that file or descriptor, and only a restart gets past it.
+local function check_disk()
+  local message, is_full, seconds = server:disk_error()
+  if message ~= disk_error then
+    log(message and message .. ". The node accepts no writes, and retries until the disk works"
+      or "the disk works again")
+  end
+  disk_error = message
+  if not message or is_full or seconds < DISK_RESTART_SECONDS then return end
+  local probe = path "data/tmp-probe" -- libdqlite removes files with this prefix
+  if node_core.storage.overwrite(probe, "\n") and node_core.storage.remove(probe) then
+    error("the node restarts, since its disk works except for one operation", 0)
+  end
+end
+
 local function serve(cluster)
   local began, is_ready = core.now(), false
   while true do
+    check_disk()
     local leader, err = cluster:leader()
     local nodes = leader and cluster:nodes()
     if not leader and not is_ready then world.report(err.message) end
@@ -361,6 +379,13 @@ local function lock()
   return handle
 end
 
+local function become_member()
+  local member = membership.run(world)
+  if not damage then return member end
+  repair.run(world, config.dir, member, damage)
+  return become_member()
+end
+
 -- The members, as they were seen last.
 local function open_store(members)
   local store = stores.yaml(path "cluster.yaml")
@@ -389,7 +414,7 @@ function process.run()
   world.address, world.members = config.address, config.members
   world.id = node.generate_id(config.address)
   local _, err = pcall(function()
-    id = membership.run(world)
+    id = become_member()
     serve(open(open_store(config.members or { config.address }), true))
   end)
   held:stop()

@@ -59,9 +59,7 @@ local function say(word, text)
   pcall(output.flush)
 end
 
-local ENDED = "the node ended unexpectedly (restarts: %d). If this goes on, look for a full disk."
-  .. " If there is none, and `luadqlite status` shows that the cluster works without this node,"
-  .. " start it with an empty directory"
+local ENDED = "the node ended unexpectedly (restarts: %d), and was started again"
 
 -- A node needs room for the next part of its log, and for a copy of its databases.
 local function is_nearly_full(free, size)
@@ -78,8 +76,8 @@ local function disk_guard(dir, node_core)
     local free, size = node_core.disk_space(dir)
     if not free or now < next_warning or not is_nearly_full(free, size) then return end
     next_warning = now + HOUR
-    say("warning", ("the disk of %s is nearly full: %.0f MB are free. When it is full, this node"
-      .. " stores nothing any more"):format(dir, free / 1e6))
+    say("warning", ("the disk of %s is nearly full: %.0f MB are free. While it is full, this node"
+      .. " accepts no writes"):format(dir, free / 1e6))
   end
 end
 

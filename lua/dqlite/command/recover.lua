@@ -3,8 +3,6 @@
 
 local addresses = require "dqlite.node.address"
 local clusters = require "dqlite.cluster"
-local core = require "dqlite.core"
-local logs = require "dqlite.node.log"
 local native = require "dqlite.util.native"
 local output = require "dqlite.command.output"
 
@@ -14,29 +12,42 @@ local PATIENCE = 2 -- seconds for another node to answer
 
 -- ---- the nodes ----
 
--- Locks the directory of a node (dqlite.app.process) and reads it.
-local function open_survivor(dir)
-  local saved = core.read_file(dir .. "/member", 65536)
-  local id, address = (saved or ""):match "^(%d+) (%S+)\n"
-  if not id then
-    return nil, dir .. " is not what `luadqlite node --dir` or dqlite.app was given: it has no file"
-      .. " `member`. If that was lost, start the node once: it writes it anew"
-  elseif id == "0" then
-    return nil, dir .. " has no data: its node never joined a cluster"
+-- A repair that has lost its cluster leaves the node's only data in `data.damaged`.
+local function find_data(dir, id)
+  local directory = require "dqlite.app.directory"
+  local record = directory.load_repair(dir)
+  if record and not directory.has_log(dir) then
+    return dir .. "/data.damaged", record.id, record.damage
   end
-  local lock = native.load "dqlite.node_core".handle()
+  return dir .. "/data", id, require "dqlite.node.integrity".find_damage(dir .. "/data")
+    or directory.recorded_damage(dir, id)
+end
+
+-- Locks the directory of a node and reads it.
+local function open_survivor(dir)
+  local member = require "dqlite.app.directory".load_member(dir)
+  if not member then
+    return nil, dir .. " is not what `luadqlite node --dir` or dqlite.app was given: it has no file"
+      .. " `member`. If that was lost, start the node once: it writes it again"
+  end
+  local lock = require "dqlite.node_core".handle()
   local locked, reason = lock:lock(dir, false)
   if locked == nil then return nil, reason end
   if not locked then
     return nil, dir .. " is in use. If `luadqlite status` says that the cluster does not work, stop"
       .. " the program that runs the node, and wait for its end, which takes up to 10 seconds"
   end
-  return { dir = dir, id = id, address = address, lock = lock, log = logs.read(dir .. "/data") }
+  local survivor = { dir = dir, address = member.address, lock = lock }
+  survivor.data, survivor.id, survivor.damage = find_data(dir, member.id)
+  if not survivor.id then return nil, dir .. " has no data: its node never joined a cluster" end
+  survivor.log = require "dqlite.node.salvage".plan(survivor.data)
+  return survivor
 end
 
 local function is_newer(one, other)
   if one.log.term ~= other.log.term then return one.log.term > other.log.term end
-  return one.log.entry > other.log.entry
+  if one.log.index ~= other.log.index then return one.log.index > other.log.index end
+  return not one.damage and other.damage ~= nil
 end
 
 -- Returns the survivors, the most recent first.
@@ -64,34 +75,76 @@ local function answers(address, id, options)
   return cluster ~= nil and has(cluster:node(address):nodes() or {}, "id", id)
 end
 
--- Counts the voters that are still there: they answer, or have their data here. The others do not
--- find one that has moved to another address.
+local function is_intact_here(survivors, address)
+  for _, each in ipairs(survivors) do
+    if each.address == address and not each.damage then return true end
+  end
+  return false
+end
+
+-- Counts the voters that are still there, because they answer or have intact data here, and all
+-- voters. The others do not find one that has moved to another address.
 local function count_left(survivors, has_moved, context)
-  local left, options = 0, context:options(PATIENCE)
-  for _, address in ipairs(survivors[1].log.voters) do
-    context:progress("asking " .. address)
-    local is_here = not has_moved and has(survivors, "address", address)
-    if is_here or answers(address, survivors[1].id, options) then
-      left = left + 1
+  local left, voters, options = 0, 0, context:options(PATIENCE)
+  for _, member in ipairs(survivors[1].log.members) do
+    if member.is_voter then
+      context:progress("asking " .. member.address)
+      local is_here = not has_moved and is_intact_here(survivors, member.address)
+      if is_here or answers(member.address, survivors[1].id, options) then left = left + 1 end
+      voters = voters + 1
     end
   end
   context:progress()
-  return left
+  return left, voters
 end
 
--- Makes the node a cluster of its own.
-local function make_cluster(node, address)
-  local done, err = require "dqlite.node".recover {
+-- ---- recovering ----
+
+local function rewrite_members(node, address, data)
+  return require "dqlite.node".recover {
     id = node.id,
     address = address,
-    dir = node.dir .. "/data",
+    dir = data,
     members = { { id = node.id, address = address } },
   }
-  if not done then return nil, err end
-  local _, reason
-  done, _, reason = core.replace_file(node.dir .. "/member",
-    ("%s %s\n%s\n"):format(node.id, address, address))
-  return done, reason
+end
+
+local function save_member(node, address)
+  require "dqlite.app.directory".save_member(node.dir,
+    { id = node.id, address = address, members = { address } })
+end
+
+-- Builds a directory from what is intact, and makes that a cluster of its own.
+local function build_copy(node, address, path)
+  local files = require "dqlite.node.files"
+  local handle = require "dqlite.node_core".handle()
+  files.remove_directory(path)
+  files.expect(handle:lock(path, true)) -- creates it
+  handle:stop()
+  require "dqlite.node.salvage".write(node.log, path)
+  return rewrite_members(node, address, path)
+end
+
+-- For a moment there is no `data`. Until the end, the record of a repair keeps the node from
+-- starting, and lets this command begin again.
+local function recover_damaged(node, address)
+  local files = require "dqlite.node.files"
+  local storage = require "dqlite.node_core".storage
+  local data, copy = node.dir .. "/data", node.dir .. "/data.recovered"
+  local built, err = build_copy(node, address, copy)
+  if not built then return nil, err end
+  require "dqlite.app.directory".save_repair(node.dir, node.id, node.damage, {})
+  save_member(node, address)
+  if node.data == data then require "dqlite.app.directory".set_data_aside(node.dir) end
+  files.remove_directory(data) -- what is there now has no log
+  files.expect(storage.rename(copy, data))
+  return storage.remove(node.dir .. "/repair")
+end
+
+local function recover_intact(node, address)
+  local done, err = rewrite_members(node, address, node.data)
+  if done then save_member(node, address) end
+  return done, err
 end
 
 -- ---- the command ----
@@ -99,19 +152,19 @@ end
 local PLAN = [[
 
 %d of %d voters are left, so the cluster cannot go on. Nothing was changed yet. What to do:
-1. Wait, if more of the nodes may come back with their data: recovering may lose the last writes.
-2. If other nodes have kept their data, stop them and run this there, too. Only the one with the
-   highest term is to be recovered, and of several with that term the one with the highest entry.
+1. Wait if other nodes may come back with their data: recovering may lose the last writes.
+2. If other nodes have kept their data, stop them and run this there, too. Recover only the one
+   with the highest term and, among those, the highest entry.
 3. Recover it: luadqlite recover --dir %s --address %s --yes
 ]]
 
 local DONE = [[
 
 The node at %s is a cluster of its own now.
-It has everything up to entry %d of term %d. Writes that only the others had are lost.
+It has everything up to entry %d of term %d. Later writes, if there were any, are lost.
 What to do:
 1. Start it, with --address %s.
-2. On each other machine, remove the directory of the node, and then start it: it joins by itself
+2. On each other machine, move the directory of the node away, and then start it: it joins by itself
    if its --members has that address. Never start one with its old data.
 ]]
 
@@ -127,39 +180,63 @@ For a cluster that has lost most of its voters for good. Run it on a machine tha
 with the program that runs the node stopped:
    luadqlite recover --dir /var/lib/dqlite
 
-It tells what to do next. It refuses if enough voters are left for the cluster to go on.
+It tells what to do next. It refuses if enough voters are left for the cluster to continue.
+
+If the files are damaged, it says what can be saved and what would be lost. It then recovers a copy,
+and keeps the originals.
 
 If all machines have new addresses, their nodes cannot find each other, though no data are lost.
 Then recover one of them with --address.]]
 end
 
+-- Says what the damage costs.
+local function describe_damage(node)
+  local log = node.log
+  local loss = ("Entries up to %d can be saved. Entries from %d to at least %d would be lost,"
+    .. " unless another node has them; most entries are one transaction"):format(log.index,
+    log.index + 1, log.last_index)
+  if log.index >= log.last_index then loss = "All entries can be saved" end
+  if log.index == 0 then loss = "Nothing can be saved: use another node, or restore a backup" end
+  return ("\n%s is damaged: %s.\n%s.\n"):format(node.data, node.damage, loss)
+end
+
 local function print_survivors(survivors, context)
   local rows = {}
   for i, each in ipairs(survivors) do
-    rows[i] = { each.dir, each.address, each.log.term, each.log.entry }
+    rows[i] = { each.dir, each.address, each.log.term, each.log.index }
   end
   context:print_table({ "DIRECTORY", "ADDRESS", "TERM", "ENTRY" }, rows)
+  for _, each in ipairs(survivors) do
+    if each.damage then output.write(describe_damage(each)) end
+  end
 end
 
 function recover.run(args, context)
+  native.load "dqlite.node_core" -- says what to install; other commands do without this rock
   local survivors, err = open_survivors(args.dir)
   if not survivors then return nil, err end
   local newest = survivors[1]
-  local voters, left = #newest.log.voters, count_left(survivors, args.address, context)
+  local left, voters = count_left(survivors, args.address, context)
   if left > voters / 2 then
     return nil, ("%d of %d voters are left, which is enough: `luadqlite status` tells which of them"
-      .. " to start"):format(left, voters)
+      .. " to start%s"):format(left, voters,
+      newest.damage and ". This node is damaged: start it, and it either repairs itself or says why"
+        .. " it cannot" or "")
   end
   local address, wrong = addresses.resolve(args.address or newest.address)
   if not address then return nil, wrong end
   print_survivors(survivors, context)
+  if newest.damage and newest.log.index == 0 then return false end
   if not args.yes then
     output.write(PLAN:format(left, voters, newest.dir, address))
     return true
   end
-  local done, failed = make_cluster(newest, address)
+  local done, failed = (newest.damage and recover_damaged or recover_intact)(newest, address)
   if not done then return nil, failed end
-  output.write(DONE:format(address, newest.log.entry, newest.log.term, address))
+  output.write(DONE:format(address, newest.log.index, newest.log.term, address))
+  if newest.damage then
+    output.write("\nThe original files are kept in ", newest.dir, "/data.damaged.\n")
+  end
   return true
 end
 

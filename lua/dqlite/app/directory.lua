@@ -1,0 +1,113 @@
+--- The directory of an app. It has `member` (the node's id and address, and the addresses that it
+-- was started with), `cluster.yaml` (the members, as go-dqlite writes them) and `data`, which is
+-- the node's own. A repair adds `repair` and `data.damaged` (dqlite.app.repair).
+--
+-- The functions raise a message if a file cannot be read or written.
+-- @module dqlite.app.directory
+
+local addresses = require "dqlite.util.address"
+local core = require "dqlite.core"
+local files = require "dqlite.node.files"
+local storage = require "dqlite.node_core".storage
+local stores = require "dqlite.store"
+
+local error, ipairs, os, table, tonumber = error, ipairs, os, table, tonumber
+
+local directory = {}
+
+local MAX_FILE_BYTES = 65536
+
+-- Returns nil if the file does not exist.
+local function read(path)
+  local text, kind, reason = core.read_file(path, MAX_FILE_BYTES)
+  if not text and kind ~= "missing" then error(path .. ": " .. reason, 0) end
+  return text
+end
+
+local function write(path, header, lines)
+  local done, _, reason = core.replace_file(path, header .. table.concat(lines, "\n") .. "\n")
+  if not done then error(path .. ": " .. reason, 0) end
+end
+
+local function split(text)
+  local words = {}
+  for word in text:gmatch "%S+" do words[#words + 1] = word end
+  return words
+end
+
+--- Returns true if the node has stored anything that the cluster has agreed on.
+function directory.has_log(dir)
+  return files.has_log(dir .. "/data")
+end
+
+--- Returns the members in `cluster.yaml`: a list of `id`, `address` and `role`.
+function directory.last_members(dir)
+  return stores.yaml(dir .. "/cluster.yaml"):get() or {}
+end
+
+--- Renames `data` to `data.damaged`. Files that were set aside earlier get a numbered name.
+function directory.set_data_aside(dir)
+  local path, n = dir .. "/data.damaged", 1
+  while files.names(path .. "-" .. n)[1] do n = n + 1 end
+  if files.names(path)[1] then files.expect(storage.rename(path, path .. "-" .. n)) end
+  files.expect(storage.rename(dir .. "/data", path))
+end
+
+-- ---- the file `member` ----
+
+--- Reads the file.
+-- @treturn table|nil `id`, which is nil before the machine has joined; `address`; `members`, a list
+-- of addresses. nil if the file is missing or incomplete
+function directory.load_member(dir)
+  local id, address, rest = (read(dir .. "/member") or ""):match "^(%d+) (%S+)\n(.*)$"
+  return id and { id = id ~= "0" and id or nil, address = address, members = split(rest) }
+end
+
+--- Replaces the file, atomically and durably.
+-- @tparam string dir
+-- @tparam table member as from `load_member`
+function directory.save_member(dir, member)
+  write(dir .. "/member", ("%s %s\n"):format(member.id or "0", member.address), member.members)
+end
+
+--- Writes the file again, from what `cluster.yaml` says about an address.
+-- @treturn table|nil as `load_member`; nil if that does not name the node
+function directory.restore_member(dir, address)
+  local member = { address = address, members = {} }
+  for i, each in ipairs(directory.last_members(dir)) do
+    member.members[i] = each.address
+    if addresses.same(each.address, address) and each.id ~= "0" then member.id = each.id end
+  end
+  if not member.id then return nil end
+  directory.save_member(dir, member)
+  return member
+end
+
+-- ---- the file `repair` ----
+
+--- Reads the record of the last repair.
+-- @treturn table|nil the old `id`, the `time` in seconds since 1970, the `damage`, and the
+-- addresses of the `others`; nil if there was no repair
+function directory.load_repair(dir)
+  local text = read(dir .. "/repair")
+  if not text then return nil end
+  local id, time, damage, rest = text:match "^(%d+) (%d+)\n([^\n]*)\n(.*)$"
+  return { id = id, time = tonumber(time or 0), damage = damage, others = split(rest or "") }
+end
+
+--- Records that the data of an id are damaged, atomically and durably.
+-- @tparam string dir
+-- @tparam string id
+-- @tparam string damage
+-- @tparam {string,...} others addresses
+function directory.save_repair(dir, id, damage, others)
+  write(dir .. "/repair", ("%s %d\n%s\n"):format(id, os.time(), damage), others)
+end
+
+--- Returns the damage that was recorded for an id, which then must never run again, or nil.
+function directory.recorded_damage(dir, id)
+  local record = directory.load_repair(dir)
+  return record and record.id == id and record.damage or nil
+end
+
+return directory

@@ -1,0 +1,127 @@
+--- Replaces the damaged data of a node by a new copy from the cluster
+-- (docs/internals/durability.md). The node may have forgotten a write or a vote, so it must not
+-- run under its id again. The steps, any of which may be interrupted:
+--
+-- 1. Wait until it is safe, and change nothing meanwhile.
+-- 2. Record the repair in the file `repair`. From now on the machine never founds a cluster.
+-- 3. Have the leader replace the old id by a new one. A leader that can commit this without the old
+--    id has all confirmed writes.
+-- 4. Rename `data` to `data.damaged`. The machine then joins as an empty one does.
+--
+-- @module dqlite.app.repair
+
+local addresses = require "dqlite.util.address"
+local directory = require "dqlite.app.directory"
+local files = require "dqlite.node.files"
+local node_core = require "dqlite.node_core"
+local salvage = require "dqlite.node.salvage"
+
+local ipairs, math, os = ipairs, math, os
+
+local repair = {}
+
+local RETRY_SECONDS = 1
+local DAY_SECONDS = 24 * 3600
+local RESERVE_BYTES = 32e6 -- for the open segments of the new copy
+local MAX_MESSAGE_BYTES, FIRST_WITH_LIMIT = 500 * 2 ^ 20, 11807 -- of raft's messages
+
+local RECOVER = "run `luadqlite recover --dir DIR` on each machine that has data: it changes"
+  .. " nothing, and shows which copy is the best"
+
+-- ---- whether it is safe ----
+
+local function list_others(world, history)
+  local others, seen = {}, { [addresses.canonical(world.address)] = true }
+  local function add(address)
+    if not addresses.check(address) or seen[addresses.canonical(address)] then return end
+    others[#others + 1], seen[addresses.canonical(address)] = address, true
+  end
+  for _, member in ipairs(history.members) do add(member.address) end
+  for _, address in ipairs(world.known_addresses()) do add(address) end
+  return others
+end
+
+-- Returns why only a person can help, or nil.
+local function find_dead_end(dir, history, others, earlier)
+  if not others[1] then
+    return ("There is no other copy. `luadqlite recover --dir %s` shows what can be saved"):format(
+      dir)
+  elseif earlier and math.abs(os.time() - earlier.time) < DAY_SECONDS then
+    return ("They were already repaired less than a day ago, so check or replace the disk. To allow"
+      .. " another repair, remove the file %s/repair"):format(dir)
+  elseif node_core.version_number() >= FIRST_WITH_LIMIT and history.bytes > MAX_MESSAGE_BYTES then
+    return ("They take up about %.0f MB, and this libdqlite cannot receive more than 524 MB from"
+      .. " the leader. Repair them with libdqlite 1.18.6"):format(history.bytes / 1e6)
+  end
+end
+
+local function find_lack_of_room(dir)
+  local free = files.expect(node_core.disk_space(dir))
+  local needed = files.total_size(dir .. "/data") + RESERVE_BYTES
+  if free >= needed then return nil end
+  return ("A new copy needs %.0f MB beside the damaged one, but only %.0f MB are free. The repair"
+    .. " begins when there is room"):format(needed / 1e6, free / 1e6)
+end
+
+-- A leader that does not list the id may lead another cluster, which has none of these data.
+local function find_lack_of_leader(world, id, others)
+  local nodes = world.ask_leader(others)
+  if not nodes then
+    return "The repair begins when the other members have a leader. If too many of them are lost or"
+      .. " damaged too, stop all nodes and " .. RECOVER
+  end
+  for _, node in ipairs(nodes) do
+    if node.id == id and addresses.same(node.address, world.address) then return nil end
+  end
+  return "The leader does not list this node. If it was removed, move its directory away to let it"
+    .. " join again"
+end
+
+-- ---- the repair ----
+
+-- Reports each obstacle until there is none.
+local function wait_out(world, problem, find_obstacle)
+  for obstacle in find_obstacle do
+    world.report_damage(problem .. obstacle)
+    world.pause(RETRY_SECONDS)
+  end
+end
+
+--- Repairs a node. When this returns, it has no data, and `world.id` is a member of the cluster.
+-- Raises if a file cannot be read or written.
+-- @tparam table world as for membership.run, and also:
+-- @tparam function world.known_addresses `() -> addresses` of members, from any source
+-- @tparam function world.ask_leader `(addresses) -> nodes | nil`: the members, from a leader that
+--   a majority of the voters follows
+-- @tparam function world.report_damage `(text)`: reports, also to those who connect to the node
+-- @tparam function world.give_up `(format, ...)`: reports, and does not return
+-- @tparam function world.log `(text)`
+-- @tparam string dir of the app
+-- @tparam string id under which the node ran
+-- @tparam string damage what is wrong with its files
+function repair.run(world, dir, id, damage)
+  -- `luadqlite status` recognizes these words
+  local problem = ("the data of this node are damaged (%s). "):format(damage)
+  world.report_damage(problem .. "They are being examined")
+  local record, history = directory.load_repair(dir), salvage.plan(dir .. "/data")
+  local others = list_others(world, history)
+  if not record or record.id ~= id then
+    local dead_end = find_dead_end(dir, history, others, record)
+    if dead_end then world.give_up("%s%s. Nothing was changed", problem, dead_end) end
+    wait_out(world, problem, function()
+      return find_lack_of_room(dir) or find_lack_of_leader(world, id, others)
+    end)
+    directory.save_repair(dir, id, damage, others)
+  end
+  wait_out(world, problem, function()
+    local joined, err = world.join(world.id, others)
+    if joined then return nil end
+    return ("The leader has not replaced this member yet (%s). If too many of the others are lost,"
+      .. " stop all nodes and %s"):format(err.name or err.kind or err, RECOVER)
+  end)
+  directory.set_data_aside(dir)
+  world.log(("%sThey were moved to %s/data.damaged, which can be removed once the node has caught"
+    .. " up"):format(problem, dir))
+end
+
+return repair

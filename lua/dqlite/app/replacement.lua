@@ -1,0 +1,59 @@
+--- Adds a machine to a cluster, in place of any earlier member with its address.
+--
+-- Raft refuses two members with one address, so the earlier one has to be removed first. But a
+-- leader that sees two members demotes one of its two voters (dqlite.app.roles), and then confirms
+-- writes that only one disk has. So a placeholder keeps up the number of members meanwhile: a spare
+-- at a loopback address where nothing listens.
+-- @module dqlite.app.replacement
+
+local addresses = require "dqlite.util.address"
+local node_core = require "dqlite.node_core"
+
+local ipairs, math = ipairs, math
+
+local replacement = {}
+
+-- It is derived from the machine's address, so that the next attempt finds what this one has left.
+local function placeholder_address(address)
+  local hash = node_core.storage.checksum(addresses.canonical(address))
+  local function byte(n) return math.floor(hash / 256 ^ n) % 256 end
+  return ("127.%d.%d.%d:1"):format(byte(2), byte(1), byte(0))
+end
+
+local function find(nodes, address)
+  for _, node in ipairs(nodes) do
+    if addresses.same(node.address, address) then return node end
+  end
+end
+
+local function add_spare(cluster, id, address)
+  local spare = { id = id, address = address, role = "spare" }
+  local added, err = cluster:add(spare)
+  return added and spare, err
+end
+
+--- Makes an id a member, unless it already is one. It can be interrupted and called again.
+-- @tparam table cluster
+-- @tparam table nodes the members, as the leader has just listed them
+-- @tparam string id
+-- @tparam string address
+-- @treturn true|nil
+-- @treturn dqlite.error|nil
+function replacement.admit(cluster, nodes, id, address)
+  local reserved = placeholder_address(address)
+  local earlier, placeholder = find(nodes, address), find(nodes, reserved)
+  local done, err = true, nil
+  if earlier and earlier.id ~= id then
+    if not placeholder then
+      placeholder, err = add_spare(cluster, node_core.generate_id(reserved), reserved)
+      if not placeholder then return nil, err end
+    end
+    done, err = cluster:remove(earlier.id)
+    earlier = nil
+  end
+  if done and not earlier then done, err = add_spare(cluster, id, address) end
+  if done and placeholder then done, err = cluster:remove(placeholder.id) end
+  return done and true, err
+end
+
+return replacement
