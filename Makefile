@@ -194,6 +194,8 @@ env:
 ## make test-hostile       run the specs with a server that misbehaves; DQLITE_LOOP, EVERYWHERE=1
 ## make test-harmful       send what harms other servers to our nodes; LD_LIBRARY_PATH=/path/to/lib
 ##                         selects another libdqlite
+## make test-crash         kill nodes, cut their power, break their disks and flip bits in their
+##                         files; ROUNDS=12, FLIPS=6, SEED=1
 ## make test-luas          run specs on Lua 5.3, 5.2 and 5.1, and on 5.5 if it is installed
 ## make test-schedules     test a pool in random schedules; SCHEDULES=10000, SEED=n
 ## make chaos              test apps, and a cluster whose nodes fail, for CHAOS_S=60 seconds; SEED=n
@@ -206,8 +208,8 @@ env:
 ## make examples           run the examples and the code of the handbook, and check their output
 ## make lint               run luacheck, clang-format and clang's warnings, and check the spelling,
 ##                         the links of the documentation and the rockspecs
-suites_of := test test-all test-long test-unit test-live test-nginx test-names test-hostile test-harmful test-luas \
-  test-schedules chaos oom valgrind valgrind-binding c-hosts coverage check-cross examples lint
+suites_of := test test-all test-long test-unit test-live test-nginx test-names test-hostile test-harmful \
+  test-crash test-luas test-schedules chaos oom valgrind valgrind-binding c-hosts coverage check-cross examples lint
 .PHONY: $(suites_of) layers format
 $(suites_of):
 	@spec/suites.sh $@

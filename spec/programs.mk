@@ -19,7 +19,7 @@ built:
 # Modules for specs in Lua ----------------------------------------------------
 
 .PHONY: spec-modules
-spec-modules: $(out)/spec/support/fork.so $(out)/spec/support/faults.so
+spec-modules: $(patsubst %,$(out)/spec/support/%.so,fork faults power)
 	@:
 $(out)/spec/support/%.so: spec/support/%.c $(out)/compile
 	@mkdir -p $(@D)

@@ -137,6 +137,12 @@ harmful() {
   suite 'harmful to nodes' "$(specs lua5.4 --run=harmful)"
 }
 
+# Crashes, disk errors and damaged files. SEED, ROUNDS and FLIPS select the random part.
+crash() {
+  in_shares 3 'crashes and disks' \
+    "$(in_tree lua5.4 "$support/with_network.sh lua5.4 $support/run_specs.lua --run=crash")"
+}
+
 schedules() {
   local lua=${LUA:-lua5.4}
   suite 'schedules of a pool' "$(in_tree "$lua" "$lua -e \
@@ -270,6 +276,7 @@ choose() {
       luas=${luas#"${luas%% *}"} each unit
       servers luajit cqueues servers 2
       harmful
+      crash
       chaos lua5.4 15
       shared lua5.4 16
       schedules
@@ -293,6 +300,7 @@ choose() {
       suite valgrind 'make valgrind'
       suite coverage 'make coverage'
       suite oom 'make oom'
+      suite crashes "make test-crash ROUNDS=500 FLIPS=200 SEED=${SEED:-1}"
       suite hostile 'make test-hostile EVERYWHERE=1'
       suite 'hostile, TLS' 'DQLITE_TLS=1 make test-hostile DQLITE_LOOP=blocking'
       suite 'host names, TLS' 'make test-names EVERYWHERE=1'
@@ -309,6 +317,7 @@ choose() {
     test-nginx) nginx ;;
     test-names) names ;;
     test-harmful) harmful ;;
+    test-crash) crash ;;
     test-hostile) on_loops hostile ;;
     test-luas)
       luas=${LUA:-$newest lua5.3 lua5.2 lua5.1}

@@ -1,0 +1,184 @@
+-- Disks that fail, fill up or hang while their nodes run.
+local dqlite = require "dqlite"
+local machine = require "spec.faults.crash.machine"
+local rigs = require "spec.faults.crash.rig"
+local scratch = require "spec.support.scratch"
+
+local FOREVER = 1000000000 -- calls that fail
+
+local rig
+
+local function await_hit(node)
+  rig:await("the fault takes effect", function() return node:first_hit() end)
+end
+
+-- The files have to be right, too, which only the next start shows.
+local function verify_across_restart(node)
+  rig:verify()
+  machine.crash({ node }, true)
+  node:start()
+  rig:verify()
+  assert(not node:has "repair", node:describe())
+end
+
+local function assert_not_restarted(node)
+  assert.not_matches("restarted", node:log())
+end
+
+describe("a node whose disk fails for a while", function()
+  setup(function() rig = rigs.start(3) end)
+  teardown(rigs.close_all)
+
+  for i, calls in ipairs { "append *", "allocate *", "create open-*", "truncate *", "sync open-*",
+    "rename open-*", "sync data", "write tmp-*", "sync tmp-*", "unlink 0*", "*" } do
+    local leads = i % 2 == 1
+    it(("recovers by itself: %s, as the %s"):format(calls, leads and "leader" or "follower"),
+      function()
+        local node = leads and rig:leader() or rig:others(rig:leader())[1]
+        rig:start_writers()
+        node:plan("eio 0 %d %s", FOREVER, calls)
+        finally(function() node:plan() end)
+        await_hit(node)
+        rig:leader(node)
+        rig:await_writes(20)
+        node:plan()
+        rig:verify()
+        assert_not_restarted(node)
+        verify_across_restart(node)
+      end)
+  end
+
+  it("installs a snapshot that it could not store at first", function()
+    local node = rig:others(rig:leader())[1]
+    node:kill()
+    rig:write(260)
+    node:plan "eio 1 3 sync tmp-*"
+    node:start()
+    await_hit(node)
+    verify_across_restart(node)
+  end)
+
+  it("says so in its log and in the status, and can be stopped meanwhile", function()
+    local node = rig:others(rig:leader())[1]
+    rig:start_writers()
+    node:plan("eio 0 %d append *", FOREVER)
+    node:await_log "cannot write to the disk: Input/output error"
+    assert.matches("but not if another voter fails.+it cannot write to its disk",
+      rig:command "status")
+    node:stop()
+    node:plan()
+    node:start()
+    verify_across_restart(node)
+  end)
+
+  it("restarts if only one file stays unwritable", function()
+    local node = rig:others(rig:leader())[1]
+    rig:start_writers()
+    node:plan("eio 0 %d append open-!(1) *", FOREVER)
+    node:await_log "restarted"
+    node:plan()
+    verify_across_restart(node)
+  end)
+end)
+
+describe("a leader", function()
+  setup(function() rig = rigs.start(3) end)
+  teardown(rigs.close_all)
+
+  it("hands over when a write hangs, and is neither fenced nor restarted", function()
+    local leader = rig:leader()
+    leader:plan "hang 0 0 append *"
+    rig:start_writers()
+    rig:leader(leader)
+    rig:await_writes(20)
+    leader:plan()
+    rig:verify()
+    assert_not_restarted(leader)
+    assert.not_matches("cannot write", leader:log())
+  end)
+
+  it("keeps storing on a slow disk", function()
+    local leader = rig:leader()
+    for _, each in ipairs(rig) do each:plan "slow 0 1200 append *" end
+    for i = 1, 3 do rig:execute(("REPLACE INTO large VALUES (1, %d)"):format(i)) end
+    for _, each in ipairs(rig) do each:plan() end
+    rig:verify()
+    assert_not_restarted(leader)
+    assert.not_matches("cannot write", leader:log())
+  end)
+end)
+
+describe("a full disk", function()
+  after_each(rigs.close_all)
+
+  -- Writes until that fails, and returns the error.
+  local function write_until_refused(megabytes)
+    for _ = 1, 100 do
+      local done, err = rig:write_large(megabytes, 30)
+      if not done then return err end
+    end
+    error "the writes do not fail"
+  end
+
+  local function assert_reads()
+    for _, database in ipairs { "first", "second" } do
+      assert(rig:query(database, "SELECT count(*) FROM t", 30))
+    end
+  end
+
+  it("makes a leader hand over, and catch up when there is room", function()
+    rig = rigs.start(3, 300)
+    local leader = rig:leader()
+    leader:fill()
+    for _ = 1, 12 do rig:await("a write", function() return rig:write_large(1, 10) end) end
+    rig:leader(leader)
+    assert.matches("its disk is full", rig:command "status")
+    leader:make_room()
+    rig:verify()
+    assert_not_restarted(leader)
+    verify_across_restart(leader)
+  end)
+
+  it("does not fill the memory of a follower", function()
+    rig = rigs.start(3, 800)
+    local node = rig:others(rig:leader())[1]
+    node:fill()
+    for _ = 1, 50 do rig:await("a write", function() return rig:write_large(5, 10) end) end
+    local status = scratch.read(("/proc/%d/status"):format(node:pids()[2]))
+    assert.is_true(tonumber(status:match "RssAnon:%s*(%d+) kB") < 200000)
+    node:make_room()
+    rig:verify()
+  end)
+
+  it("on all machines refuses writes, but not reads", function()
+    rig = rigs.start(3, 100)
+    for _, each in ipairs(rig) do each:fill() end
+    rig:await("the write is refused", function()
+      return write_until_refused(0.5).name == "SQLITE_FULL"
+    end)
+    assert_reads()
+    for _, each in ipairs(rig) do each:make_room() end
+    rig:verify()
+  end)
+
+  for _, case in ipairs { { "small writes", 0.2 }, { "a large write", 30 },
+    { "the first write after a start", 0.001, restarts = true } } do
+    it("lets a sole voter refuse " .. case[1] .. ", and answer reads", function()
+      rig = rigs.start(1, 100)
+      if case.restarts then
+        rig[1]:stop()
+        rig[1]:start()
+        rig[1]:await_log "ready:"
+      end
+      rig[1]:fill()
+      local err = write_until_refused(case[2])
+      assert.same({ "SQLITE_FULL", false }, { err.name, err.ambiguous })
+      dqlite.sleep(0.3) -- a few turns of the watchdog
+      assert_reads()
+      rig[1]:make_room()
+      rig:verify()
+      assert_not_restarted(rig[1])
+      verify_across_restart(rig[1])
+    end)
+  end
+end)

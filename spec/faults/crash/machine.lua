@@ -1,0 +1,216 @@
+--- A machine that runs `luadqlite node` on a file system of its own. Needs the namespaces of
+-- spec/support/with_network.sh, with which its mounts and processes end.
+local eventually = require "spec.support.eventually"
+local faults = require "spec.support.fault_control"
+local leashed = require "spec.support.leashed"
+local ports = require "spec.support.ports"
+local power = require "spec.support.power"
+local scratch = require "spec.support.scratch"
+local subprocess = require "spec.support.subprocess"
+local uv = require "luv"
+
+local machine = {}
+
+local Machine = {}
+Machine.__index = Machine
+
+local DISK_MB = 400
+local LATENCY = 0.08 -- seconds; an election begins after 1.2 to 2.4 s of silence
+
+-- dqlite.app has no option for snapshots, and would take one only every 1024 entries.
+local FREQUENT_SNAPSHOTS = [[
+  package.preload["dqlite.node"] = function(name)
+    local node = dofile(package.searchpath(name, package.path))
+    local new = node.new
+    function node.new(opts)
+      opts.snapshot = { threshold = 64, trailing = 128 }
+      return new(opts)
+    end
+    return node
+  end
+]]
+
+-- Returns whether a shell command succeeds, and its output.
+local function sh(command, ...)
+  local pipe = assert(io.popen("exec 2>&1; " .. command:format(...)))
+  local output = pipe:read "*a"
+  return pipe:close() == true, output
+end
+
+local function mount_image(path)
+  return sh("mount -o loop %s.img %s", path, path)
+end
+
+local function make_image(path)
+  return sh("truncate -s %dM %s.img && mkfs.ext4 -qF -m0 %s.img", DISK_MB, path, path)
+    and mount_image(path)
+end
+
+--- Does the kernel allow loop devices? Without them, nodes are only killed.
+machine.has_power_switch = sh "mkdir /run/probe" and make_image "/run/probe"
+sh "umount /run/probe; rm -r /run/probe*"
+
+local count = 0
+
+--- Makes a machine with an empty disk, and does not start it.
+-- @tparam[opt] number megabytes the size of a disk in memory, whose power cannot be cut
+-- @treturn table `address`, `dir`, `data`, `disk`; and what the caller sets for `start`: `members`,
+-- a list of addresses; `init`, Lua code that runs first; `checkout`, another built version
+function machine.new(megabytes)
+  count = count + 1
+  local disk = "/run/machine" .. count
+  local self = setmetatable({ disk = disk, dir = disk .. "/node", data = disk .. "/node/data",
+    address = "127.0.0.1:" .. ports.free(), starts = 0 }, Machine)
+  self.has_power_switch = machine.has_power_switch and not megabytes
+  assert(sh("mkdir %s", disk))
+  if self.has_power_switch then
+    assert(make_image(disk))
+  else
+    assert(sh("mount -t tmpfs -o size=%dM disk %s", megabytes or DISK_MB, disk))
+  end
+  return self
+end
+
+local function command_of(self)
+  local words = ("node --dir %s --address %s --latency %s"):format(self.dir, self.address, LATENCY)
+  if self.members then words = words .. " --members " .. table.concat(self.members, ",") end
+  local command = subprocess.lua_command "bin/luadqlite"
+  if self.checkout then
+    command = ("env 'LUA_PATH=@/lua/?.lua;@/lua/?/init.lua;;' 'LUA_CPATH=@/build/lua5.4/?.so;;'"
+      .. " lua5.4 @/bin/luadqlite"):gsub("@", self.checkout)
+  end
+  return ("LUA_INIT=%s %s %s"):format(subprocess.quote(FREQUENT_SNAPSHOTS .. (self.init or "")),
+    command, words)
+end
+
+function Machine:start()
+  self.starts = self.starts + 1
+  self.process = leashed.start(faults.preload(self.disk, command_of(self)),
+    ("%s.log%d"):format(self.disk, self.starts))
+  self:die_with {}
+end
+
+function Machine:is_running()
+  return self.process ~= nil and self.process:is_running()
+end
+
+--- Returns what it has printed since its last start.
+function Machine:log()
+  return self.process and table.concat { self.process:output() } or ""
+end
+
+--- Waits until it has printed a text.
+function Machine:await_log(text)
+  local ok = pcall(eventually, text, function() return self:log():find(text, 1, true) end, 60)
+  assert(ok, ("the log does not say '%s':\n%s"):format(text, self:log()))
+end
+
+--- Returns the ids of its processes: the command, and then its child, which runs the node.
+function Machine:pids()
+  if not self:is_running() then return {} end
+  local pids = { self.process.pid }
+  local tasks = uv.fs_scandir(("/proc/%d/task"):format(pids[1]))
+  for task in function() return tasks and uv.fs_scandir_next(tasks) end do
+    local children = scratch.read(("/proc/%d/task/%s/children"):format(pids[1], task))
+    for pid in children:gmatch "%d+" do pids[#pids + 1] = tonumber(pid) end
+  end
+  return pids
+end
+
+--- Sends a signal to both processes. The command is stopped first, or it might start another child.
+function Machine:signal(name)
+  if self:is_running() then uv.kill(self.process.pid, "sigstop") end
+  for _, pid in ipairs(self:pids()) do uv.kill(pid, name) end
+end
+
+--- Sets or ends a plan of spec/support/faults.c.
+-- @tparam[opt] string plan a format
+function Machine:plan(plan, ...)
+  faults.set(self.disk, "plan", plan and plan:format(...))
+end
+
+--- Returns the first call that its last plan has affected, or nil.
+function Machine:first_hit()
+  return faults.first_hit(self.disk)
+end
+
+--- Names the machines that die with this one when its plan kills it.
+function Machine:die_with(others)
+  local pids = { self.process.pid }
+  for _, other in ipairs(others) do
+    for _, pid in ipairs(other ~= self and other:pids() or {}) do pids[#pids + 1] = pid end
+  end
+  faults.set(self.disk, "victims", table.concat(pids, " "))
+end
+
+local function await_end(self)
+  if self.process then self.process:kill() end
+  -- if the plan has killed only the command, its child takes a moment to notice
+  eventually("the node has ended", function()
+    return sh("[ ! -e %s ] || flock -n %s/lua-dqlite.lock true", self.dir, self.dir)
+  end, 60)
+end
+
+--- Kills machines at the same time.
+-- @tparam table machines
+-- @tparam[opt] boolean cuts_power they also lose all that is not on their disks
+function machine.crash(machines, cuts_power)
+  for _, each in ipairs(machines) do each:signal "sigkill" end
+  for _, each in ipairs(cuts_power and machines or {}) do
+    if each.has_power_switch then power.cut(each.disk) end
+  end
+  for _, each in ipairs(machines) do
+    if cuts_power and each.has_power_switch then
+      if each.process then each.process:kill() end
+      eventually("the disk is free", function() return (sh("umount %s", each.disk)) end, 60)
+      assert(mount_image(each.disk))
+    else
+      await_end(each)
+    end
+  end
+end
+
+--- Kills it.
+function Machine:kill()
+  machine.crash { self }
+end
+
+--- Stops it with SIGTERM.
+function Machine:stop()
+  self.process:stop "TERM"
+  await_end(self)
+end
+
+--- Removes all of its data.
+function Machine:wipe()
+  assert(sh("rm -rf %s && sync -f %s", self.dir, self.disk))
+end
+
+--- Fills its disk, until `make_room`.
+function Machine:fill()
+  sh("cat /dev/zero >>%s/filler", self.disk)
+end
+
+function Machine:make_room()
+  assert(os.remove(self.disk .. "/filler"))
+end
+
+--- Does its directory contain this name?
+function Machine:has(name)
+  return uv.fs_stat(self.dir .. "/" .. name) ~= nil
+end
+
+--- Returns its log and its files, for the message of a failure.
+function Machine:describe()
+  local _, names = sh("cd %s && stat -c %%n:%%s * data/*", self.dir)
+  return ("%s:\n%s%s\n"):format(self.address, self:log(),
+    (names:gsub("%f[%d]00+(%d)", "%1"):gsub("\n", " ")))
+end
+
+--- Kills it and frees its disk.
+function Machine:destroy()
+  self:kill()
+  sh("umount -l %s; rm -rf %s %s.*", self.disk, self.disk, self.disk)
+end
+
+return machine

@@ -1,0 +1,278 @@
+-- Nodes with damaged files: when they repair themselves, when they must not, and what an operator
+-- can do then.
+local damage = require "spec.support.damage"
+local files = require "dqlite.node.files"
+local machine = require "spec.faults.crash.machine"
+local rigs = require "spec.faults.crash.rig"
+local scratch = require "spec.support.scratch"
+
+local DAMAGED = "the data of this node are damaged"
+
+local rig
+
+-- Flips a bit in the newest snapshot, which only libdqlite reads at a normal start.
+local function corrupt_snapshot(node)
+  local snapshots = files.list(node.data).snapshots
+  damage.flip(snapshots[#snapshots].path, 200)
+end
+
+-- Writes marked rows, kills the machines, and flips a bit in the first of these rows on each.
+local function corrupt_recent_write(nodes)
+  for i = 1, 3 do rig:execute(("REPLACE INTO large VALUES (%d, 'mark %d.')"):format(i, i)) end
+  rig:verify()
+  machine.crash(nodes)
+  for _, node in ipairs(nodes) do
+    damage.flip(damage.find(node.data, "mark 1."))
+    scratch.run(node.data, "sync -f .")
+  end
+end
+
+local function start(count, megabytes)
+  rig = rigs.start(count, megabytes)
+  rig:write(80)
+  rig:verify()
+end
+
+describe("a damaged node", function()
+  after_each(rigs.close_all)
+
+  it("gets a new id and a new copy, keeps the old one, and does so once a day", function()
+    start(3)
+    local node = rig[3]
+    local id = rig:id_of(node)
+    node:stop()
+    corrupt_snapshot(node)
+    local before = damage.fingerprint(node.data)
+    node:start()
+    node:await_log "ready:"
+    rig:verify()
+    assert.not_equal(id, rig:id_of(node))
+    assert.equal(before, damage.fingerprint(node.dir .. "/data.damaged"))
+
+    corrupt_recent_write { node }
+    before = damage.fingerprint(node.dir)
+    node:start()
+    node:await_log "already repaired less than a day ago"
+    rig:await("it has ended", function() return not node:is_running() end)
+    assert.equal(before, damage.fingerprint(node.dir))
+
+    local record = scratch.read(node.dir .. "/repair")
+    scratch.write(node.dir .. "/repair", (record:gsub(" %d+\n", " " .. os.time() - 90000 .. "\n")))
+    node:start()
+    node:await_log "ready:"
+    rig:verify()
+  end)
+
+  it("waits for room for a second copy", function()
+    start(3, 100)
+    local node = rig[2]
+    corrupt_recent_write { node }
+    node:fill()
+    local before = damage.fingerprint(node.dir)
+    node:start()
+    node:await_log "The repair begins when there is room"
+    assert.matches("damaged\n.+its data are damaged.+when there is room", rig:command "status")
+    assert.equal(before, damage.fingerprint(node.dir))
+    node:make_room()
+    node:await_log "ready:"
+    rig:verify()
+  end)
+
+  it("stays as it is if libdqlite could not receive its data again", function()
+    start(3)
+    local node = rig[2]
+    corrupt_recent_write { node }
+    node.init = [[require "dqlite.node_core".version_number = function() return 11807 end
+      require "dqlite.node.files".snapshot_size = function() return 600e6 end]]
+    local before = damage.fingerprint(node.dir)
+    node:start()
+    node:await_log "cannot receive more than 524 MB"
+    assert.equal(before, damage.fingerprint(node.dir))
+  end)
+
+  it("is not what a node is whose files cannot be read or written", function()
+    start(3)
+    local node, id = rig[2], rig:id_of(rig[2])
+    node:kill()
+    node:plan "eio 0 1000000 *"
+    node:start()
+    node:await_log "restarts: 2"
+    node:kill()
+    node:plan()
+    local path = files.list(node.data).metadata[1].path
+    assert(os.rename(path, node.disk .. "/kept"))
+    scratch.run(node.data, "mkdir " .. path)
+    node:start()
+    node:await_log "Is a directory"
+    assert(os.remove(path))
+    assert(os.rename(node.disk .. "/kept", path))
+    rig:verify()
+    assert.equal(id, rig:id_of(node))
+    assert.is_false(node:has "repair")
+  end)
+
+  it("keeps an empty machine from founding a cluster", function()
+    start(3)
+    corrupt_recent_write(rig)
+    rig[1]:wipe()
+    for _, each in ipairs(rig) do each:start() end
+    rig[1]:await_log(("%s has damaged data; %s has damaged data"):format(rig[2].address,
+      rig[3].address))
+  end)
+end)
+
+-- Kills the node when it has made so many changes to the members.
+local KILL_AFTER_CHANGES = [[
+  local admin, left = require "dqlite.cluster.admin", %d
+  for _, name in ipairs { "add", "remove" } do
+    local change = admin[name]
+    admin[name] = function(...)
+      local done, err = change(...)
+      left = left - (done and 1 or 0)
+      if left == 0 then os.execute("kill -9 $(cat " .. os.getenv "FAULTS" .. ".victims) $PPID") end
+      return done, err
+    end
+  end]]
+
+describe("the founder, without --members, killed during its repair", function()
+  setup(function() start(3) end)
+  teardown(rigs.close_all)
+
+  local STAGES = {
+    { "before it has recorded the repair", plan = "kill 0 0 rename repair" },
+    { "after it has added the placeholder", changes = 1 },
+    { "after it has removed its old id", changes = 2, checks_voters = true },
+    { "after it has added its new id", changes = 3 },
+    { "after it has removed the placeholder", changes = 4 },
+    { "after it has set its files aside", plan = "kill 0 0 rename member" },
+    { "before it has saved its new id", plan = "kill 1 0 rename member" },
+    { "while it receives its new copy", plan = "kill 1 0 rename tmp-*" },
+  }
+
+  -- The leader adjusts the roles every 3 seconds, as does a node that becomes ready.
+  local function assert_two_voters()
+    local follower = rig:leader() == rig[2] and rig[3] or rig[2]
+    follower:kill()
+    follower:start()
+    follower:await_log "ready:"
+    assert.equal(2, rig:await("a leader", function()
+      local health = rig.cluster:health()
+      return health.leader and health.voters
+    end))
+  end
+
+  for _, stage in ipairs(STAGES) do
+    it("founds no second cluster: " .. stage[1], function()
+      local founder, others = rig[1], rig:others(rig[1])
+      os.remove(founder.dir .. "/repair")
+      corrupt_recent_write { founder }
+      local id = scratch.read(founder.dir .. "/member"):match "%d+"
+      scratch.write(founder.dir .. "/member", ("%s %s\n%s\n"):format(id, founder.address,
+        founder.address))
+      os.remove(founder.dir .. "/cluster.yaml")
+      founder.members = nil
+      founder.init = stage.changes and KILL_AFTER_CHANGES:format(stage.changes)
+      founder:plan(stage.plan)
+      founder:start()
+      rig:await("it is killed", function() return not founder:is_running() end)
+      machine.crash({ founder }, true)
+      founder.init = nil
+      founder:plan()
+      if stage.checks_voters then assert_two_voters() end
+
+      -- alone, it must neither found a cluster nor lead
+      for _, each in ipairs(others) do each:signal "sigstop" end
+      founder:start()
+      local nodes = rig:await("it answers", function()
+        return rig.cluster:node(founder.address):nodes()
+      end)
+      for _, each in ipairs(others) do each:signal "sigcont" end
+      assert.not_equal(1, #nodes)
+      founder:await_log "ready:"
+      rig:verify()
+      assert.not_equal(id, rig:id_of(founder))
+    end)
+  end
+end)
+
+describe("luadqlite recover", function()
+  after_each(rigs.close_all)
+
+  local function recover(nodes, option)
+    local dirs = {}
+    for i, node in ipairs(nodes) do dirs[i] = "--dir " .. node.dir end
+    return rig:command("recover %s %s", table.concat(dirs, " "), option or "")
+  end
+
+  it("is what two damaged nodes of three lead to, and finds the best copy", function()
+    start(3)
+    local intact = rig:leader() -- it still leads when the others come back
+    local damaged = rig:others(intact)
+    corrupt_recent_write(damaged)
+    local function fingerprint()
+      return damage.fingerprint(damaged[1].dir) .. damage.fingerprint(damaged[2].dir)
+    end
+    local before = fingerprint()
+    for _, each in ipairs(damaged) do each:start() end
+    for _, each in ipairs(damaged) do each:await_log "run `luadqlite recover --dir DIR` on each" end
+    assert.matches("does not work.+Intact data remain at " .. intact.address .. ".+are damaged",
+      rig:command "status")
+    for _, each in ipairs(rig) do each:stop() end
+    local plan = recover(rig)
+    assert.equal(before, fingerprint())
+    assert.matches("Recover it: luadqlite recover --dir " .. intact.dir, plan, 1, true)
+    assert.matches("is a cluster of its own now", recover({ intact }, "--yes"))
+    for _, each in ipairs(damaged) do each:wipe() end
+    for _, each in ipairs(rig) do each:start() end
+    rig:verify()
+  end)
+
+  -- Returns the fingerprint of its damaged files.
+  local function assert_gives_up(node)
+    local before = damage.fingerprint(node.data)
+    node:start()
+    node:await_log(DAMAGED)
+    node:await_log "There is no other copy"
+    node:kill()
+    return before
+  end
+
+  it("saves what precedes the damage, and keeps the originals", function()
+    rig = rigs.start(1)
+    local node = rig[1]
+    for i, text in ipairs { "before", "lost 1.", "lost 2." } do
+      rig:execute(("INSERT INTO large VALUES (%d, '%s')"):format(i, text))
+    end
+    node:kill()
+    damage.flip(damage.find(node.data, "lost 1."))
+    local before = assert_gives_up(node)
+    local saved, first, last = recover { node }:match
+      "Entries up to (%d+) can be saved. Entries from (%d+) to at least (%d+) would be lost"
+    assert.same({ saved + 1, saved + 2 }, { tonumber(first), tonumber(last) })
+    assert.equal(before, damage.fingerprint(node.data))
+    assert.matches("The original files are kept in", recover({ node }, "--yes"))
+    assert.equal(before, damage.fingerprint(node.dir .. "/data.damaged"))
+    node:start()
+    rig:verify()
+    assert.equal("before", rig:execute "SELECT group_concat(v) FROM large"[1][1])
+  end)
+
+  for title, corrupt in pairs {
+    ["the snapshot"] = corrupt_snapshot,
+    ["entries that the snapshot has"] = function(node)
+      damage.flip(files.list(node.data).closed[2].path, 100)
+    end,
+    ["the term"] = function(node) damage.flip(node.data .. "/metadata1", 0) end,
+  } do
+    it("loses nothing if the damage is in " .. title, function()
+      start(1)
+      local node = rig[1]
+      node:kill()
+      corrupt(node)
+      assert_gives_up(node)
+      assert.matches("All entries can be saved", recover({ node }, "--yes"))
+      node:start()
+      rig:verify()
+    end)
+  end
+end)

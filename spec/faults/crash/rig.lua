@@ -1,0 +1,240 @@
+--- A cluster of machines (machine.lua), writers that remember what was confirmed, and the
+-- comparison of all replicas with that.
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local leashed = require "spec.support.leashed"
+local machine = require "spec.faults.crash.machine"
+local scratch = require "spec.support.scratch"
+local source = require "dqlite.cluster.source"
+local subprocess = require "spec.support.subprocess"
+
+local rig = {}
+
+local Rig = {}
+Rig.__index = Rig
+
+-- Each has a writer of its own, so that some writes to the log contain several batches.
+local DATABASES = { "first", "second" }
+local IDS_PER_WRITER = 1000000
+local PATIENCE = 90 -- seconds; raft waits 30 for a snapshot that was lost on its way
+
+local open = {}
+
+--- Makes machines that know each other, and does not start them. The first founds the cluster.
+-- @tparam number count
+-- @tparam[opt] number megabytes as for machine.new
+-- @treturn table the list of the machines, with `addresses` and `cluster`
+function rig.new(count, megabytes)
+  local self = setmetatable({ addresses = {}, place = scratch.new(), writers = {} }, Rig)
+  for i = 1, count do self[i] = machine.new(megabytes) end
+  table.sort(self, function(a, b) return a.address < b.address end)
+  for i, each in ipairs(self) do self.addresses[i], each.members = each.address, self.addresses end
+  self.cluster = assert(dqlite.cluster(self.addresses, { timeout = 3 }))
+  open[self] = true
+  return self
+end
+
+--- Makes and starts a cluster.
+function rig.start(count, megabytes)
+  local self = rig.new(count, megabytes)
+  for _, each in ipairs(self) do each:start() end
+  self:create_tables()
+  return self
+end
+
+function Rig:close()
+  self:stop_writers()
+  self.cluster:close()
+  for _, each in ipairs(self) do each:destroy() end
+  self.place:close()
+  open[self] = nil
+end
+
+--- For after_each.
+function rig.close_all()
+  for each in pairs(open) do each:close() end
+end
+
+-- ---- the cluster ----
+
+--- Waits until a function returns a true value. Otherwise raises its second result, with the logs
+-- and the files of all machines.
+function Rig:await(what, fn)
+  local reason
+  local ok, result = pcall(eventually, what, function()
+    local found
+    found, reason = fn()
+    if not found then dqlite.sleep(0.03) end
+    return found
+  end, PATIENCE)
+  if ok then return result end
+  local lines = { ("%s (%s)"):format(result, tostring(reason)) }
+  for _, each in ipairs(self) do lines[#lines + 1] = each:describe() end
+  error(table.concat(lines, "\n"), 0)
+end
+
+--- Waits until all machines vote, and there is no other member.
+function Rig:await_voters()
+  self:await("all machines vote", function()
+    local health = self.cluster:health()
+    return health.leader and health.voters == #self and health.answering == #self
+      and #(self.cluster:nodes() or {}) == #self
+  end)
+end
+
+--- Returns the machine that leads, and waits for one.
+-- @tparam[opt] table other_than
+function Rig:leader(other_than)
+  return self:await("there is a leader", function()
+    for _, each in ipairs(self) do
+      local leader = each ~= other_than and self.cluster:node(each.address):leader()
+      if leader and leader.address == each.address then return each end
+    end
+  end)
+end
+
+--- Returns the id of a machine, as the leader lists it, or nil.
+function Rig:id_of(wanted)
+  for _, node in ipairs(self.cluster:nodes() or {}) do
+    if node.address == wanted.address then return node.id end
+  end
+end
+
+function Rig:transfer_to(wanted)
+  self:await("the leadership is transferred", function()
+    local id = self:id_of(wanted)
+    return id and self.cluster:transfer(id)
+  end)
+end
+
+--- Returns the other machines.
+function Rig:others(one)
+  local others = {}
+  for _, each in ipairs(self) do others[#others + 1] = each ~= one and each or nil end
+  return others
+end
+
+--- Runs `luadqlite` with arguments, a format.
+-- @treturn string its output, which ends with a line "status N" after a failure
+function Rig:command(arguments, ...)
+  return subprocess.output_of(("DQLITE_CLUSTER=%s %s %s 2>&1 || echo status $?"):format(
+    table.concat(self.addresses, ","), subprocess.lua_command "bin/luadqlite",
+    arguments:format(...)))
+end
+
+-- ---- writing ----
+
+--- Runs a statement once, on a connection of its own.
+-- @return as conn:query
+function Rig:query(database, sql, timeout)
+  local conn, err = self.cluster:connect { database = database, timeout = timeout }
+  if not conn then return nil, err end
+  local result, failed = conn:query(sql)
+  conn:close()
+  return result, failed
+end
+
+--- Repeats a statement until it succeeds.
+function Rig:execute(sql, database)
+  return self:await(sql, function() return self:query(database or DATABASES[1], sql, 10) end)
+end
+
+--- Waits for a new cluster, and forgets the writes of any earlier one.
+function Rig:create_tables()
+  self:await_voters()
+  self.confirmed, self.next_id = {}, 1
+  for _, database in ipairs(DATABASES) do
+    self.confirmed[database] = {}
+    self:execute("CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, v)", database)
+    self:execute("CREATE TABLE IF NOT EXISTS large (id INTEGER PRIMARY KEY, v)", database)
+  end
+end
+
+--- Writes a row of some megabytes, which replaces the last one.
+function Rig:write_large(megabytes, timeout)
+  return self:query(DATABASES[1],
+    ("REPLACE INTO large VALUES (1, randomblob(%d))"):format(math.floor(megabytes * 1e6)), timeout)
+end
+
+function Rig:start_writers()
+  for _, database in ipairs(DATABASES) do
+    local command = subprocess.lua_command("spec/faults/crash/writer.lua", database,
+      tostring(self.next_id), table.unpack(self.addresses))
+    self.writers[database] = leashed.start(command, self.place:fresh "writer")
+  end
+  self.next_id = self.next_id + IDS_PER_WRITER
+end
+
+local function count_writes(self)
+  local total = 0
+  for _, writer in pairs(self.writers) do
+    total = total + select(2, writer:output():gsub("\n", ""))
+  end
+  return total
+end
+
+--- Waits until the writers have got so many more confirmations.
+function Rig:await_writes(count)
+  local wanted = count_writes(self) + count
+  self:await("writes are confirmed", function() return count_writes(self) >= wanted end)
+end
+
+function Rig:stop_writers()
+  for database, writer in pairs(self.writers) do
+    writer:kill()
+    for id in writer:output():gmatch "(%d+)\n" do
+      table.insert(self.confirmed[database], tonumber(id))
+    end
+  end
+  self.writers = {}
+end
+
+--- Gets at least so many writes confirmed.
+function Rig:write(count)
+  self:start_writers()
+  self:await_writes(count)
+  self:stop_writers()
+end
+
+-- ---- comparing ----
+
+local function find_loss(path, confirmed)
+  local damage, err = source.find_damage(path)
+  if damage or err then return "it is corrupt: " .. tostring(damage or err) end
+  local file, values = assert(source.open(path)), {}
+  local rows = file:select "SELECT id, v FROM t"
+  file:close()
+  for _, row in ipairs(rows or {}) do values[row[1]] = row[2] end
+  for _, id in ipairs(confirmed) do
+    if values[id] ~= ("row %d."):format(id) then
+      return ("the confirmed row %d is %s"):format(id, tostring(values[id]))
+    end
+  end
+end
+
+local function compare(self, database)
+  local path, first = self.place.path .. "/" .. database, nil
+  for _, each in ipairs(self) do
+    local dumped, err = self.cluster:node(each.address):dump(database, { to = self.place.path })
+    if not dumped then return nil, err end
+    local bytes = scratch.read(path)
+    local fault = not first and find_loss(path, self.confirmed[database])
+      or first and bytes ~= first and "it differs from the first"
+    if fault then return nil, ("%s at %s: %s"):format(database, each.address, fault) end
+    first = bytes
+  end
+  return true
+end
+
+--- Asserts that all machines vote and take writes, and that their databases are intact and
+-- identical and have all confirmed writes. Stops the writers.
+function Rig:verify()
+  self:await_voters()
+  if next(self.writers) then self:await_writes(2) else self:write(2) end
+  self:stop_writers()
+  for _, database in ipairs(DATABASES) do
+    self:await("the replicas are right", function() return compare(self, database) end)
+  end
+end
+
+return rig

@@ -1,0 +1,187 @@
+-- In each round one, two or all three machines crash, most often by a power cut, at a moment that
+-- a scene chooses. They must come back by themselves, without a repair, and lose nothing.
+-- ROUNDS=500 SEED=n runs more; SCENES="torn large" selects scenes. With MIXED=/path/to/checkout,
+-- each start of a machine runs either that built version or this one.
+local core = require "dqlite.core"
+local dqlite = require "dqlite"
+local machine = require "spec.faults.crash.machine"
+local random = require "spec.support.random"
+local rigs = require "spec.faults.crash.rig"
+
+local ROUNDS, SEED = tonumber(os.getenv "ROUNDS" or 12), tonumber(os.getenv "SEED" or 1)
+local MIXED = os.getenv "MIXED"
+local ROUNDS_PER_CLUSTER = 15 -- the databases grow, and comparing them takes longer
+
+local NO_APPEND = "!(append *)"
+local INSTALLING = "@(* *snapshot*|* tmp-*|unlink 0*|sync data)"
+
+local rig, generator, victims
+local totals = { rounds = 0, power_cuts = 0, all_down = 0, planned = 0 }
+
+-- From 0 to n
+local function upto(n)
+  return generator:upto(n + 1) - 1
+end
+
+local function start(each)
+  each.checkout = MIXED and generator:pick { MIXED, false }
+  each:start()
+end
+
+-- Waits until a plan has killed the first victim. The planned call may never come.
+local function await_kill(seconds)
+  local deadline = core.now() + seconds
+  victims[1]:die_with(victims)
+  while victims[1]:is_running() and core.now() < deadline do dqlite.sleep(0.005) end
+end
+
+local function kill_at(skip, pattern, seconds)
+  victims[1]:plan("kill %d 0 %s", skip, pattern)
+  if not victims[1]:is_running() then start(victims[1]) end
+  await_kill(seconds or 3)
+end
+
+-- Each scene gets the first victim, and returns when all victims are to crash.
+local scenes = {}
+
+function scenes.random()
+  dqlite.sleep(upto(700) / 1000)
+end
+
+-- Taking a snapshot, closing a segment, removing old files
+function scenes.snapshot()
+  kill_at(upto(30), NO_APPEND)
+end
+
+function scenes.torn(node)
+  local pattern = generator:pick { "append open-* 0 *", "append *", "append * * ?????*" }
+  node:plan("tear %d %d %s", upto(1), upto(1e6), pattern)
+  await_kill(3)
+end
+
+-- A slow disk lets entries queue up, so that the torn write has several batches.
+function scenes.torn_queue(node)
+  node:plan "slow 0 30 append *"
+  rig:await("a write is slow", function() return node:first_hit() end)
+  node:plan("tear 0 %d append *", upto(1e6))
+  await_kill(3)
+end
+
+-- A write that outgrows its segment
+function scenes.large(node)
+  node:plan("kill 0 %d append * * ???????*", 1 + upto(12000))
+  node:die_with(victims)
+  rig:write_large(9 + upto(100) / 100, 3)
+  await_kill(1)
+end
+
+-- Installing a snapshot from the leader
+function scenes.install(node)
+  node:kill()
+  rig:await_writes(260)
+  kill_at(upto(14), INSTALLING)
+end
+
+-- The same for a node that was paused, and has segments open
+function scenes.behind(node)
+  local others = rig:others(node)
+  rig:transfer_to(others[1])
+  node:signal "sigstop"
+  rig:transfer_to(others[2]) -- which queues no entries for it
+  rig:await_writes(260)
+  node:plan("kill %d 0 %s", upto(14), INSTALLING)
+  node:signal "sigcont"
+  await_kill(3)
+end
+
+-- A former leader has entries that the others never got, in one or two segments.
+function scenes.truncate(node)
+  local others = rig:others(node)
+  rig:transfer_to(node)
+  machine.crash(others)
+  if generator:chance(0.5) then rig:query("third", "CREATE TABLE t AS SELECT zeroblob(9e6)", 1) end
+  dqlite.sleep(0.1)
+  node:kill()
+  for _, each in ipairs(others) do start(each) end
+  rig:await_writes(2)
+  kill_at(upto(5), "@(* tmp-0*|unlink 0*)", 2)
+end
+
+-- Joining with an empty disk
+function scenes.join(node)
+  node:kill()
+  node:wipe()
+  kill_at(upto(45), NO_APPEND)
+end
+
+-- A second crash, while the node recovers from the first
+function scenes.restart(node)
+  machine.crash({ node }, true)
+  kill_at(upto(25), NO_APPEND)
+end
+
+-- The first start of a cluster
+function scenes.first(node)
+  rig:stop_writers()
+  machine.crash(rig)
+  for _, each in ipairs(rig) do each:wipe() end
+  for _, each in ipairs(rig:others(node)) do start(each) end
+  kill_at(upto(35), "*", 4)
+end
+
+local NAMES = {}
+for name in (os.getenv "SCENES" or [[snapshot torn install truncate large restart torn_queue behind
+  join random snapshot first]]):gmatch "%S+" do
+  NAMES[#NAMES + 1] = assert(scenes[name] and name, "no such scene")
+end
+
+local function choose_victims(count)
+  local left, chosen = { table.unpack(rig) }, {}
+  for i = 1, count do chosen[i] = table.remove(left, generator:upto(#left)) end
+  return chosen
+end
+
+local function play(name, count, cuts_power)
+  victims = choose_victims(count)
+  rig:start_writers()
+  rig:await_writes(2)
+  scenes[name](victims[1])
+  machine.crash(victims, cuts_power)
+  for key, is_true in pairs { rounds = true, power_cuts = cuts_power, all_down = count == #rig,
+    planned = name ~= "random" and victims[1]:first_hit() } do
+    totals[key] = totals[key] + (is_true and 1 or 0)
+  end
+  victims[1]:plan()
+  for _, each in ipairs(victims) do start(each) end
+  if name == "first" then rig:create_tables() end
+  rig:verify()
+  for _, each in ipairs(rig) do assert(not each:has "repair", each:describe()) end
+end
+
+describe("three machines", function()
+  local rounds_left, choices = 0, random(SEED)
+  if not machine.has_power_switch then print "no loop devices here: no power is cut" end
+
+  teardown(function()
+    rigs.close_all()
+    print(("\n%d rounds: %d with a power cut, %d with all nodes down, %d at a chosen file call")
+      :format(totals.rounds, totals.power_cuts, totals.all_down, totals.planned))
+  end)
+
+  for round = 1, ROUNDS do
+    local seed = choices:upto(1000000000)
+    local name, count = NAMES[(round - 1) % #NAMES + 1], choices:upto(3)
+    local cuts_power = (choices:chance(0.6) or name:find "^torn") and machine.has_power_switch
+    it(("lose nothing: SEED=%d, round %d, %s, %s of %d"):format(SEED, round, name,
+      cuts_power and "power cut" or "kill", count), function()
+      if rounds_left == 0 then
+        rigs.close_all()
+        rig, rounds_left = rigs.start(3), ROUNDS_PER_CLUSTER
+      end
+      local after = rounds_left - 1
+      generator, rounds_left = random(seed), 0 -- after a failure, the next round gets a new cluster
+      play(name, count, cuts_power)
+      rounds_left = after
+    end)
+  end
+end)
