@@ -41,6 +41,7 @@ struct threads {
   struct dqn_loop loop; /* comes first */
   struct threads *next; /* of another node */
   uv_loop_t *uv;
+  const struct dqn_limits *limits; /* of the node */
   struct dqn_disk *disk; /* or NULL */
   struct work *first, *last; /* statements to run */
   int is_polling; /* uv_run is at work */
@@ -124,15 +125,20 @@ static void count_away(struct threads *threads, int n)
 }
 
 /* Set when the process ends: see below. */
-static int is_exiting, n_resting;
+static int is_exiting, is_unloading, n_resting;
+
+/* An exit handler that runs later may still stop the node, and waits for that. */
+static void rest(const struct threads *threads)
+{
+  __atomic_add_fetch(&n_resting, 1, __ATOMIC_RELAXED);
+  while (dqn_is_unloading() || !dqn_is_set(&threads->limits->is_stopping))
+    poll(NULL, 0, 1);
+}
 
 static void on_back(uv_async_t *back)
 {
   struct threads *threads = back->data;
-  if (dqn_is_set(&is_exiting)) {
-    __atomic_add_fetch(&n_resting, 1, __ATOMIC_RELAXED);
-    for (;;) pause();
-  }
+  if (dqn_is_set(&is_exiting)) rest(threads);
   uv_mutex_lock(&threads->lock);
   struct work *work = threads->finished;
   threads->finished = NULL;
@@ -386,10 +392,22 @@ static void rest_all(void)
     poll(NULL, 0, 1);
 }
 
+/* This runs before the destructor of libuv, on which the module depends. */
+__attribute__((destructor)) static void note_unloading(void)
+{
+  dqn_set_flag(&is_unloading, 1);
+}
+
+int dqn_is_unloading(void)
+{
+  return dqn_is_set(&is_unloading);
+}
+
 static void enter(struct threads *threads)
 {
   pthread_mutex_lock(&running_lock);
-  if (process != getpid()) atexit(rest_all);
+  if (!process) atexit(rest_all); /* which a fork inherits */
+  if (process != getpid()) running = NULL;
   process = getpid();
   threads->next = running;
   running = threads;
@@ -408,19 +426,20 @@ static void leave(struct threads *threads)
 /* ---- the loop ---- */
 
 /* Some handles in the loop of a node have that node as their data. */
-static void find_disk(uv_handle_t *handle, void *data)
+static void find_limits(uv_handle_t *handle, void *data)
 {
   struct threads *threads = data;
-  if (handle->type == UV_ASYNC && !threads->disk)
-    threads->disk = dqn_limits_of(handle->data)->disk;
+  if (handle->type != UV_ASYNC || threads->disk) return;
+  threads->limits = dqn_limits_of(handle->data);
+  threads->disk = threads->limits->disk;
 }
 
 /* libdqlite calls this in the thread of a node, and expects it to return there
  * when the node has stopped. */
 static int run(uv_loop_t *uv, uv_run_mode mode)
 {
-  struct threads threads = {.uv = uv};
-  uv_walk(uv, find_disk, &threads);
+  struct threads threads = {.uv = uv, .limits = dqn_limits_of(NULL)};
+  uv_walk(uv, find_limits, &threads);
   int rc = uv_async_init(uv, &threads.back, on_back);
   if (rc) return rc;
   threads.back.data = &threads;

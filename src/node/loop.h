@@ -38,6 +38,9 @@ void dqn_note_statement(sqlite3_stmt *stmt);
  * have the loop any more, then gets little of the processor if others need it. */
 void dqn_step_back(void);
 
+/* Has the process begun to unload its libraries? A node cannot be stopped then. */
+int dqn_is_unloading(void);
+
 #pragma GCC visibility pop
 
 #endif

@@ -29,6 +29,7 @@
 #include "node/core.h"
 #include "node/guard.h"
 #include "node/limits.h"
+#include "node/loop.h"
 #include "node/peers.h"
 #include "node/relay.h"
 #include "node/setting.h"
@@ -108,7 +109,9 @@ static struct node *check_node(lua_State *L, enum state wanted)
  * is destroyed later, in release, so that its error text can still be read. */
 static int halt(struct node *node)
 {
-  if (node->state != RUNNING || node->process != getpid()) return 0;
+  if (node->state != RUNNING || node->process != getpid() ||
+      dqn_is_unloading())
+    return 0;
   node->state = BOUND;
   dqn_set_flag(&node->limits.is_stopping, 1);
   dqn_disk_stop(&node->disk);
@@ -136,6 +139,8 @@ static void release(struct node *node)
     /* The node and the lock belong to the parent process, only the descriptor
      * is a copy. */
     close(node->lock);
+  } else if (dqn_is_unloading()) {
+    dqn_watchdog_stop(&node->watchdog); /* the rest ends with the process */
   } else {
     halt(node);
     if (node->node) dqlite_node_destroy(node->node);

@@ -104,21 +104,21 @@ static int exec(sqlite3 *db, const char *sql,
 /* ---- statements ---- */
 
 /* Can this thread run one more statement? Before 1.15, those of one text are
- * run by recursion. */
+ * run by recursion, which may use half of a small stack. */
 static int has_stack(void)
 {
-  static __thread const char *end;
+  static __thread const char *limit;
   const char *volatile now = (const char *)&now;
-  if (!end) {
+  if (!limit) {
     pthread_attr_t attributes;
     void *lowest = NULL;
     size_t size;
     if (pthread_getattr_np(pthread_self(), &attributes) != 0) return 1;
     pthread_attr_getstack(&attributes, &lowest, &size);
     pthread_attr_destroy(&attributes);
-    end = lowest;
+    limit = (char *)lowest + (size / 2 < STACK_LEFT ? size / 2 : STACK_LEFT);
   }
-  return now - end > STACK_LEFT;
+  return now > limit;
 }
 
 /* Does the text have a statement? */

@@ -238,7 +238,7 @@ static int send_part(struct dqn_stream *stream)
 static void on_part(uv_write_t *part, int status)
 {
   struct dqn_stream *stream = dqn_stream_of(part->handle);
-  if (!status) status = send_part(stream);
+  if (!status) status = stream->guest.tls ? send_part(stream) : UV_ECANCELED;
   if (!status) return;
   stream->request->handle = stream->handle;
   stream->written(stream->request, status);
@@ -276,8 +276,11 @@ void dqn_stream_say(struct dqn_stream *stream, uv_buf_t answer)
 void dqn_stream_end(struct dqn_stream *stream)
 {
   stream->is_read = 0;
-  if (stream->guest.tls) stream->guest.endpoint->close(stream->guest.tls);
-  if (stream->guest.tls) dqn_close(&stream->guest.fd);
+  stream->fd = -1; /* callbacks of earlier writes are still to come */
+  if (!stream->guest.tls) return;
+  stream->guest.endpoint->close(stream->guest.tls);
+  stream->guest.tls = NULL;
+  dqn_close(&stream->guest.fd);
 }
 
 void dqn_stream_forget(struct dqn_stream *stream)
