@@ -16,6 +16,11 @@ describe("code 7 with the message of a finished statement", function()
     assert.is_false(conn:is_open())
   end)
 
+  it("is one, too, if the connection has not run a statement yet", function()
+    local _, err = failing "not an error":execute "INSERT INTO t VALUES (1)"
+    assert.equal("not_leader", err.kind)
+  end)
+
   it("is a lack of memory with any other message", function()
     local conn = failing "out of memory"
     local _, err = conn:execute "INSERT INTO t VALUES (1)"

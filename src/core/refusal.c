@@ -110,6 +110,10 @@ static const struct {
      "PRAGMA read_uncommitted cannot be used: connections share no cache"},
     {"pragma_locking_mode", 0,
      "PRAGMA locking_mode cannot be used: use BEGIN EXCLUSIVE instead"},
+    /* libdqlite's own. It aborts a node of 1.18.6. */
+    {"pragma_delete_database", 0,
+     "PRAGMA delete_database cannot be used: it can take a server down; use "
+     "`luadqlite drop` instead"},
     /* After this the next write aborts the node (1.11.1 and 1.18.6). */
     {"pragma_count_changes", 1,
      "PRAGMA count_changes cannot be set: writes would yield rows, which "

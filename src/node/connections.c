@@ -4,24 +4,29 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/socket.h>
+#include <unistd.h>
 #include <uv.h>
 
 #include "core/le.h"
 #include "core/message.h"
 #include "core/value.h"
+#include "node/answers.h"
+#include "node/core.h"
 #include "node/guard.h"
 #include "node/heir.h"
 #include "node/limits.h"
 #include "node/links.h"
 #include "node/loop.h"
-#include "node/peers.h"
 #include "node/requests.h"
 #include "node/sockets.h"
 #include "node/storage/disk.h"
 #include "node/streams.h"
 
 #define MALFORMED 1005 /* DQLITE_PARSE */
+#define HOLD_MS 5 /* between checks of whether a held query can run */
+#define LARGE_BUFFER (1 << 18) /* bytes */
 
 struct connection {
   struct dqn_stream stream; /* comes first */
@@ -35,10 +40,11 @@ struct connection {
   uv_close_cb close;
   struct dqn_sender *sender; /* the other end is a node */
   int is_unfinished; /* more rows follow the last answer */
-  uv_timer_t *timer; /* runs out when the client is idle for too long */
+  uv_buf_t answer; /* the last one, in libdqlite's buffer */
+  uv_timer_t *timer; /* for an idle transaction or a held query, or NULL */
   int is_idle; /* the node waits for the client to send or to read something */
   int is_ours; /* the node handles a request of ours: the client gets no answer */
-  uint8_t failure[DQC_HEADER + DQC_WORD + 256]; /* an answer of our own */
+  dqn_failure failure;
 };
 
 __thread struct dqn_client *dqn_current;
@@ -87,79 +93,17 @@ static int accept_stream(uv_stream_t *listener, uv_stream_t *handle)
   return 0;
 }
 
-/* ---- answers that are corrected ---- */
-
-static uv_buf_t make_failure(struct connection *connection, int code,
-                             const char *message)
+/* Returns 0 if there is no memory. */
+static int start_timer(struct connection *connection, uv_timer_cb callback,
+                       int64_t ms)
 {
-  uint8_t *bytes = connection->failure;
-  size_t length = DQC_WORD + dqc_pad8(strlen(message) + 1);
-  memset(bytes, 0, sizeof connection->failure);
-  dqc_store32(bytes, (uint32_t)(length / DQC_WORD));
-  dqc_store64(bytes + DQC_HEADER, (uint64_t)code);
-  strcpy((char *)bytes + DQC_HEADER + DQC_WORD, message);
-  return uv_buf_init((char *)bytes, (unsigned)(DQC_HEADER + length));
-}
-
-static struct dqc_frame frame_of(uv_buf_t answer)
-{
-  const uint8_t *bytes = (const uint8_t *)answer.base;
-  return (struct dqc_frame){
-      .type = bytes[4], .body = {bytes + DQC_HEADER, answer.len - DQC_HEADER}};
-}
-
-/* After an error among rows, libdqlite leaves what it had already built of them
- * in front of the code and the message. Returns the failure alone. */
-static uv_buf_t trim_failure(uv_buf_t answer)
-{
-  struct dqc_frame frame = frame_of(answer);
-  struct dqc_message message;
-  if (dqc_message_decode(&frame, DQC_TO_CLIENT, &message)) return answer;
-  const uint8_t *text = message.fields[1].bytes.ptr;
-  char *start =
-      answer.base + (text - (uint8_t *)answer.base) - DQC_WORD - DQC_HEADER;
-  size_t length = answer.len - (size_t)(start - answer.base);
-  memset(start, 0, DQC_HEADER);
-  dqc_store32(start, (uint32_t)((length - DQC_HEADER) / DQC_WORD));
-  return uv_buf_init(start, (unsigned)length);
-}
-
-/* The answer to LEADER, while there is none */
-static uv_buf_t name_nobody(uv_buf_t answer)
-{
-  answer.len = DQC_HEADER + 2 * DQC_WORD;
-  dqc_store32(answer.base, 2);
-  memset(answer.base + DQC_HEADER, 0, 2 * DQC_WORD);
-  return answer;
-}
-
-/* Some ids in a CLIENT request are questions to this node (peers.h). */
-static void answer_question(const struct dqn_limits *limits, uint64_t id,
-                            char *answer)
-{
-  if (id == DQN_WHO && limits->peers)
-    dqc_store64(answer, dqn_who(limits->peers));
-  if (id == DQN_ASK_DISK && limits->disk)
-    dqc_store64(answer, dqn_disk_status(limits->disk).state);
-}
-
-/* Replaces an answer of libdqlite if this node knows better. */
-static uv_buf_t correct(struct connection *connection, uv_buf_t answer)
-{
-  struct dqn_client *client = connection->client;
-  int code = client->error;
-  client->error = 0;
-  if (code) return make_failure(connection, code, client->message);
-  if (answer.base[4] == DQC_RESPONSE_SERVER &&
-      dqn_misses(dqc_load64(answer.base + DQC_HEADER)))
-    return name_nobody(answer);
-  if (answer.base[4] == DQC_RESPONSE_WELCOME)
-    answer_question(client->limits, dqc_load64(connection->request.body.ptr),
-                    answer.base + DQC_HEADER);
-  if (answer.base[4] != DQC_RESPONSE_FAILURE) return answer;
-  return client->refusal
-             ? make_failure(connection, client->code, client->refusal)
-             : trim_failure(answer);
+  if (!connection->timer) {
+    connection->timer = malloc(sizeof *connection->timer);
+    if (!connection->timer) return 0;
+    uv_timer_init(connection->stream.handle->loop, connection->timer);
+    connection->timer->data = connection;
+  }
+  return uv_timer_start(connection->timer, callback, (uint64_t)ms, 0) == 0;
 }
 
 /* ---- idle transactions ---- */
@@ -197,20 +141,22 @@ static void await_client(struct connection *connection)
 {
   struct dqn_client *client = connection->client;
   connection->is_idle = 1;
-  if (!client->db || !client->limits->idle ||
-      sqlite3_get_autocommit(client->db))
-    return;
-  if (!connection->timer) {
-    connection->timer = malloc(sizeof *connection->timer);
-    if (!connection->timer) return;
-    uv_timer_init(connection->stream.handle->loop, connection->timer);
-    connection->timer->data = connection;
-  }
-  uv_timer_start(connection->timer, on_idle, (uint64_t)client->limits->idle,
-                 0);
+  if (client->db && client->limits->idle &&
+      !sqlite3_get_autocommit(client->db))
+    start_timer(connection, on_idle, client->limits->idle);
 }
 
 /* ---- requests ---- */
+
+/* Before 1.18.2, libdqlite reports SQLite's last error message even for a request
+ * that never reached SQLite. */
+static void clear_last_error(sqlite3 *db)
+{
+  int code =
+      db && dqn_age < DQN_SINCE_1_18_2 ? sqlite3_errcode(db) : SQLITE_OK;
+  if (code != SQLITE_OK && code < SQLITE_ROW)
+    sqlite3_exec(db, "", NULL, NULL, NULL);
+}
 
 /* Returns why the connection has to end, or NULL. */
 static const char *take_header(struct connection *connection, uint8_t *header)
@@ -238,6 +184,7 @@ static const char *take_header(struct connection *connection, uint8_t *header)
   client->is_satisfied = 0;
   dqn_set_flag(&client->must_stop, 0);
   client->began = 0;
+  clear_last_error(client->db);
   return NULL;
 }
 
@@ -295,8 +242,11 @@ static void on_read(uv_stream_t *handle, ssize_t n, const uv_buf_t *buf)
     if (connection->is_idle) await_client(connection); /* for the rest */
   }
   if (refusal) {
-    uv_buf_t failure = make_failure(connection, MALFORMED, refusal);
-    dqn_stream_say(&connection->stream, failure);
+    int code = connection->client->refusal == refusal
+                   ? connection->client->code
+                   : MALFORMED;
+    dqn_stream_say(&connection->stream,
+                   dqn_make_failure(connection->failure, code, refusal));
     n = UV_EPROTO;
   }
   dqn_current = connection->client;
@@ -334,9 +284,23 @@ static int check_reader(struct connection *connection, int status)
   return dqn_age == DQN_SINCE_1_18_2 ? 0 : status;
 }
 
+/* libdqlite never shrinks the buffers of a connection. This returns the pages of
+ * one whose contents are no longer needed to the kernel. */
+static void discard(const void *bytes, size_t size)
+{
+  if (size < LARGE_BUFFER) return;
+  size_t page = (size_t)sysconf(_SC_PAGESIZE);
+  size_t offset = page - (uintptr_t)bytes % page;
+  madvise((char *)bytes + offset, (size - offset) / page * page,
+          MADV_DONTNEED);
+}
+
 static void on_written(uv_write_t *request, int status)
 {
   struct connection *connection = find(request->handle);
+  if (status == 0) discard(connection->answer.base, connection->answer.len);
+  if (status == 0 && !connection->is_unfinished)
+    discard(connection->request.body.ptr, connection->request.body.len);
   connection->is_idle = 0;
   if (connection->is_unfinished)
     status = check_reader(connection, status);
@@ -362,7 +326,7 @@ static uv_buf_t drop_answer(struct connection *connection)
 /* The last word of an answer with rows says whether more follow. */
 static void note_answer(struct connection *connection, uv_buf_t answer)
 {
-  struct dqc_frame frame = frame_of(answer);
+  struct dqc_frame frame = dqn_frame_of(answer);
   if (dqn_note_answer(&frame, &connection->prepared)) /* there is no memory */
     shutdown(connection->stream.fd, SHUT_RDWR);
   if (connection->request.type >= DQC_REQUEST_ASSIGN)
@@ -381,10 +345,12 @@ static int write_answer(uv_write_t *request, uv_stream_t *handle,
   struct connection *connection = find(handle);
   if (!connection) return dqn_write_link(request, handle, bufs, n, written);
   connection->written = written;
+  connection->answer = *bufs;
   if (connection->is_ours)
     return dqn_stream_write(&connection->stream, request,
                             drop_answer(connection), on_written);
-  uv_buf_t answer = correct(connection, *bufs);
+  uv_buf_t answer = dqn_correct_answer(
+      connection->client, &connection->request, *bufs, connection->failure);
   note_answer(connection, answer);
   dqc_store16(answer.base + DQC_EXTRA,
               (uint16_t)(DQC_GUARDED | DQC_GUARD_VERSION << 4 | dqn_age));

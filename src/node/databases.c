@@ -5,14 +5,18 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
 
 #include "core/message.h"
 #include "node/functions.h"
 #include "node/guard.h"
 #include "node/limits.h"
+#include "node/sockets.h"
 #include "node/statements.h"
+#include "node/streams.h"
 
 #define CHECKPOINT (1000 * (4096 + 24)) /* bytes of a log with 1000 pages */
+#define STATUS_DATABASE ".luadqlite" /* `luadqlite status` writes to it */
 
 /* ---- clients ---- */
 
@@ -92,6 +96,24 @@ static int open_v2(const char *name, sqlite3 **db, int flags, const char *vfs)
   sqlite3_commit_hook(*db, on_commit, client);
   sqlite3_set_authorizer(*db, dqn_authorize, client);
   return SQLITE_OK;
+}
+
+/* Since 1.18.2, every database keeps a descriptor, even if nobody ever writes to
+ * it. Half of the descriptors are reserved for connections and the log. */
+const char *dqn_database_refusal(struct dqn_client *client, const char *name)
+{
+  sqlite3_vfs *vfs = client->limits->vfs;
+  struct rlimit files;
+  int exists = 1;
+  if (vfs && dqn_age == DQN_SINCE_1_18_2 && strcmp(name, STATUS_DATABASE) != 0)
+    vfs->xAccess(vfs, name, SQLITE_ACCESS_EXISTS, &exists);
+  if (exists || getrlimit(RLIMIT_NOFILE, &files) != 0) return NULL;
+  int fd = dqn_next_descriptor(client->stream->fd);
+  if (fd >= 0 && (rlim_t)fd < files.rlim_cur / 2) return NULL;
+  dqn_refuse(client, SQLITE_FULL,
+             "the node has too few file descriptors for another database: "
+             "raise its limit (ulimit -n, or LimitNOFILE in systemd)");
+  return client->refusal;
 }
 
 /* Separates a client from its database, before that is closed. */

@@ -85,6 +85,8 @@ static int replace(const void *library)
   const void *raft = dqn_find_import(library, "raft_init");
   int error = replace_all(library, of_dqlite);
   if (!error && !dqn_takes_wide) error = dqn_let_catch_up(library);
+  if (!error && dqn_age == DQN_SINCE_1_18_2)
+    error = dqn_replace_imports(library, dqn_wal_index_imports);
   if (!error && raft) error = dqn_fix_raft_0_15(library);
   if (!error && raft) error = dqn_replace_imports(raft, dqn_raft_pool_imports);
   if (!error && raft) error = replace_all(raft, of_both);

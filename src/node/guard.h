@@ -8,6 +8,7 @@
 #include <sqlite3.h>
 #include <stdint.h>
 
+#include "core/message.h"
 #include "node/imports.h"
 
 #pragma GCC visibility push(hidden)
@@ -49,6 +50,7 @@ extern const struct dqn_import dqn_raft_pool_imports[];
 extern const struct dqn_import dqn_file_imports[];
 extern const struct dqn_import dqn_log_write_imports[];
 extern const struct dqn_import dqn_compression_imports[];
+extern const struct dqn_import dqn_wal_index_imports[];
 
 /* Replace the functions of catch_up.c and compat/raft_0_15.c. Return like
  * dqn_replace_imports. */
@@ -84,6 +86,7 @@ struct dqn_client {
   int must_stop; /* its statement; a flag for several threads */
   int64_t began; /* ms: when SQLite began to work for the next answer, or 0 */
   int64_t looked; /* ms: when limits.c has looked at the socket */
+  int has_padding; /* the next answer has a blob that needs padding */
   int has_freed; /* large tables, in its transaction */
   int has_committed; /* the last statement, although it may have failed */
   const char *lost; /* why its transaction is gone, until it ends that */
@@ -94,6 +97,17 @@ struct dqn_client {
 
 /* The client whose request this thread handles now, or NULL */
 extern __thread struct dqn_client *dqn_current;
+
+#define DQN_NOT_LEADER                                                        \
+  10250 /* SQLITE_IOERR_NOT_LEADER; pools retry elsewhere */
+
+static inline int dqn_is_query(int request)
+{
+  return request == DQC_REQUEST_QUERY || request == DQC_REQUEST_QUERY_SQL;
+}
+
+/* Returns why a client cannot open a database, which is also its refusal, or NULL. */
+const char *dqn_database_refusal(struct dqn_client *client, const char *name);
 
 /* Ends the statement that runs on a database. */
 void dqn_stop_client(const sqlite3 *db);

@@ -125,11 +125,6 @@ void dqn_learn_rivals(struct dqn_limits *limits,
 
 /* ---- the client ---- */
 
-static int is_query(uint8_t request)
-{
-  return request == DQC_REQUEST_QUERY || request == DQC_REQUEST_QUERY_SQL;
-}
-
 /* An INTERRUPT is for the result that the node sends now, unless another query
  * comes before it. */
 enum dqn_wish dqn_look(const struct dqn_client *client)
@@ -140,7 +135,7 @@ enum dqn_wish dqn_look(const struct dqn_client *client)
   if (poll(&socket, 1, 0) > 0 || !dqn_stream_look(stream)) return DQN_LEFT;
   const uint8_t *next = (const uint8_t *)stream->ahead;
   size_t at = 0;
-  while (at + DQC_HEADER <= stream->n_ahead && !is_query(next[at + 4])) {
+  while (at + DQC_HEADER <= stream->n_ahead && !dqn_is_query(next[at + 4])) {
     if (next[at + 4] == DQC_REQUEST_INTERRUPT) return DQN_INTERRUPTS;
     at += DQC_HEADER + dqc_load32(next + at) * DQC_WORD;
   }
@@ -227,7 +222,7 @@ int dqn_refuse_if_disk_failed(struct dqn_client *client)
     error = ENOSPC;
   if (!error) return 0;
   if (!is_sole_voter && !dqn_is_set(&disk->has_no_successor))
-    dqn_refuse(client, NOT_LEADER,
+    dqn_refuse(client, DQN_NOT_LEADER,
                "the node cannot write to its disk, and is handing over the "
                "leadership");
   else if (dqn_is_no_space(error))

@@ -26,6 +26,7 @@ struct dqn_limits {
   int is_stopping; /* likewise: the node ends all statements */
   const struct dqn_peers *peers; /* of the node, or NULL */
   struct dqn_disk *disk; /* likewise */
+  sqlite3_vfs *vfs; /* likewise */
   const void *node; /* these two are for limits.c */
   struct dqn_limits *next;
 };

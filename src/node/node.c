@@ -183,6 +183,7 @@ static int create(struct node *node, uint64_t id, const char *address,
     forget_vfs(first, second);
   else
     dqn_limits_add(&node->limits, node->node);
+  if (!code && first) node->limits.vfs = first->pNext;
   pthread_mutex_unlock(&creating);
   return code;
 }

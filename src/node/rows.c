@@ -27,6 +27,7 @@ static __thread struct {
   int runs; /* tells it from another statement at the same address */
   int result; /* of that step */
   int type; /* of the value that was asked for last */
+  int has_padding; /* the client knows that this part of the answer has some */
   int64_t size; /* of the row up to that value */
   unsigned char kinds[MAX_COLUMNS];
 } rows;
@@ -79,8 +80,17 @@ static int column_count(sqlite3_stmt *stmt)
       return -1;
     }
   }
+  rows.has_padding = 0;
   memset(rows.kinds, UNKNOWN, n < MAX_COLUMNS ? (size_t)n : MAX_COLUMNS);
   return n;
+}
+
+/* The padding after a blob has to be cleared (answers.c). */
+static void note_padding(sqlite3_stmt *stmt)
+{
+  if (rows.has_padding) return;
+  struct dqn_client *client = dqn_client_of(sqlite3_db_handle(stmt));
+  if (client) client->has_padding = rows.has_padding = 1;
 }
 
 /* libdqlite sends a text up to its first NUL. As a blob, it arrives whole. */
@@ -93,6 +103,7 @@ static int column_type(sqlite3_stmt *stmt, int i)
     const void *text = type == SQLITE_TEXT ? sqlite3_value_text(value) : NULL;
     size_t size = (size_t)sqlite3_value_bytes(value);
     if (text && memchr(text, 0, size)) type = SQLITE_BLOB;
+    if (type == SQLITE_BLOB && size % DQC_WORD != 0) note_padding(stmt);
     rows.size += (int64_t)size;
     if (rows.size >= MAX_ROW) {
       dqn_refuse(dqn_client_of(sqlite3_db_handle(stmt)), SQLITE_TOOBIG,

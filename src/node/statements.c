@@ -85,12 +85,6 @@ int dqn_authorize(void *client, int action, const char *a, const char *b,
   return SQLITE_DENY;
 }
 
-static int is_query(const struct dqn_client *client)
-{
-  return client->request == DQC_REQUEST_QUERY ||
-         client->request == DQC_REQUEST_QUERY_SQL;
-}
-
 static int exec(sqlite3 *db, const char *sql,
                 int (*callback)(void *, int, char **, char **), void *data,
                 char **error)
@@ -213,7 +207,7 @@ static int has_returning(sqlite3_stmt *stmt)
 /* Before 1.18.2, what a query writes is replicated only by a later COMMIT. */
 static int is_lost(sqlite3_stmt *stmt, const struct dqn_client *client)
 {
-  return dqn_age < DQN_SINCE_1_18_2 && is_query(client) &&
+  return dqn_age < DQN_SINCE_1_18_2 && dqn_is_query(client->request) &&
          sqlite3_get_autocommit(sqlite3_db_handle(stmt)) &&
          has_returning(stmt);
 }
@@ -245,7 +239,8 @@ static int run(sqlite3_stmt *stmt, struct dqn_client *client)
 {
   client->writer = stmt;
   int rc = sqlite3_stmt_busy(stmt) ? sqlite3_step(stmt) : begin(stmt, client);
-  while (rc == SQLITE_ROW && (!is_query(client) || client->is_satisfied))
+  while (rc == SQLITE_ROW &&
+         (!dqn_is_query(client->request) || client->is_satisfied))
     rc = sqlite3_step(stmt);
   /* A transaction of many statements is rolled back as soon as it is too large,
    * since it fills the memory. */

@@ -121,7 +121,9 @@ local function meaning(code, text, about)
   if code == 1 and text:find "^too many attached databases" then return NO_VACUUM end
   if code == 100 and text:find "^rows yielded when none expected" then return LOSES_ROWS end
   if code == 1 and text == "leadership transfer failed" then return NOT_TRANSFERRED end
-  if code == 7 and text == "no more rows available" then return REFUSED_BY_RAFT end
+  if code == 7 and (text == "no more rows available" or text == "not an error") then
+    return REFUSED_BY_RAFT
+  end
   if code == 12 and text:lower():find("no database opened", 1, true) then
     return SESSION_GONE
   end

@@ -19,6 +19,7 @@ local STATEMENTS = {
   "PRAGMA wal_autocheckpoint = 1", "PRAGMA wal_checkpoint(TRUNCATE)", "PRAGMA busy_timeout = 1000",
   "PRAGMA read_uncommitted = 1", "PRAGMA locking_mode = EXCLUSIVE", "PRAGMA count_changes = 1",
   "PRAGMA optimize(0x10002)", "PRAGMA incremental_vacuum", "PRAGMA hard_heap_limit = 10000",
+  "BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT",
   "PRAGMA soft_heap_limit = 10000", "PRAGMA temp_store_directory = '/nonexistent'",
   "PRAGMA temp_store = FILE", "PRAGMA cache_spill = ON", "PRAGMA threads = 8",
   "PRAGMA schema_version = 99", "PRAGMA encoding = 'UTF-16'", "PRAGMA auto_vacuum = FULL",

@@ -1,0 +1,61 @@
+-- What clients can do to the memory and the descriptors of a node, and learn from them.
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local plain = require "spec.faults.harmful.plain"
+local scratch = require "spec.support.scratch"
+local subprocess = require "spec.support.subprocess"
+local wire = require "dqlite.wire"
+
+local function resident_mb(server)
+  return scratch.read(("/proc/%d/status"):format(server.pid)):match "VmRSS:%s*(%d+)" / 1024
+end
+
+describe("a guarded node", function()
+  local server
+
+  plain.around(function(started) server = started end)
+
+  it("survives 40 MB of writes while a reader keeps its transaction open", function()
+    local writer, reader = server:connect(), server:connect()
+    assert(writer:execute "CREATE TABLE files (content)")
+    assert(reader:execute "BEGIN")
+    assert.equal(0, reader:fetchval "SELECT count(*) FROM files")
+    for _ = 1, 20 do assert(writer:execute "INSERT INTO files VALUES (randomblob(2e6))") end
+    assert.equal(20, server:connect():fetchval "SELECT count(*) FROM files")
+    assert.equal(0, reader:fetchval "SELECT count(*) FROM files")
+  end)
+
+  it("pads blobs with zeros, not with an earlier answer", function()
+    local bytes = wire.encode("OPEN", { database = "test" })
+    for size = 1, 7 do
+      local blobs = ("SELECT %s 1"):format(("zeroblob(%d) a, "):format(size):rep(50))
+      bytes = bytes .. wire.encode("QUERY_SQL", { sql = "SELECT printf('%.3000c', 'S') AS b" })
+        .. wire.encode("QUERY_SQL", { sql = blobs })
+    end
+    local _, _, received = plain.talk(server, bytes, 15)
+    assert.equal(7 * 3000, select(2, received:gsub("S", "")))
+  end)
+
+  it("releases the buffers of large requests and answers", function()
+    local connections, large = {}, ("x"):rep(2e7)
+    for i = 1, 10 do
+      connections[i] = server:connect()
+      assert.equal(#large, #connections[i]:fetchval("SELECT ?", large))
+    end
+    eventually("the node is small again", function() return resident_mb(server) < 150 end)
+    assert.is_true(connections[1]:fetchval("SELECT ?", large) == large)
+  end)
+
+  it("keeps descriptors for its databases, however many names are opened", function()
+    server:assert_lives "shop"
+    assert.equal("", subprocess.output_of("prlimit --nofile=256:256 --pid " .. server.pid))
+    for i = 1, 300 do
+      local conn, err = dqlite.connect(server.address, { database = i .. "-tenant", timeout = 30 })
+      if conn then conn:close() else assert.matches("too few file descriptors", err.message) end
+    end
+    local connections = {}
+    for i = 1, 50 do connections[i] = server:connect { database = "shop" } end
+    server:assert_lives "shop"
+    for _, conn in ipairs(connections) do conn:close() end
+  end)
+end)
