@@ -32,6 +32,7 @@ local node_core = native.load "dqlite.node_core"
 
 local address = require "dqlite.node.address"
 local errors = require "dqlite.error"
+local files = require "dqlite.node.files"
 local fork = require "dqlite.util.fork"
 local integrity = require "dqlite.node.integrity"
 local library = require "dqlite.node.library"
@@ -215,6 +216,7 @@ end
 
 local function recover_locked(handle, checked)
   local ready, err = examine(integrity.prepare, checked.dir, checked.address)
+  if ready then ready, err = examine(files.drop_identity, checked.dir, checked.address) end
   if not ready then return nil, err end
   local done, message, code = rewrite(handle, checked)
   if done then return true end

@@ -221,7 +221,9 @@ describe("a read while leaders change", function()
     assert.is_true(trial.reads >= READS)
   end)
 
-  it("may be older otherwise", function()
+  it("may be older otherwise, on nodes that are not guarded", function()
+    three:stop()
+    three = cluster.start { cuttable = true, guarded = false }
     local pool = assert(dqlite.create_pool(three:addresses()))
     assert(pool:script "CREATE TABLE c (n INTEGER); INSERT INTO c VALUES (1)")
     local leader = three:settle()

@@ -18,6 +18,7 @@ local ONLY = {
   ["spec/live/durability_spec.lua"] = { "blocking", "the nodes run in other processes" },
   ["spec/live/http_server_spec.lua"] = { "blocking",
     "it asks a program with a loop of its own, by Debian's lua-http", lua = "LuaJIT" },
+  ["spec/live/leadership_spec.lua"] = { "blocking", "the nodes run in other processes" },
   ["spec/live/many_coroutines_spec.lua"] = { "concurrent", AT_ONCE, alone = true },
   ["spec/live/node_exit_spec.lua"] = { "blocking", "the nodes run in other processes" },
   ["spec/live/node_files_spec.lua"] = { "blocking", "the embedded node has no loop" },

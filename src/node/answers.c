@@ -59,14 +59,24 @@ static uv_buf_t name_nobody(uv_buf_t answer)
   return answer;
 }
 
+static uint64_t wall_clock_ms(void)
+{
+  struct timespec now;
+  clock_gettime(CLOCK_REALTIME, &now);
+  return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
+}
+
 /* Some ids in a CLIENT request are questions to this node (peers.h). */
 static void answer_question(const struct dqn_limits *limits, uint64_t id,
                             char *answer)
 {
   if (id == DQN_WHO && limits->peers)
     dqc_store64(answer, dqn_who(limits->peers));
+  if (id == DQN_ASK_CLUSTER && limits->peers)
+    dqc_store64(answer, dqn_identity_get(&limits->peers->identity));
   if (id == DQN_ASK_DISK && limits->disk)
     dqc_store64(answer, dqn_disk_status(limits->disk).state);
+  if (id == DQN_ASK_CLOCK) dqc_store64(answer, wall_clock_ms());
 }
 
 /* libdqlite pads a blob with whatever was in its memory, which may be another

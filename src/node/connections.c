@@ -35,7 +35,8 @@ struct connection {
   size_t missing; /* bytes of that part */
   struct dqc_frame request; /* the last one */
   struct dqn_prepared prepared;
-  uv_read_cb read; /* these three are libdqlite's */
+  uv_alloc_cb alloc; /* these four are libdqlite's */
+  uv_read_cb read;
   uv_write_cb written;
   uv_close_cb close;
   struct dqn_sender *sender; /* the other end is a node */
@@ -197,6 +198,11 @@ static const char *take_body(struct connection *connection, const char *end)
   connection->part = HEADER;
   connection->missing = DQC_HEADER;
   const char *refusal = dqn_request_refusal(request, &connection->prepared);
+  if (!refusal && request->type == DQC_REQUEST_OPEN)
+    refusal = dqn_database_refusal(connection->client,
+                                   (const char *)request->body.ptr);
+  if (request->type == DQC_REQUEST_TRANSFER)
+    dqn_lease_note_transfer(&connection->client->limits->lease, dqn_now());
   if (!refusal && request->type == DQC_REQUEST_CONNECT) {
     connection->part = RAFT;
     connection->sender = dqn_meet(
@@ -254,11 +260,37 @@ static void on_read(uv_stream_t *handle, ssize_t n, const uv_buf_t *buf)
   dqn_current = NULL;
 }
 
+static void on_hold_timer(uv_timer_t *timer);
+
+/* While the leader's lease has expired, libdqlite does not get the body of a query.
+ * If the leader steps down meanwhile, libdqlite refuses the query itself. */
+static int hold_query(struct connection *connection)
+{
+  if (connection->part != BODY || !dqn_is_query(connection->request.type) ||
+      !dqn_lease_has_expired(&connection->client->limits->lease, dqn_now()))
+    return 0;
+  connection->is_idle = 0;
+  return start_timer(connection, on_hold_timer, HOLD_MS);
+}
+
+static void on_hold_timer(uv_timer_t *timer)
+{
+  struct connection *connection = timer->data;
+  struct dqn_stream *stream = &connection->stream;
+  if (uv_is_closing((uv_handle_t *)stream->handle) || hold_query(connection))
+    return;
+  await_client(connection);
+  if (dqn_stream_read(stream, connection->alloc, on_read) == 0)
+    dqn_stream_go_on(stream);
+}
+
 static int read_start(uv_stream_t *handle, uv_alloc_cb alloc, uv_read_cb read)
 {
   struct connection *connection = find(handle);
   if (!connection) return uv_read_start(handle, alloc, read);
+  connection->alloc = alloc;
   connection->read = read;
+  if (hold_query(connection)) return 0;
   return dqn_stream_read(&connection->stream, alloc, on_read);
 }
 
@@ -331,6 +363,10 @@ static void note_answer(struct connection *connection, uv_buf_t answer)
     shutdown(connection->stream.fd, SHUT_RDWR);
   if (connection->request.type >= DQC_REQUEST_ASSIGN)
     dqn_learn_rivals(connection->client->limits, &connection->request, &frame);
+  if (connection->request.type >= DQC_REQUEST_ASSIGN ||
+      connection->request.type == DQC_REQUEST_LEADER)
+    dqn_lease_note_answer(&connection->client->limits->lease,
+                          &connection->request, &frame, dqn_now());
   connection->is_unfinished =
       frame.type == DQC_RESPONSE_ROWS &&
       dqc_load64(answer.base + answer.len - DQC_WORD) == DQC_ROWS_PART;

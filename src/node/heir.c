@@ -10,7 +10,6 @@
 
 #include "node/heir.h"
 
-#include <errno.h>
 #include <linux/sockios.h>
 #include <netdb.h>
 #include <netinet/in.h>
@@ -31,6 +30,7 @@
 #include "node/loop.h"
 #include "node/peers.h"
 #include "node/sockets.h"
+#include "node/voter_poll.h"
 
 /* Milliseconds */
 #define SILENCE 600 /* more than a heartbeat: is the machine still there? */
@@ -45,6 +45,7 @@
 /* Messages of raft */
 enum {
   APPEND_ENTRIES = 1,
+  APPEND_ENTRIES_RESULT = 2,
   REQUEST_VOTE = 3,
   INSTALL_SNAPSHOT = 5,
   TIMEOUT_NOW = 6
@@ -65,7 +66,8 @@ struct log {
 
 struct dqn_sender {
   struct dqn_stream *stream;
-  const struct dqn_limits *limits; /* of the node */
+  struct dqn_limits *limits; /* of the node */
+  int is_ignored; /* its loss starts no election: DQLITE_HEIR is 0 */
   uint64_t id;
   char address[256];
   enum { PREAMBLE, HEADER, PAYLOAD } part; /* comes next */
@@ -105,7 +107,7 @@ struct attempt {
 
 static size_t is_voter(const struct dqc_server *member)
 {
-  return member->role == 0;
+  return member->role == DQN_VOTER;
 }
 
 /* Finds the next voter, beside the node itself and the leader that has gone. */
@@ -124,32 +126,17 @@ static int next_voter(const struct attempt *attempt,
   return 0;
 }
 
-/* Do most of the voters miss the leader? Those that do name none. */
-static int is_missed(const struct attempt *attempt, const struct dqn_view *own)
-{
-  size_t voters = 2; /* the leader, and the node itself */
-  size_t missed_by = 1, i = 0;
-  struct dqn_view view;
-  char address[256];
-  while (next_voter(attempt, own, &i, address)) {
-    voters++;
-    missed_by +=
-        dqn_ask(attempt->peers->dial, attempt->peers->data, address, &view) &&
-        view.leader == 0;
-  }
-  return missed_by > voters / 2;
-}
-
-/* Its connection has ended. A process that has ended, too, refuses others, and one
- * that stops does not lead any more. With a container, its address has gone. */
-static int has_ended(const struct attempt *attempt, const struct dqn_view *own)
+/* Its connection has ended. If it refuses a new one, that may be a firewall
+ * between these two nodes alone, so the other voters are asked. */
+static int has_ended(const struct attempt *attempt,
+                     const struct dqn_poll *voters)
 {
   struct dqn_view view;
   int64_t end = dqn_now() + DOUBT;
   do {
     int fd, error = dqn_connect(attempt->address, REPLY, &fd);
     if (!error) close(fd);
-    if (error == ECONNREFUSED || (error && is_missed(attempt, own))) return 1;
+    if (error && dqn_poll_has_majority(voters)) return 1;
     if (!error && dqn_ask(attempt->peers->dial, attempt->peers->data,
                           attempt->address, &view))
       return view.leader != attempt->id;
@@ -159,12 +146,13 @@ static int has_ended(const struct attempt *attempt, const struct dqn_view *own)
 }
 
 /* Its machine has said nothing. */
-static int is_lost(const struct attempt *attempt, const struct dqn_view *own)
+static int is_lost(const struct attempt *attempt,
+                   const struct dqn_poll *voters)
 {
   int64_t end = dqn_now() + DOUBT;
-  while (!is_missed(attempt, own)) {
+  while (!dqn_poll_has_majority(voters)) {
     if (dqn_now() >= end || dqn_is_set(attempt->is_stopping)) return 0;
-    poll(NULL, 0, AGAIN / 2);
+    poll(NULL, 0, 2);
   }
   return 1;
 }
@@ -226,20 +214,29 @@ static int is_waiting(const struct attempt *attempt, struct dqn_view *own)
          (own->leader == 0 || own->leader == attempt->id);
 }
 
+static void stand_for_election(const struct attempt *attempt,
+                               struct dqn_view *own)
+{
+  poll(NULL, 0, STORING + rank_of(attempt, own) * STEP);
+  if (!is_waiting(attempt, own)) return;
+  await_earlier(attempt, own);
+  int64_t end = dqn_now() + LONGEST;
+  while (dqn_now() < end && is_waiting(attempt, own)) {
+    urge(attempt);
+    poll(NULL, 0, AGAIN);
+  }
+}
+
 static void succeed(uv_work_t *work)
 {
   struct attempt *attempt = work->data;
   struct dqn_view own;
   if (!is_waiting(attempt, &own)) return;
-  if (!(attempt->is_silent ? is_lost : has_ended)(attempt, &own)) return;
-  poll(NULL, 0, STORING + rank_of(attempt, &own) * STEP);
-  if (!is_waiting(attempt, &own)) return;
-  await_earlier(attempt, &own);
-  int64_t end = dqn_now() + LONGEST;
-  while (dqn_now() < end && is_waiting(attempt, &own)) {
-    urge(attempt);
-    poll(NULL, 0, AGAIN);
-  }
+  struct dqn_poll *voters = dqn_poll_start(attempt->peers, &own, attempt->id);
+  if (!voters) return;
+  if ((attempt->is_silent ? is_lost : has_ended)(attempt, voters))
+    stand_for_election(attempt, &own);
+  dqn_poll_end(voters);
 }
 
 static void after_attempt(uv_work_t *work, int status)
@@ -369,14 +366,11 @@ void dqn_end_heir(struct dqn_heir *heir)
 }
 
 struct dqn_sender *dqn_meet(struct dqn_stream *stream,
-                            const struct dqn_limits *limits,
-                            const uint8_t *connect)
+                            struct dqn_limits *limits, const uint8_t *connect)
 {
   const char *address = (const char *)connect + DQC_WORD;
   const char *wanted = getenv("DQLITE_HEIR");
-  if (!limits->peers || (wanted && strcmp(wanted, "0") == 0) ||
-      dqc_load64(connect) == limits->peers->id)
-    return NULL;
+  if (!limits->peers || dqc_load64(connect) == limits->peers->id) return NULL;
   struct dqn_sender *sender = calloc(1, sizeof *sender);
   if (!dqn_loop->heir) dqn_loop->heir = new_heir(stream->handle->loop);
   if (!sender || !dqn_loop->heir ||
@@ -386,6 +380,7 @@ struct dqn_sender *dqn_meet(struct dqn_stream *stream,
   }
   sender->stream = stream;
   sender->limits = limits;
+  sender->is_ignored = wanted && strcmp(wanted, "0") == 0;
   sender->id = dqc_load64(connect);
   strcpy(sender->address, address);
   return sender;
@@ -414,7 +409,7 @@ static uint64_t take_entries(struct dqn_sender *leader, const uint8_t *header,
 static void follow(const struct dqn_sender *leader)
 {
   struct dqn_heir *heir = dqn_loop->heir;
-  if (leader->log.term < heir->log.term) return;
+  if (leader->is_ignored || leader->log.term < heir->log.term) return;
   end_attempt(heir);
   int is_due = heir->greeting && dqn_now() >= heir->greeting;
   if (is_due) heir->greeting = 0;
@@ -443,6 +438,16 @@ static void take_candidate(const uint8_t *header)
     __atomic_store_n(&heir->term, term, __ATOMIC_RELAXED);
 }
 
+/* The header has the leader's term, the index and the term of the last entry, the
+ * index and the size of the configuration, the configuration, and the size of the
+ * snapshot. Before 1.18.7, an uninitialized word follows. */
+static uint64_t snapshot_size(const uint8_t *header, size_t size)
+{
+  uint64_t configuration = dqc_load64(header + 4 * DQC_WORD);
+  if (configuration > size - 6 * DQC_WORD) return 0;
+  return dqc_load64(header + 5 * DQC_WORD + configuration);
+}
+
 /* Returns the size of the payload that follows a header. */
 static uint64_t take_header(struct dqn_sender *sender, const uint8_t *header,
                             size_t size)
@@ -451,9 +456,9 @@ static uint64_t take_header(struct dqn_sender *sender, const uint8_t *header,
     take_candidate(header);
   if (sender->type == APPEND_ENTRIES && size >= 5 * DQC_WORD)
     return take_entries(sender, header, size);
-  return sender->type == INSTALL_SNAPSHOT && size >= DQC_WORD
-             ? dqc_load64(header + size - DQC_WORD)
-             : 0;
+  if (sender->type == INSTALL_SNAPSHOT && size >= 6 * DQC_WORD)
+    return snapshot_size(header, size);
+  return 0;
 }
 
 void dqn_hear(struct dqn_sender *sender, const uv_buf_t *buf, size_t n)
@@ -471,6 +476,8 @@ void dqn_hear(struct dqn_sender *sender, const uv_buf_t *buf, size_t n)
   } else {
     sender->part = PREAMBLE;
     if (sender->type == APPEND_ENTRIES) follow(sender);
+    if (sender->type == APPEND_ENTRIES_RESULT)
+      dqn_lease_renew(&sender->limits->lease, sender->id, dqn_now());
   }
 }
 

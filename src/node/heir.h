@@ -19,10 +19,9 @@ struct dqn_limits;
 struct dqn_sender;
 
 /* Begins with a request CONNECT, of which this is the body. Returns NULL without
- * memory, or if the node is not to stand for election by itself. */
+ * memory. */
 struct dqn_sender *dqn_meet(struct dqn_stream *stream,
-                            const struct dqn_limits *limits,
-                            const uint8_t *connect);
+                            struct dqn_limits *limits, const uint8_t *connect);
 
 /* Looks at n bytes of messages, which are in the buffer. libdqlite reads exactly one
  * part of a message at a time into one piece of memory, and the buffer is what is

@@ -19,8 +19,6 @@
 
 #define STEPS 10000 /* of SQLite's machine, some 0.1 ms */
 #define LONGEST_LEGACY 60000 /* ms for a write whose client has left */
-#define VOTER 0 /* a role */
-#define NOT_LEADER 10250 /* SQLITE_IOERR_NOT_LEADER; pools retry elsewhere */
 #define SLOW 200 /* ms, after which a SELECT gets less of the processor */
 #define LOOK 10 /* ms between two looks at the socket of a client */
 
@@ -46,6 +44,7 @@ struct dqn_limits dqn_limits_default(int version)
 {
   return (struct dqn_limits){
       .transaction = -1,
+      .lease.duration = SILENCE / 2,
       .read = version < FIRST_WITH_THREADS ? before(SILENCE) : 0};
 }
 
@@ -53,6 +52,7 @@ int dqn_limits_set(struct dqn_limits *limits, const char *name, int64_t value)
 {
   if (strcmp(name, "latency") == 0) {
     if (limits->read) limits->read = before(SILENCES * value);
+    limits->lease.duration = SILENCES * value / 2;
     return 0;
   }
   if (strcmp(name, "statement_timeout") == 0) {
@@ -105,7 +105,7 @@ static size_t count_voters(struct dqc_bytes servers)
   size_t n, voters = 0;
   if (dqc_take_count(&servers, 2 * DQC_WORD, &n)) return 0;
   while (n-- > 0 && !dqc_take_server(&servers, 1, &server))
-    voters += server.role == VOTER;
+    voters += server.role == DQN_VOTER;
   return voters;
 }
 
@@ -119,7 +119,8 @@ void dqn_learn_rivals(struct dqn_limits *limits,
   if (request->type == DQC_REQUEST_CLUSTER && is_list) /* with roles */
     dqn_set_flag(&limits->has_rivals, count_voters(answer->body) > 1);
   if (request->type == DQC_REQUEST_ASSIGN && is_done &&
-      (request->body.len == DQC_WORD || dqc_load64(body + DQC_WORD) == VOTER))
+      (request->body.len == DQC_WORD ||
+       dqc_load64(body + DQC_WORD) == DQN_VOTER))
     dqn_set_flag(&limits->has_rivals, 1);
 }
 

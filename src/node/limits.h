@@ -8,11 +8,11 @@
 
 #include "core/frame.h"
 #include "node/guard.h"
+#include "node/lease.h"
 
 #pragma GCC visibility push(hidden)
 
 struct dqn_disk;
-struct dqn_peers;
 
 struct dqn_limits {
   int64_t statement; /* ms that a statement may work; 0: any */
@@ -24,9 +24,10 @@ struct dqn_limits {
   int64_t idle; /* ms that a client may do nothing in a transaction; 0: any */
   int has_rivals; /* a flag: there are other voters */
   int is_stopping; /* likewise: the node ends all statements */
-  const struct dqn_peers *peers; /* of the node, or NULL */
+  struct dqn_peers *peers; /* of the node, or NULL */
   struct dqn_disk *disk; /* likewise */
   sqlite3_vfs *vfs; /* likewise */
+  struct dqn_lease lease;
   const void *node; /* these two are for limits.c */
   struct dqn_limits *next;
 };

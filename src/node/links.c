@@ -71,7 +71,7 @@ struct message {
 struct dqn_renewal {
   struct dqn_renewal *next;
   uv_work_t work;
-  const struct dqn_peers *peers;
+  struct dqn_peers *peers;
   uv_stream_t *handle; /* NULL: libdqlite has closed it */
   int fd, new_fd;
   struct message *first, **end;
@@ -116,8 +116,7 @@ static void release(struct dqn_renewal *renewal, int status)
 static void dial(uv_work_t *work)
 {
   struct dqn_renewal *renewal = work->data;
-  struct dqn_peers peers = *renewal->peers;
-  if (dqn_peers_connect(&peers, renewal->address, &renewal->new_fd))
+  if (dqn_peers_connect(renewal->peers, renewal->address, &renewal->new_fd))
     renewal->new_fd = -1;
   else if (!dqn_introduce(renewal->new_fd, renewal->peers->id,
                           renewal->peers->address))

@@ -22,8 +22,7 @@ struct dqn_loop {
   struct dqn_renewal *renewals; /* for links.c */
   int64_t elected; /* for catch_up.c: when the node began to lead, or 0 */
   uint64_t inherited; /* likewise: the last index of its log then */
-  const struct dqn_peers
-      *peers; /* of the node, once it has accepted somebody */
+  struct dqn_peers *peers; /* of the node, once it has accepted somebody */
 };
 
 /* The loop that this thread runs, or NULL */

@@ -228,7 +228,8 @@ static int node_create(lua_State *L)
   dqn_disk_init(&node->disk, node->lock);
   code = create(node, id, address, dir);
   if (code) return failed(L, dir, node->node, code);
-  node->peers.id = id;
+  node->peers.id = node->limits.lease.id = id;
+  dqn_identity_load(&node->peers.identity, dir, dqn_is_first(id));
   snprintf(node->peers.address, sizeof node->peers.address, "%s", address);
   node->state = CREATED;
   return done(L);
@@ -322,7 +323,8 @@ static int node_run(lua_State *L)
   if (code && node->listener >= 0) shutdown(node->listener, SHUT_RDWR);
   if (code) return failed(L, "cannot start", node->node, code);
   node->state = RUNNING;
-  int error = dqn_watchdog_start(&node->watchdog, &node->disk, &node->peers);
+  int error = dqn_watchdog_start(&node->watchdog, &node->disk, &node->peers,
+                                 &node->limits.lease);
   return error ? dqn_failed_os(L, "cannot start a thread", error) : done(L);
 }
 

@@ -89,15 +89,17 @@ static int send_requests(dqn_dial *dial, void *data, const char *address,
 int dqn_ask(dqn_dial *dial, void *data, const char *address,
             struct dqn_view *view)
 {
-  uint8_t questions[9 * DQC_WORD] = {1}; /* the version of the protocol */
+  uint8_t questions[11 * DQC_WORD] = {1}; /* the version of the protocol */
   put_question(questions + DQC_WORD, DQC_REQUEST_CLIENT, DQN_WHO);
   put_question(questions + 3 * DQC_WORD, DQC_REQUEST_CLIENT, DQN_ASK_DISK);
-  put_question(questions + 5 * DQC_WORD, DQC_REQUEST_LEADER, 0);
-  put_question(questions + 7 * DQC_WORD, DQC_REQUEST_CLUSTER, FORMAT);
+  put_question(questions + 5 * DQC_WORD, DQC_REQUEST_CLIENT, DQN_ASK_CLUSTER);
+  put_question(questions + 7 * DQC_WORD, DQC_REQUEST_LEADER, 0);
+  put_question(questions + 9 * DQC_WORD, DQC_REQUEST_CLUSTER, FORMAT);
   int fd = send_requests(dial, data, address, questions, sizeof questions);
   int answers =
       fd >= 0 && read_word(fd, DQC_RESPONSE_WELCOME, view->body, &view->who) &&
       read_word(fd, DQC_RESPONSE_WELCOME, view->body, &view->disk) &&
+      read_word(fd, DQC_RESPONSE_WELCOME, view->body, &view->cluster) &&
       read_word(fd, DQC_RESPONSE_SERVER, view->body, &view->leader) &&
       read_members(view, read_answer(fd, DQC_RESPONSE_SERVERS, view->body));
   dqn_close(&fd);
@@ -164,9 +166,9 @@ static int is_mistaken(const char *address, const struct dqn_view *other,
 
 /* The first node of each cluster has one of these ids: of dqlite.node, or of
  * go-dqlite and dqlite.app. */
-static int is_first(const struct dqc_server *member)
+int dqn_is_first(uint64_t id)
 {
-  return member->id == 1 || member->id == UINT64_C(3297041220608546238);
+  return id == 1 || id == UINT64_C(3297041220608546238);
 }
 
 static int is_same(const struct dqc_server *member, uint64_t id,
@@ -192,28 +194,69 @@ static int is_known(const struct dqc_server *member,
   return i < view->n;
 }
 
-/* Does the other node belong to the cluster of this one, or to none yet? While a
- * machine joins, it may know nobody but the first member. */
-static int belongs(const struct dqn_peers *peers, const struct dqn_view *other,
-                   const struct dqn_view *own)
+/* Does the other node list a member that only this cluster can have? */
+static int shares_member(const struct dqn_peers *peers,
+                         const struct dqn_view *other,
+                         const struct dqn_view *own)
 {
-  int knows_others = 0;
   for (size_t i = 0; i < other->n; i++) {
     const struct dqc_server *member = &other->members[i];
-    if (is_first(member)) continue;
-    if (is_self(member, peers) || is_known(member, own)) return 1;
-    knows_others = 1;
+    if (!dqn_is_first(member->id) &&
+        (is_self(member, peers) || is_known(member, own)))
+      return 1;
   }
-  return !knows_others && other->leader == 0;
+  return 0;
+}
+
+/* A copy of a cluster has the same identity, but other addresses. */
+static int knows_any(const struct dqn_view *own, const struct dqn_view *other)
+{
+  size_t i = 0;
+  while (i < other->n && !is_known(&other->members[i], own)) i++;
+  return i < other->n;
+}
+
+static int has_voter_besides_first(const struct dqn_view *view)
+{
+  for (size_t i = 0; i < view->n; i++) {
+    const struct dqc_server *member = &view->members[i];
+    if (member->role == DQN_VOTER && !dqn_is_first(member->id)) return 1;
+  }
+  return 0;
+}
+
+/* Recognizes the first node after all members that it knew have been replaced. If it
+ * is the only voter that it knows, as after the restore of an early backup, it
+ * commits writes by itself, and so has become another cluster. */
+static int shares_identity(const struct dqn_peers *peers,
+                           const struct dqn_view *other,
+                           const struct dqn_view *own)
+{
+  uint64_t identity = dqn_identity_get(&peers->identity);
+  return identity != 0 && other->cluster == identity &&
+         has_voter_besides_first(dqn_is_first(peers->id) ? own : other) &&
+         knows_any(own, other);
+}
+
+/* While a machine joins, it may know nobody but the first member. */
+static int is_unattached(const struct dqn_view *other)
+{
+  size_t i = 0;
+  while (i < other->n && dqn_is_first(other->members[i].id)) i++;
+  return i == other->n && other->leader == 0;
 }
 
 int dqn_peers_connect(void *data, const char *address, int *fd)
 {
-  const struct dqn_peers *peers = data;
+  struct dqn_peers *peers = data;
   struct dqn_view other, own;
   if (!dqn_ask(peers->dial, peers->data, address, &other) ||
       !dqn_ask(dqn_dial_plain, NULL, peers->own, &own) ||
-      !belongs(peers, &other, &own) || is_mistaken(address, &other, &own))
+      is_mistaken(address, &other, &own))
+    return 1;
+  if (shares_member(peers, &other, &own))
+    dqn_identity_adopt(&peers->identity, other.cluster);
+  else if (!shares_identity(peers, &other, &own) && !is_unattached(&other))
     return 1;
   if (peers->dial(peers->data, address, fd)) return 1;
   dqn_note_link(*fd, address);

@@ -6,6 +6,7 @@
 #include <stdint.h>
 
 #include "core/message.h"
+#include "node/identity.h"
 
 #pragma GCC visibility push(hidden)
 
@@ -18,8 +19,10 @@ struct dqn_peers {
   char own[256]; /* where this process reaches it */
   dqn_dial *dial; /* reaches other nodes */
   void *data; /* for dial */
+  struct dqn_identity identity; /* of its cluster */
 };
 
+#define DQN_VOTER 0 /* a role */
 #define DQN_MAX_MEMBERS 250
 #define DQN_MAX_ANSWER ((size_t)16384) /* bytes */
 
@@ -32,10 +35,18 @@ uint64_t dqn_who(const struct dqn_peers *peers);
  * heartbeat interval, which is a larger number. */
 #define DQN_ASK_DISK UINT64_C(0x3f6b736964)
 
+/* Likewise for the identity of the cluster, and for the milliseconds since 1970. */
+#define DQN_ASK_CLUSTER UINT64_C(0x3f72657473756c63)
+#define DQN_ASK_CLOCK UINT64_C(0x3f6b636f6c63)
+
+/* Is this the id of the first node of a cluster? */
+int dqn_is_first(uint64_t id);
+
 /* What a node says of itself and its cluster */
 struct dqn_view {
   uint64_t who; /* the answer to DQN_WHO */
   uint64_t disk; /* the answer to DQN_ASK_DISK */
+  uint64_t cluster; /* the answer to DQN_ASK_CLUSTER */
   uint64_t leader; /* 0: it knows none */
   size_t n;
   struct dqc_server members[DQN_MAX_MEMBERS];

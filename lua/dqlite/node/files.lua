@@ -110,6 +110,20 @@ function files.has_log(dir)
   return false
 end
 
+--- Makes a node forget the identity of its cluster (src/node/identity.h), so that the former
+-- members do not take a new cluster for theirs.
+-- @tparam string dir
+function files.drop_identity(dir)
+  local removed, message, errno = storage.remove(dir .. "/lua-dqlite.cluster")
+  if errno ~= ENOENT then expect(removed, message) end
+end
+
+--- Drops the identity if the node has no log.
+-- @tparam string dir
+function files.drop_stale_identity(dir)
+  if not files.has_log(dir) then files.drop_identity(dir) end
+end
+
 --- Returns true unless another version of libdqlite has written all files in another format.
 -- @tparam table list from `list`
 function files.is_known_format(list)

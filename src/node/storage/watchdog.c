@@ -9,7 +9,6 @@
 
 #define TICK_MS 100
 #define HUNG_MS 3000
-#define VOTER 0
 
 /* A node of 1.11.1 that becomes the leader before it knows the last membership
  * change undoes that change. */
@@ -27,7 +26,7 @@ static int can_lead(const struct dqn_peers *peers, const struct dqn_view *own,
 {
   struct dqn_view view;
   char address[256];
-  if (member->role != VOTER || member->id == peers->id) return 0;
+  if (member->role != DQN_VOTER || member->id == peers->id) return 0;
   snprintf(address, sizeof address, "%.*s", (int)member->address.len,
            (const char *)member->address.ptr);
   return dqn_ask(peers->dial, peers->data, address, &view) &&
@@ -67,11 +66,19 @@ static int await_tick(struct dqn_watchdog *watchdog)
   return !is_stopped;
 }
 
+static void refresh_lease(const struct dqn_watchdog *watchdog)
+{
+  struct dqn_view own;
+  if (__atomic_exchange_n(&watchdog->lease->needs_view, 0, __ATOMIC_RELAXED))
+    dqn_ask(dqn_dial_plain, NULL, watchdog->peers->own, &own);
+}
+
 static void *run(void *data)
 {
   struct dqn_watchdog *watchdog = data;
   struct dqn_disk *disk = watchdog->disk;
   while (await_tick(watchdog)) {
+    refresh_lease(watchdog);
     dqn_disk_tick(disk, TICK_MS);
     struct dqn_disk_status status = dqn_disk_status(disk);
     int is_unfit = status.error || status.waiting_ms >= HUNG_MS;
@@ -88,9 +95,10 @@ static void release(struct dqn_watchdog *watchdog)
 }
 
 int dqn_watchdog_start(struct dqn_watchdog *watchdog, struct dqn_disk *disk,
-                       const struct dqn_peers *peers)
+                       const struct dqn_peers *peers, struct dqn_lease *lease)
 {
-  *watchdog = (struct dqn_watchdog){.disk = disk, .peers = peers};
+  *watchdog =
+      (struct dqn_watchdog){.disk = disk, .peers = peers, .lease = lease};
   uv_mutex_init(&watchdog->lock);
   uv_cond_init(&watchdog->stopped);
   int error = dqn_start_thread(&watchdog->thread, run, watchdog);

@@ -7,6 +7,7 @@
 #include <pthread.h>
 #include <uv.h>
 
+#include "node/lease.h"
 #include "node/peers.h"
 #include "node/storage/disk.h"
 
@@ -15,6 +16,7 @@
 struct dqn_watchdog {
   struct dqn_disk *disk; /* NULL unless the thread runs */
   const struct dqn_peers *peers;
+  struct dqn_lease *lease; /* whose view of the cluster it refreshes */
   size_t next_candidate; /* an index into the members */
   pthread_t thread;
   uv_mutex_t lock; /* Protects is_stopped. */
@@ -24,7 +26,7 @@ struct dqn_watchdog {
 
 /* Returns 0 or an errno. */
 int dqn_watchdog_start(struct dqn_watchdog *watchdog, struct dqn_disk *disk,
-                       const struct dqn_peers *peers);
+                       const struct dqn_peers *peers, struct dqn_lease *lease);
 
 /* Waits for the thread to end. Does nothing if it is not running. */
 void dqn_watchdog_stop(struct dqn_watchdog *watchdog);

@@ -1,0 +1,209 @@
+-- Who may lead and answer, while members fail, are replaced or are cut off.
+local ask = require "spec.support.ask"
+local cluster = require "spec.support.cluster"
+local core = require "dqlite.core"
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local session = require "dqlite.session"
+local uv = require "luv"
+
+local PATIENCE = 60 -- seconds
+
+local function write(nodes, sql)
+  local pool = assert(dqlite.create_pool(nodes:addresses(), { timeout = PATIENCE }))
+  assert(pool:execute(sql, {}, { idempotent = true }))
+  pool:close()
+end
+
+local function administer(nodes, method, id)
+  local object = assert(dqlite.cluster(nodes:addresses()))
+  eventually(method, function() return object[method](object, id) end, PATIENCE)
+  object:close()
+end
+
+-- Sends a request without waiting for its answer.
+local function send(raw, name, fields)
+  assert(raw:send(name, fields))
+  assert(raw.channel.stream:send(raw.channel.core, raw.channel.loop.now() + PATIENCE))
+end
+
+describe("a leader", function()
+  after_each(cluster.stop_all)
+
+  it("keeps its place if it refuses connections of a follower that has lost it", function()
+    local nodes = cluster.start { cuttable = true, latency = 0.5 }
+    local leader, followers = nodes:leader(), nodes:followers()
+    local conn = leader:connect()
+    assert(conn:execute "CREATE TABLE t (a)")
+    leader.proxy:refuse()
+    for _ = 1, 2 do
+      followers[1].proxy:cut()
+      core.sleep(1)
+      assert(conn:execute "INSERT INTO t VALUES (1)")
+    end
+    conn:close()
+  end)
+
+  -- Raft's own election would come after 150 seconds.
+  it("is replaced at once by a voter that has caught up from a snapshot", function()
+    finally(function()
+      uv.os_unsetenv "MALLOC_PERTURB_"
+      uv.os_unsetenv "GLIBC_TUNABLES"
+    end)
+    uv.os_setenv("MALLOC_PERTURB_", "255") -- uninitialized bytes are then 0
+    uv.os_setenv("GLIBC_TUNABLES", "glibc.malloc.tcache_count=0")
+    local nodes = cluster.start { nodes = 1, latency = 0.1 }
+    local leader = nodes:leader()
+    local conn = leader:connect()
+    for i = 1, 9500 do assert(conn:execute("PRAGMA user_version = " .. i)) end
+    nodes.latency = 10
+    for _ = 1, 2 do nodes:add_node "voter" end
+    assert(conn:execute "CREATE TABLE t (a)")
+    conn:close()
+    nodes:settle()
+    leader:kill()
+    assert.not_equal(leader, nodes:wait_for_leader(leader, PATIENCE))
+  end)
+
+  it("is replaced at once although another voter is silent", function()
+    local nodes = cluster.start { nodes = 5, latency = 0.1 }
+    local leader = nodes:leader()
+    for i = 2, 5 do
+      nodes.nodes[i].latency = 10
+      nodes.nodes[i]:restart()
+      nodes:settle()
+    end
+    write(nodes, "CREATE TABLE t (a)")
+    nodes.nodes[5]:freeze()
+    leader:kill()
+    assert.not_equal(leader, nodes:wait_for_leader(leader, PATIENCE))
+  end)
+
+  it("reports a handover, and not the error of an earlier statement", function()
+    local nodes = cluster.start { latency = 0.5 }
+    local leader, slow = nodes:leader(), nodes:followers()[2]
+    local conn, admin = leader:connect(), assert(session.connect(leader.address))
+    assert(conn:execute "CREATE TABLE t (n CHECK (n >= 0))")
+    slow:freeze()
+    for n = 1, 5 do assert(conn:execute("INSERT INTO t VALUES (?)", n)) end -- now it is prepared
+    assert.is_nil((conn:execute("INSERT INTO t VALUES (?)", -1)))
+    send(admin, "TRANSFER", { id = slow.id })
+    local err
+    eventually("a write is refused", function()
+      err = select(2, conn:execute("INSERT INTO t VALUES (?)", 2))
+      return err
+    end)
+    assert.same({ "not_leader", true }, { err.kind, err.retryable }, err.message)
+    conn:close()
+    admin:close()
+  end)
+
+  describe("that no majority has answered for half an election timeout", function()
+    -- Returns the name of the answer to a query.
+    local function query(before, meanwhile)
+      local nodes = cluster.start { latency = 0.5 }
+      write(nodes, "CREATE TABLE t (a)")
+      local leader, followers = nodes:leader(), nodes:followers()
+      local raw = assert(session.connect(leader.address, { timeout = PATIENCE }))
+      local admin = assert(session.connect(leader.address))
+      assert(raw:request("OPEN", { database = "default" }))
+      for _, node in ipairs(followers) do node:freeze() end
+      if before then send(admin, before, { id = followers[1].id }) end
+      core.sleep(4)
+      ask(leader.address, "LEADER")
+      send(raw, "QUERY_SQL", { sql = "SELECT count(*) FROM t" })
+      if meanwhile then meanwhile(followers) end
+      local answer = assert(raw:receive())
+      raw:close()
+      admin:close()
+      return answer.name
+    end
+
+    it("answers no query until it steps down", function()
+      assert.equal("FAILURE", query())
+    end)
+
+    it("answers none during a transfer either", function()
+      assert.equal("FAILURE", query "TRANSFER")
+    end)
+
+    it("answers a query once a follower is back", function()
+      assert.equal("ROWS", query(nil, function(followers)
+        core.sleep(0.2)
+        followers[1]:thaw()
+      end))
+    end)
+  end)
+
+  it("that is the only voter answers queries while its standby is down", function()
+    local nodes = cluster.start { nodes = 2, roles = { "voter", "standby" } }
+    local conn = nodes:leader():connect()
+    nodes.nodes[2]:kill()
+    core.sleep(1)
+    assert.equal(1, conn:fetchval "SELECT 1")
+    conn:close()
+  end)
+end)
+
+describe("the first node", function()
+  after_each(cluster.stop_all)
+
+  it("rejoins after all members that it knew have been replaced", function()
+    local nodes = cluster.start { latency = 0.1 }
+    local first, second, third = nodes.nodes[1], nodes.nodes[2], nodes.nodes[3]
+    administer(nodes, "transfer", "2")
+    first:kill()
+    local fourth, fifth = nodes:add_node "voter", nodes:add_node "voter"
+    administer(nodes, "transfer", fourth.id)
+    for _, old in ipairs { second, third } do
+      administer(nodes, "remove", old.id)
+      nodes:drop(old)
+    end
+    first:restart()
+    fifth:kill()
+    write(nodes, "CREATE TABLE IF NOT EXISTS t (a)")
+    assert.equal(3, #ask(first.address, "CLUSTER", { format = 1 }).servers)
+  end)
+
+  local function stays_apart(change)
+    local nodes = cluster.start { nodes = 1 }
+    local first = nodes.nodes[1]
+    first:stop()
+    os.execute(("cp -r %s %s.backup"):format(first.dir, first.dir))
+    first:restart()
+    for _ = 1, 2 do nodes:add_node "voter" end
+    write(nodes, "CREATE TABLE old (a)")
+    first:kill()
+    write(nodes, "CREATE TABLE IF NOT EXISTS later (a)")
+    local others = { nodes.nodes[2], nodes.nodes[3] }
+    for _, node in ipairs(others) do node:freeze() end
+    change(first)
+    first:restart()
+    local conn = first:connect()
+    for _, node in ipairs(others) do node:thaw() end
+    core.sleep(2)
+    assert(conn:execute "CREATE TABLE new (a)")
+    assert.equal(0, conn:fetchval "SELECT count(*) FROM sqlite_schema WHERE name = 'later'")
+    assert.equal(1, #ask(first.address, "CLUSTER", { format = 1 }).servers)
+    conn:close()
+  end
+
+  it("stays apart from its former cluster after it has lost its log", function()
+    stays_apart(function(first)
+      os.execute(("cd %s && rm -f 0* open-* metadata*"):format(first.dir))
+    end)
+  end)
+
+  it("stays apart from its former cluster after the restore of an early backup", function()
+    stays_apart(function(first)
+      os.execute(("rm -r %s && mv %s.backup %s"):format(first.dir, first.dir, first.dir))
+    end)
+  end)
+
+  it("stays apart from its former cluster after a recovery", function()
+    stays_apart(function(first)
+      assert(require "dqlite.node".recover { dir = first.dir, id = "1", address = first.address,
+        members = { { id = "1", address = first.address } } })
+    end)
+  end)
+end)
