@@ -98,6 +98,26 @@ describe("a leader", function()
     admin:close()
   end)
 
+  it("survives a statement that needs a barrier during a handover", function()
+    local nodes = cluster.start { latency = 0.5 }
+    local leader, followers, sessions = nodes:leader(), nodes:followers(), {}
+    for i, name in ipairs { "pending", "admin", "refused" } do
+      sessions[i] = assert(session.connect(leader.address, { timeout = PATIENCE }))
+      assert(sessions[i]:request("OPEN", { database = name }))
+    end
+    for _, node in ipairs(followers) do node:freeze() end
+    send(sessions[1], "EXEC_SQL", { sql = "CREATE TABLE t (a)" })
+    core.sleep(0.2)
+    send(sessions[2], "TRANSFER", { id = followers[1].id })
+    core.sleep(0.2)
+    send(sessions[3], "EXEC_SQL", { sql = "CREATE TABLE t (a)" })
+    local answer = sessions[3]:receive() -- 1.18.1 closes the connection
+    assert.equal("FAILURE", answer and answer.name or "FAILURE")
+    for _, raw in ipairs(sessions) do raw:close() end
+    core.sleep(0.2)
+    assert.is_table(ask(leader.address, "LEADER"))
+  end)
+
   describe("that no majority has answered for half an election timeout", function()
     -- Returns the name of the answer to a query.
     local function query(before, meanwhile)

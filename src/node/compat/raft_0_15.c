@@ -18,10 +18,12 @@
 #include <string.h>
 
 #include "node/guard.h"
+#include "node/statements.h"
 
 /* ---- the ABI of libraft.so.2, as far as it is needed ---- */
 
 enum { APPEND_ENTRIES = 1, APPEND_ENTRIES_RESULT = 2, INSTALL_SNAPSHOT = 5 };
+#define RAFT_NOTLEADER 7
 #define RAFT_NOCONNECTION 16
 
 struct entry {
@@ -252,6 +254,18 @@ static int start(struct io *io, unsigned ms, tick_callback *raft_tick,
   return original.start(io, ms, tick, receive);
 }
 
+/* If raft refuses a barrier at once, as it does during a handover, libdqlite keeps a
+ * pointer to the failed request, and crashes when the client disconnects. It does
+ * handle a failure that the callback reports. */
+static int barrier(void *raft, struct barrier *request, callback *done)
+{
+  int rc = raft_barrier(raft, request, done);
+  if (rc == RAFT_NOTLEADER)
+    dqn_refuse(dqn_current, DQN_NOT_LEADER, "not leader");
+  if (rc) done(request, rc);
+  return 0;
+}
+
 /* Nodes are created one at a time (node.c). */
 static int init(struct io *io, void *loop, const char *dir, void *transport)
 {
@@ -267,8 +281,8 @@ static int init(struct io *io, void *loop, const char *dir, void *transport)
 
 int dqn_fix_raft_0_15(const void *library)
 {
-  static const struct dqn_import imports[] = {{"raft_uv_init", init},
-                                              {NULL, NULL}};
+  static const struct dqn_import imports[] = {
+      {"raft_uv_init", init}, {"raft_barrier", barrier}, {NULL, NULL}};
   Dl_info raft;
   raft_uv_init = dqn_find_import(library, "raft_uv_init");
   raft_barrier = dqn_find_import(library, "raft_barrier");
