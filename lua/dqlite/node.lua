@@ -27,7 +27,6 @@
 
 local classes = require "dqlite.util.class"
 local native = require "dqlite.util.native"
-local core = native.load "dqlite.core"
 local node_core = native.load "dqlite.node_core"
 
 local address = require "dqlite.node.address"
@@ -37,6 +36,7 @@ local fork = require "dqlite.util.fork"
 local integrity = require "dqlite.node.integrity"
 local library = require "dqlite.node.library"
 local options = require "dqlite.node.options"
+local preflight = require "dqlite.node.preflight"
 local tls = require "dqlite.config.tls"
 
 local io, string, ipairs, pcall = io, string, ipairs, pcall
@@ -81,7 +81,7 @@ local function failed(message, code, where)
   }
 end
 
--- Calls a function of dqlite.node.integrity. Returns true unless it finds damage or fails.
+-- Calls a function on the files of a node. Returns true unless it reports damage or raises.
 local function examine(check, dir, where)
   if not library.has_known_files then return true end
   local ok, damage = pcall(check, dir, where)
@@ -144,25 +144,14 @@ end
 local function lock(handle, dir, make)
   local locked, message = handle:lock(dir, make)
   if locked then return true end
-  if locked == nil then return refused(message) end
+  if locked == nil then
+    return nil, errors.new { kind = "value", message = message,
+      retryable = preflight.is_transient(message) }
+  end
   return nil, errors.new {
     kind = "busy",
     message = "another node runs on the directory " .. dir,
     retryable = true,
-  }
-end
-
--- Checks that the port is free. A node that fails to listen would leave descriptors open each time.
-local function check_port(bind)
-  local kind, host, port = core.parse_address(bind)
-  if kind ~= "tcp" then return true end
-  local free, reason, taken = core.unused_port(host, port)
-  if free then return true end
-  return nil, errors.new {
-    kind = "connect",
-    message = "cannot listen: " .. reason,
-    address = bind,
-    retryable = taken,
   }
 end
 
@@ -192,10 +181,11 @@ end
 
 -- Returns the bound address, or nil and the error.
 local function start_locked(self)
-  local ready, err = check_port(self._bind)
+  local ready, err = preflight.check(self.dir, self._bind)
   if ready and not self._auto_recovery then
     ready, err = examine(integrity.prepare, self.dir, self.address)
   end
+  if ready then ready, err = examine(files.drop_stale_identity, self.dir, self.address) end
   if not ready then return nil, err end
   local bound, message, code = bring_up(self)
   if bound then return bound end

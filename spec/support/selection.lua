@@ -27,6 +27,7 @@ local ONLY = {
   ["spec/live/node_options_spec.lua"] = { "blocking", "the embedded node has no loop" },
   ["spec/live/node_recover_spec.lua"] = { "blocking", "the embedded node has no loop" },
   ["spec/live/node_spec.lua"] = { "blocking", "the embedded node has no loop" },
+  ["spec/live/node_start_spec.lua"] = { "blocking", "the command runs in other processes" },
   ["spec/live/node_tls_spec.lua"] = { "blocking", "the embedded node has no loop" },
   ["spec/live/page_spec.lua"] = { "blocking", "the pages run in other processes", lua = "Lua 5.4" },
   ["spec/live/pool_cancel_spec.lua"] = { "luv host",
@@ -59,7 +60,7 @@ local WAITING = set_of_files("unit/", [[abandoned_wait adapter agreement busy_co
 -- runs them in one Lua only. EVERYWHERE=1 and make test-long run them in each.
 local CLUSTERS = set_of_files("live/", [[admin app app_killed app_tls command command_tls
   leader_change demo_cluster failover harness leader linearizable migrate pool_leader overdue_answer
-  restore durability replicas]])
+  restore durability replicas leadership node_start]])
 local LONG = set_of_files("live/",
   "busy executemany fork large exactly_once node_tls returning rows_stream system_calls")
 local LUA = rawget(_G, "jit") and "LuaJIT" or _VERSION

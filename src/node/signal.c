@@ -30,8 +30,8 @@ static int core_ignore_sigpipe(lua_State *L)
   return 0;
 }
 
-/* await_end(seconds) -> is the program to end? From the first call on, SIGINT,
- * SIGTERM and SIGHUP do nothing but make the next call return true. */
+/* await_end(seconds) -> is the program to end? From the first call on, SIGINT
+ * and SIGTERM do nothing but make the next call return true, and SIGHUP is ignored. */
 static int core_await_end(lua_State *L)
 {
   int patience = dqn_milliseconds(luaL_checknumber(L, 1));
@@ -40,7 +40,7 @@ static int core_await_end(lua_State *L)
   sigemptyset(&set);
   sigaddset(&set, SIGINT);
   sigaddset(&set, SIGTERM);
-  sigaddset(&set, SIGHUP);
+  signal(SIGHUP, SIG_IGN);
   pthread_sigmask(SIG_BLOCK, &set, NULL);
   lua_pushboolean(L, sigtimedwait(&set, NULL, &time) > 0);
   return 1;

@@ -7,6 +7,7 @@
 #include <limits.h>
 #include <sched.h>
 #include <signal.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
@@ -18,6 +19,8 @@
 #ifndef P_PIDFD
 #define P_PIDFD 3
 #endif
+
+#define MAX_DESCRIPTORS 65536 /* a guess, without /proc */
 
 struct start {
   const struct dqn_program *program;
@@ -34,6 +37,21 @@ static void raise_limit(void)
   if (getrlimit(RLIMIT_NOFILE, &files) != 0) return;
   files.rlim_cur = files.rlim_max;
   setrlimit(RLIMIT_NOFILE, &files);
+}
+
+/* Closes all descriptors but 0 to 2. close_range needs Linux 5.9, and some sandboxes
+ * forbid it. The size of the table of descriptors is then taken from /proc. */
+static void close_others(void)
+{
+  char status[1024] = "";
+  if (syscall(SYS_close_range, 3, UINT_MAX, 0) == 0) return;
+  int file = open("/proc/self/status", O_RDONLY);
+  const char *size = file >= 0 && read(file, status, sizeof status - 1) > 0
+                         ? strstr(status, "FDSize:")
+                         : NULL;
+  long end =
+      size ? strtol(size + strlen("FDSize:"), NULL, 10) : MAX_DESCRIPTORS;
+  for (int fd = 3; fd < end; fd++) close(fd);
 }
 
 /* Runs in the new process until it becomes the program. The memory is still
@@ -54,15 +72,17 @@ static int become(void *data)
   for (i = 1; i < NSIG; i++) sigaction(i, &action, NULL);
   /* systemd sends this to both, and the host decides when the child ends. */
   signal(SIGTERM, SIG_IGN);
+  signal(SIGHUP, SIG_IGN);
   sigemptyset(&none);
   sigprocmask(SIG_SETMASK, &none, NULL);
   /* The host may have closed 0 and 1, and the socket may be one of them. */
   int end = fcntl(start->socket, F_DUPFD, 3);
   /* A host that has changed its user may have no right to the directory. */
   if ((fchdir(start->program->directory) == 0 || errno == EACCES) &&
-      end >= 0 && dup2(end, 0) == 0 && dup2(end, 1) == 1 &&
-      syscall(SYS_close_range, 3, UINT_MAX, 0) == 0)
+      end >= 0 && dup2(end, 0) == 0 && dup2(end, 1) == 1) {
+    close_others();
     execvp(command[0], command);
+  }
   start->error = errno;
   return 127;
 }

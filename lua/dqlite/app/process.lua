@@ -12,6 +12,8 @@ local files = require "dqlite.node.files"
 local membership = require "dqlite.app.membership"
 local node = require "dqlite.node"
 local node_core = require "dqlite.node_core"
+local preflight = require "dqlite.node.preflight"
+local probe = require "dqlite.cluster.probe"
 local repair = require "dqlite.app.repair"
 local replacement = require "dqlite.app.replacement"
 local roles = require "dqlite.app.roles"
@@ -33,6 +35,7 @@ local ONE = 1 -- and for a node to accept a connection
 local INTERVAL = 3 -- seconds between two looks at the roles
 local LOST = 30 -- seconds without a leader after which a member without data begins anew
 local DISK_RESTART_SECONDS = 10 -- of a failing file operation, on a disk that works otherwise
+local CLOCK_CHECK_SECONDS = 30
 
 local config -- what the host has said
 local id -- of the node, once that is a member
@@ -41,6 +44,7 @@ local stand_in = false -- answers on the node's address until the node starts
 local server -- the node
 local damage -- what is wrong with its files, if that has kept it from starting
 local disk_error -- the last one that was logged
+local clock = { next_check = 0, members = 0, is_wrong = false } -- as of the last check
 
 -- ---- the host ----
 
@@ -90,6 +94,12 @@ local function give_up(message, ...)
   tell("failed", message:format(...))
   while node_core.command(60) ~= nil do end
   stop()
+end
+
+-- Gives up if a failure is one that only a person can resolve.
+local function check_permanent(reason)
+  local problem = preflight.explain_permanent(tostring(reason))
+  if problem then give_up("%s", problem) end
 end
 
 -- ---- what membership needs ----
@@ -186,13 +196,21 @@ local function connect_to_itself()
   return nodes, reason and "this machine cannot connect to itself: " .. reason
 end
 
+local function listen(answers)
+  local listener, reason = node_core.stand_in(config.bind_address, answers, endpoint)
+  if listener then return listener end
+  reason = "cannot listen on " .. reason
+  check_permanent(reason)
+  return nil, reason
+end
+
 local function answer_with(nodes, message)
   if stand_in then stand_in:stop() end
-  stand_in = insist(node_core.stand_in, config.bind_address, {
+  stand_in = insist(listen, {
     [wire.messages.requests.CLUSTER.number] = wire.encode("SERVERS", { servers = nodes }),
     [wire.messages.requests.LEADER.number] = wire.encode("SERVER", { id = "0", address = "" }),
     default = wire.encode("FAILURE", { code = 1, message = message }),
-  }, endpoint)
+  })
 end
 
 function world.wait_here(nodes)
@@ -235,8 +253,12 @@ local function start()
     server, damage = nil, err.raw
     return true
   end
-  if not started and not err.retryable then error(err, 0) end
-  return started, err and err.message
+  if started then return true end
+  check_permanent(err.message)
+  -- the machine may get its address later
+  if err.retryable or err.message:find "^cannot listen" then return nil, err.message end
+  if err.kind ~= "connect" then give_up("%s", err.message) end
+  error(err.message, 0)
 end
 
 -- Sets `damage` instead if the node must not start.
@@ -261,7 +283,9 @@ function world.start(new)
     tls = config.tls,
   }
   world.report "the node starts"
-  server = assert(node.new(settings))
+  local is_valid, made, err = pcall(node.new, settings)
+  if not is_valid then give_up("%s", (tostring(made):gsub("^.-dqlite%.node%.new: ", ""))) end
+  server = assert(made, err)
   insist(start)
 end
 
@@ -339,10 +363,19 @@ local function check_disk()
   end
   disk_error = message
   if not message or is_full or seconds < DISK_RESTART_SECONDS then return end
-  local probe = path "data/tmp-probe" -- libdqlite removes files with this prefix
-  if node_core.storage.overwrite(probe, "\n") and node_core.storage.remove(probe) then
+  local file = path "data/tmp-probe" -- libdqlite removes files with this prefix
+  if node_core.storage.overwrite(file, "\n") and node_core.storage.remove(file) then
     error("the node restarts, since its disk works except for one operation", 0)
   end
+end
+
+local function check_clock(cluster, nodes)
+  if core.now() < clock.next_check and #nodes == clock.members then return end
+  clock.next_check, clock.members = core.now() + CLOCK_CHECK_SECONDS, #nodes
+  local skews = probe.clock_skews(cluster:health().nodes, { loop = "blocking", tls = config.tls })
+  local skew = skews[config.address]
+  if skew and not clock.is_wrong then log(("warning: %s: %s"):format(probe.describe_skew(skew))) end
+  clock.is_wrong = skew ~= nil
 end
 
 local function serve(cluster)
@@ -361,6 +394,7 @@ local function serve(cluster)
     elseif leader and leader.id == id then
       adjust_roles(cluster, leader)
     end
+    if is_ready and nodes then check_clock(cluster, nodes) end
     local command = world.pause(leader and INTERVAL or ONE)
     if command then obey(cluster, command) end
   end
@@ -372,8 +406,11 @@ local function lock()
   local handle = node_core.handle()
   insist(function()
     local locked, reason = handle:lock(config.dir, true)
-    if locked == nil then give_up("%s", reason) end
-    return locked and handle, "another node runs on " .. config.dir
+    if locked == nil and not preflight.is_transient(reason) then
+      give_up("%s", preflight.explain_permanent(reason) or reason
+        .. ". Check that path: only its last directory is created")
+    end
+    return locked and handle, reason or "another node runs on " .. config.dir
       .. ": stop it, or give this one a directory of its own"
   end)
   return handle
@@ -397,6 +434,7 @@ end
 
 local function make_endpoint()
   local made, err = tls.endpoint(config.tls)
+  if err then check_permanent(err.message) end
   return made, err and err.message
 end
 
@@ -417,6 +455,7 @@ function process.run()
     id = become_member()
     serve(open(open_store(config.members or { config.address }), true))
   end)
+  check_permanent(err)
   held:stop()
   tell("waiting", tostring(err))
   os.exit(1, true)

@@ -4,6 +4,7 @@
 
 local core = require "dqlite.core"
 local members = require "dqlite.util.node_list"
+local probe = require "dqlite.cluster.probe"
 local storage = require "dqlite.command.storage"
 local version = require "dqlite.command.version"
 
@@ -36,6 +37,7 @@ end
 
 local function read_nodes(cluster, health, is_led, options)
   local nodes, listed = {}, is_led and cluster:node(health.leader):nodes()
+  local skews = probe.clock_skews(health.nodes, options)
   for i, node in ipairs(health.nodes) do
     local found = node.answers and node.id and not node.waits
       and version.find(node.address, options) or nil
@@ -51,7 +53,8 @@ local function read_nodes(cluster, health, is_led, options)
       behind = node.answers and node.address ~= health.leader
         and is_behind(cluster, node.address, listed),
       stores = nil, -- what the leader writes? nil if that is unknown
-      disk = found and storage.find_disk_failure(node.address, options), -- "full" or "failed"
+      disk = found and probe.disk_failure(node.address, options), -- "full" or "failed"
+      clock_skew = skews[node.address], -- seconds, if it is too large
       version = found,
       guarded = node.guarded,
       seconds = node.seconds,

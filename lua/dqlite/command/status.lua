@@ -5,6 +5,7 @@ local certificates = require "dqlite.command.certificates"
 local check_node = require "dqlite.command.health_check"
 local errors = require "dqlite.error"
 local output = require "dqlite.command.output"
+local probe = require "dqlite.cluster.probe"
 local reports = require "dqlite.command.report"
 local storage = require "dqlite.command.storage"
 local version = require "dqlite.command.version"
@@ -239,6 +240,7 @@ local function judge(report)
     local problem, advice = judge_answer(node, report)
     add(node.address, problem, advice)
     add(node.address, certificates.judge(node.certificate))
+    if node.clock_skew then add(node.address, probe.describe_skew(node.clock_skew)) end
     local fault, remedy = judge_storage(node)
     add(node.address, fault, remedy)
     if report.works and not fault and (node.answers or not problem) then

@@ -7,10 +7,9 @@
 
 local clusters = require "dqlite.cluster"
 local core = require "dqlite.core"
-local session = require "dqlite.session"
 local version = require "dqlite.command.version"
 
-local ipairs, tostring = ipairs, tostring
+local ipairs = ipairs
 
 local storage = {
   DATABASE = ".luadqlite", -- no other name is the beginning of this one, which 1.11 would confuse
@@ -20,21 +19,6 @@ local storage = {
 
 local OWN = storage.DATABASE
 local PAGE = 4096 -- bytes
-
--- DQN_ASK_DISK in src/node/peers.h, and the answers that mean a failure
-local ASK_DISK, DISK_STATES = "272385665380", { ["2"] = "full", ["3"] = "failed" }
-
---- Asks a node about its disk. Nodes of other programs and of lua-dqlite 1.0 do not tell.
--- @tparam string address
--- @tparam table options for the connection
--- @treturn string|nil "full" or "failed"; nil if it works, or if that is unknown
-function storage.find_disk_failure(address, options)
-  local asked = session.connect(address, options)
-  if not asked then return nil end
-  local welcome = asked:request("CLIENT", { id = ASK_DISK })
-  asked:close()
-  return welcome and DISK_STATES[tostring(welcome.heartbeat)]
-end
 
 --- Connects to the leader. Creates no database that the user has named.
 -- @tparam string leader its address

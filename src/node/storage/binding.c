@@ -12,6 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include "core/le.h"
@@ -273,6 +274,28 @@ static int storage_rename(lua_State *L)
   return sync_parent(L, from, rename(from, to) != 0 ? errno : 0);
 }
 
+/* check_access(path, for writing too) -> true */
+static int storage_check_access(lua_State *L)
+{
+  const char *path = luaL_checkstring(L, 1);
+  int mode = lua_toboolean(L, 2) ? R_OK | W_OK : R_OK;
+  if (faccessat(AT_FDCWD, path, mode, AT_EACCESS) != 0)
+    return failed(L, path, errno);
+  lua_pushboolean(L, 1);
+  return 1;
+}
+
+/* check_aio() -> true, if the process may call io_setup. The arguments are invalid,
+ * since destroying a real context takes some 30 ms. */
+static int storage_check_aio(lua_State *L)
+{
+  unsigned long context = 0;
+  if (syscall(SYS_io_setup, 0, &context) != 0 && errno != EINVAL)
+    return failed(L, "io_setup", errno);
+  lua_pushboolean(L, 1);
+  return 1;
+}
+
 void dqn_open_storage(lua_State *L)
 {
   static const luaL_Reg metamethods[] = {{"__gc", resources_gc}, {NULL, NULL}};
@@ -287,6 +310,8 @@ void dqn_open_storage(lua_State *L)
                                        {"truncate", storage_truncate},
                                        {"remove", storage_remove},
                                        {"rename", storage_rename},
+                                       {"check_access", storage_check_access},
+                                       {"check_aio", storage_check_aio},
                                        {NULL, NULL}};
   dql_newclass(L, RESOURCES_TYPE, metamethods, no_methods);
   lua_pop(L, 1);

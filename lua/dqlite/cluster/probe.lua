@@ -1,0 +1,76 @@
+--- Questions that only nodes of lua-dqlite answer. They are CLIENT requests with special ids
+-- (src/node/peers.h), to which other nodes reply with their heartbeat interval.
+-- @module dqlite.cluster.probe
+
+local core = require "dqlite.core"
+local session = require "dqlite.session"
+
+local ipairs, math, pairs, table, tonumber = ipairs, math, pairs, table, tonumber
+
+local probe = {}
+
+local ASK_DISK, ASK_CLOCK = "272385665380", "69730462297187"
+local DISK_FAILURES = { [2] = "full", [3] = "failed" }
+local MIN_TIME_MS = 1e6 -- anything less is a heartbeat interval
+local MAX_SKEW_SECONDS = 3
+
+-- Returns the answer, and when the question was sent; nil if there is none.
+local function ask(address, options, id)
+  local asked = session.connect(address, options)
+  if not asked then return nil end
+  local sent = core.now()
+  local welcome = asked:request("CLIENT", { id = id })
+  asked:close()
+  return welcome and tonumber(welcome.heartbeat), sent
+end
+
+--- Asks a node about its disk.
+-- @tparam string address
+-- @tparam table options for the connection
+-- @treturn string|nil "full" or "failed"; nil if it works, or if that is unknown
+function probe.disk_failure(address, options)
+  return DISK_FAILURES[ask(address, options, ASK_DISK) or 0]
+end
+
+-- Returns a node's clock minus core.now(), in seconds; nil if that cannot be measured.
+local function read_offset(address, options)
+  local ms, sent = ask(address, options, ASK_CLOCK)
+  if not ms or ms < MIN_TIME_MS or core.now() - sent > MAX_SKEW_SECONDS / 3 then return nil end
+  return ms / 1000 - sent
+end
+
+local function median_of_others(offsets, address)
+  local others = {}
+  for other, offset in pairs(offsets) do
+    if other ~= address then others[#others + 1] = offset end
+  end
+  table.sort(others)
+  return others[math.floor((#others + 1) / 2)], others[math.floor(#others / 2) + 1]
+end
+
+--- Finds the nodes whose clock is more than 3 seconds ahead of, or behind, most of the others.
+-- @tparam table nodes from cluster:health()
+-- @tparam table options for connections
+-- @treturn {[string]=number} address -> seconds that its clock is ahead; negative if it is behind
+function probe.clock_skews(nodes, options)
+  local offsets, skews = {}, {}
+  for _, node in ipairs(nodes) do
+    if node.id and node.answers then offsets[node.address] = read_offset(node.address, options) end
+  end
+  for address, offset in pairs(offsets) do
+    local low, high = median_of_others(offsets, address)
+    if high and offset - high > MAX_SKEW_SECONDS then skews[address] = offset - high end
+    if low and low - offset > MAX_SKEW_SECONDS then skews[address] = offset - low end
+  end
+  return skews
+end
+
+--- Returns a description of a skew in seconds, and advice.
+function probe.describe_skew(skew)
+  local direction = skew > 0 and "ahead of" or "behind"
+  return ("its clock is %.0f seconds %s those of the other nodes, so sessions and locks expire at"
+    .. " the wrong time while it leads"):format(math.abs(skew), direction),
+    "synchronize the clocks of all machines, for example with systemd-timesyncd or chrony"
+end
+
+return probe
