@@ -32,7 +32,7 @@ say "is ready"
 for line in io.lines() do
   if line == "crash" then
     say "crashes"
-    os.execute "kill -9 $PPID"
+    os.execute(("kill -9 %d $PPID"):format(app:status().pid)) -- the node, and this program
   elseif line == "" then
     local notes = assert(pool:fetch "SELECT text FROM notes ORDER BY rowid")
     say("has %d notes:", #notes)
