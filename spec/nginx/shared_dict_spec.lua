@@ -1,5 +1,6 @@
 -- Knowledge of the leader that all workers share in a lua_shared_dict.
 local cluster = require "spec.support.cluster"
+local core = require "dqlite.core"
 local eventually = require "spec.support.eventually"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
 
@@ -50,7 +51,12 @@ describe("the workers' shared knowledge of the leader", function()
 
   it("spares the second worker a search", function()
     assert.equal(1, insides[1](ASK))
-    reset()
+    eventually("the nodes and the first worker make no more connections", function()
+      reset()
+      core.sleep(0.5)
+      local leader, others = counts()
+      return leader + others == 0
+    end)
     assert.equal(1, insides[2](ASK))
     assert.same({ 1, 0 }, { counts() })
   end)
