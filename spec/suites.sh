@@ -86,6 +86,7 @@ sanitized() {
 # time, and busted, which keeps everything that it has run, does not become slow.
 in_shares() {
   local i
+  [ "$1" -gt 1 ] || { suite "$2" "$3"; return; }
   for i in $(seq "$1"); do suite "$2, $i/$1" "export SHARE=$i/$1; $3"; done
 }
 
@@ -127,14 +128,15 @@ oom() { # LUA
 
 # memcheck sees nothing inside the whole pages that LuaJIT's allocator takes. The host of oom
 # allocates each block with malloc.
-valgrind() { # LUA SPEC...
-  local interpreter=$1 build_host=:
+valgrind() { # LUA SHARES ARGUMENTS
+  local interpreter=$1
   if [ "$1" = luajit ]; then
-    interpreter=$build/luajit/oom/host build_host='make -j 2 oom-host LUA=luajit'
+    interpreter=$build/luajit/oom/host
+    quietly make -j 2 oom-host LUA=luajit
   fi
-  suite "valgrind, $1" "$build_host && $(in_tree "$1" "JIT=off valgrind --quiet --error-exitcode=9 \
+  in_shares "$2" "valgrind, $1" "$(in_tree "$1" "JIT=off valgrind --quiet --error-exitcode=9 \
     --leak-check=full --show-leak-kinds=definite --errors-for-leak-kinds=definite \
-    $interpreter $support/run_specs.lua ${*:2}")"
+    $interpreter $support/run_specs.lua $3")"
 }
 
 # Specs of the C parts of the binding
@@ -336,7 +338,7 @@ rest() {
   names
   nginx
   ONLY_SERVER=ours servers lua5.4 blocking clusters 3
-  valgrind lua5.4 "$binding"
+  valgrind lua5.4 1 "$binding"
   suite 'C hosts' 'make test-hosts'
   ONLY_SERVER=demo servers lua5.4 blocking servers 3
   ONLY_SERVER=ours servers luajit luv servers 3
@@ -392,27 +394,28 @@ debs() {
   done
 }
 
+# Two at a time, since many specs spend their time waiting. The suites that take longest come first.
 long() {
-  options=(-v -j 1)
-  suite 'scanner, 2,000,000' "make $build/sanitize/spec/core/sqlite_test &&
-    $build/sanitize/spec/core/sqlite_test 2000000 ${SEED:-1}"
-  suite 'core in C, clang' "make run-c-tests CC=clang BUILD=$build/clang"
-  suite 'two states, tsan' "make -C examples/c_host LUA=lua5.4 BUILD=$build tsan"
+  options=(-v -j 2)
   suite valgrind 'make test-valgrind'
-  suite coverage 'make test-coverage'
-  suite oom 'make test-oom'
-  suite schedules 'make test-schedules'
-  suite crashes "make test-crash ROUNDS=500 FLIPS=200 COPIES=200 SEED=${SEED:-1} \
-    TEST_TIMEOUT_SCALE=30"
-  suite hostile 'make test-hostile EVERYWHERE=1'
-  suite 'hostile, TLS' 'DQLITE_TLS=1 make test-hostile DQLITE_LOOP=blocking'
-  suite 'host names, TLS' 'make test-names EVERYWHERE=1'
-  suite cross 'make test-cross'
-  suite install 'make check-install EVERYWHERE=1'
-  suite 'Debian packages' 'make test-deb'
+  suite 'other Luas' 'make test-luas EVERYWHERE=1'
   suite 'live, in great numbers' \
     'ROWS=1000000 QUERIES=200000 FAILOVERS=5 make test-live EVERYWHERE=1'
-  suite 'other Luas' 'make test-luas EVERYWHERE=1'
+  suite crashes "make test-crash ROUNDS=500 FLIPS=200 COPIES=200 SEED=${SEED:-1} \
+    TEST_TIMEOUT_SCALE=30"
+  suite 'hostile, TLS' 'DQLITE_TLS=1 make test-hostile DQLITE_LOOP=blocking'
+  suite 'Debian packages' 'make test-deb'
+  suite cross 'make test-cross'
+  suite 'scanner, 2,000,000' "make $build/sanitize/spec/core/sqlite_test &&
+    $build/sanitize/spec/core/sqlite_test 2000000 ${SEED:-1}"
+  suite install 'make check-install EVERYWHERE=1'
+  suite oom 'make test-oom'
+  suite hostile 'make test-hostile EVERYWHERE=1'
+  suite coverage 'make test-coverage'
+  suite 'host names, TLS' 'make test-names EVERYWHERE=1'
+  suite schedules 'make test-schedules'
+  suite 'core in C, clang' "make run-c-tests CC=clang BUILD=$build/clang"
+  suite 'two states, tsan' "make -C examples/c_host LUA=lua5.4 BUILD=$build tsan"
 }
 
 other_luas() {
@@ -426,7 +429,7 @@ other_luas() {
   [ -n "$everywhere" ] || return
   on_loops hostile
   each oom
-  each valgrind "$binding"
+  each valgrind 1 "$binding"
 }
 
 # The targets ------------------------------------------------------------------
@@ -456,7 +459,11 @@ choose() {
       shared "${LUA:-lua5.4}" "${CHAOS_S:-60}"
       ;;
     oom) each oom ;;
-    valgrind) each valgrind spec/unit ;;
+    valgrind)
+      options=(-j 2)
+      export TEST_TIMEOUT_SCALE=$((${TEST_TIMEOUT_SCALE:-1} * 10)) # valgrind is 30 times slower
+      each valgrind 4 --run=unit
+      ;;
     hosts) c_hosts ;;
     examples) each examples; pages ;;
     bench) suite benchmarks "make $build/bench/c BUILD=$build &&
