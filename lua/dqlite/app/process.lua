@@ -28,7 +28,7 @@ local stores = require "dqlite.store"
 local tls = require "dqlite.config.tls"
 local wire = require "dqlite.wire"
 
-local io, os, assert, error, ipairs = io, os, assert, error, ipairs
+local io, math, os, assert, error, ipairs = io, math, os, assert, error, ipairs
 local pcall, tostring = pcall, tostring
 
 local process = {}
@@ -38,6 +38,7 @@ local BROKEN_VERSIONS = { ["1.18.3"] = true, ["1.18.4"] = true }
 
 local REQUEST_TIMEOUT_SECONDS = 5
 local CONNECT_TIMEOUT_SECONDS = 1
+local LASTING_OBSTACLE_SECONDS = 5
 
 local config -- the app's options, from the host program
 local library_status = "" -- appended to every state line
@@ -180,12 +181,19 @@ function env.pause(seconds)
 end
 
 -- Calls `try` until it succeeds, reporting each failure. Used for errors that may clear up, such as
--- a port or directory held by a process that is about to exit.
+-- a port or directory held by a process that is about to exit. If the failures continue, the
+-- warning is repeated once, as an error.
 local function retry(try, ...)
+  local escalate_at
   while true do
     local done, reason = try(...)
     if done then return done end
     env.report_obstacle(reason)
+    escalate_at = escalate_at or core.now() + LASTING_OBSTACLE_SECONDS
+    if core.now() >= escalate_at then
+      log.event("error", "cannot_start", reason)
+      escalate_at = math.huge
+    end
     env.pause(0.2)
   end
 end

@@ -113,19 +113,8 @@ local function format_text(event)
   return table.concat(parts, " ")
 end
 
--- The systemd notification for each event. A node that is waiting for other machines reports READY,
--- because their startup may in turn be waiting for this service.
-local NOTIFICATIONS = {
-  starting = "EXTEND_TIMEOUT_USEC=600000000\n",
-  cannot_start = "",
-  waiting = "READY=1\n",
-  damaged = "READY=1\n",
-  ready = "READY=1\n",
-  stopping = "STOPPING=1\n",
-}
-
--- Returns the `on_event` function. The node keeps running even if its log cannot be written or is
--- not being read. Events without a level come from connections, and are not logged.
+-- Returns a function that logs an event. The node keeps running even if its log cannot be written
+-- or is not being read. Events without a level come from connections, and are not logged.
 local function new_logger(format, node_core)
   local dropped = 0
   local function print_event(event)
@@ -134,8 +123,6 @@ local function new_logger(format, node_core)
   end
   return function(event)
     if not event.level then return end
-    local notification = NOTIFICATIONS[event.name]
-    if notification then node_core.notify(notification .. "STATUS=" .. event.message) end
     if node_core.is_output_blocked() then
       dropped = dropped + 1
       return
@@ -148,22 +135,55 @@ local function new_logger(format, node_core)
   end
 end
 
+-- ---- systemd ----
+
+local READY = "READY=1\n"
+
+-- The notification for each event. A node that is waiting for other machines reports READY, because
+-- their startup may in turn be waiting for this service.
+local NOTIFICATIONS = {
+  starting = "EXTEND_TIMEOUT_USEC=600000000\n",
+  cannot_start = "",
+  waiting = READY,
+  damaged = READY,
+  ready = READY,
+  stopping = "STOPPING=1\n",
+}
+
+-- Returns the state of the service. `systemctl start` blocks until the service is ready or exits.
+-- If the node reports a lasting obstacle before then, `failure` is set: the command exits, and
+-- leaves further attempts to the unit's Restart= setting.
+local function new_service()
+  return { is_starting = (os.getenv "NOTIFY_SOCKET" or "") ~= "", failure = nil }
+end
+
+local function notify_systemd(service, event, node_core)
+  local notification = event.level and NOTIFICATIONS[event.name]
+  if not notification then return end
+  node_core.notify(notification .. "STATUS=" .. event.message)
+  if notification == READY then service.is_starting = false end
+  if service.is_starting and event.name == "cannot_start" and event.level == "error" then
+    service.failure = event.message
+  end
+end
+
 -- ---- the command ----
 
 -- Polls the app and refreshes the HTTP responses until SIGINT or SIGTERM arrives. Returns early,
--- with a message, if the node fails permanently.
-local function serve(app, server, node_core)
+-- with a message, if the node or the start of the service fails.
+local function serve(app, server, service, node_core)
   repeat
     local status = app:status()
-    if status.state == "failed" then return status.text end
+    local failure = status.state == "failed" and status.text or service.failure
+    if failure then return failure end
     if server then server:refresh(app) end
   until node_core.await_end(POLL_SECONDS)
 end
 
-local function run_app(settings, server, node_core)
+local function run_app(settings, server, service, node_core)
   local app, err = require "dqlite.app".new(settings)
   if not app then return nil, err end
-  local failure = serve(app, server, node_core)
+  local failure = serve(app, server, service, node_core)
   if server then server:drain() end
   if not failure then
     settings.on_event { time = node_core.wall_clock(), level = "info", name = "stopping",
@@ -179,12 +199,17 @@ function node.run(args, context)
   local is_json, http_address = context.json or settings.log_format == "json", settings.http
   settings.log_format, settings.http, settings.stderr = nil, nil, false
   settings.tls = context:tls()
-  settings.on_event = new_logger(is_json and format_json or format_text, node_core)
+  local log = new_logger(is_json and format_json or format_text, node_core)
+  local service = new_service()
+  function settings.on_event(event)
+    notify_systemd(service, event, node_core)
+    log(event)
+  end
   node_core.await_end(0)
   local server, reason
   if http_address then server, reason = require "dqlite.command.http".start(http_address) end
   if reason then return nil, reason end
-  local done, err = run_app(settings, server, node_core)
+  local done, err = run_app(settings, server, service, node_core)
   if server then server:stop() end
   return done, err
 end

@@ -121,6 +121,44 @@ describe("luadqlite node", function()
     assert.is_true(process:is_running())
   end)
 
+  describe("under systemd", function()
+    local SYSTEMD = "env NOTIFY_SOCKET=/nonexistent"
+
+    it("ends if a certificate stays missing, so that `systemctl start` fails", function()
+      fails(SYSTEMD .. " DQLITE_TLS_CA=no.pem DQLITE_TLS_CERT=no.pem DQLITE_TLS_KEY=no.key",
+        "\nluadqlite: tls.ca: no.pem: No such file")
+    end)
+
+    it("ends if the machine does not get its address", function()
+      create_data()
+      fails(SYSTEMD, "\nluadqlite: cannot listen", "--bind-address", "192.0.2.1:9001")
+    end)
+
+    it("survives a brief obstacle that is followed by a slow start", function()
+      create_data()
+      local process = start(SYSTEMD .. " strace -D -f -o /dev/null -e trace=bind,listen"
+        .. " -e inject=bind:error=EADDRNOTAVAIL:when=1 -e inject=listen:delay_enter=6s:when=1")
+      await(process, "ready:")
+      assert.matches("warning cannot_start", (process:output()))
+    end)
+
+    it("keeps retrying once the service has started", function()
+      local made = require "spec.support.tls".certificates(place.path)
+      made:authority "ca"
+      made:issue("node", "ca", "127.0.0.1")
+      local process = start(("%s DQLITE_TLS_CA=%s DQLITE_TLS_CERT=%s DQLITE_TLS_KEY=%s"):format(
+        SYSTEMD, made:path "ca", made:path "node", made:key_path "node"))
+      await(process, "ready:")
+      scratch.run(place.path, ("mv node.key away; kill -KILL $(cat /proc/%d/task/*/children)")
+        :format(process.pid))
+      await(process, "error cannot_start")
+      scratch.run(place.path, "mv away node.key")
+      eventually("the node is back", function()
+        return process:output():find "error cannot_start.* ready: "
+      end)
+    end)
+  end)
+
   for _, errno in ipairs { "ENOSYS", "EPERM" } do
     it("runs where close_range fails with " .. errno, function()
       await(start(failing("close_range", errno)), "ready:")

@@ -138,6 +138,12 @@ step 'the man page and the completions' on 1 'zgrep -F "standbys N" /usr/share/m
   . /usr/share/bash-completion/completions/luadqlite; complete -p luadqlite'
 step 'a node without settings does not start' on 1 '! systemctl start dqlite'
 step 'it says what is missing' eventually on 1 'journalctl -u dqlite | grep DQLITE_ADDRESS'
+step 'a missing certificate fails the start, without a timeout' on 1 '
+  cp /etc/default/dqlite /tmp/settings
+  echo DQLITE_ADDRESS=127.0.0.1:9001 >>/etc/default/dqlite
+  sed -i "s/^#DQLITE_TLS/DQLITE_TLS/" /etc/default/dqlite
+  { systemctl start dqlite 2>&1 || :; } | grep "exited with error"
+  systemctl stop dqlite; cp /tmp/settings /etc/default/dqlite'
 step 'systemctl enable --now' configure
 step 'a guarded cluster with TLS' eventually is_healthy
 step 'it runs as a user' on 1 '[ "$(stat -c %U /var/lib/dqlite/data)" = dqlite ]'
