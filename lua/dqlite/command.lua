@@ -114,14 +114,24 @@ function Context:options(timeout, is_trusted)
   return { timeout = timeout or self.args.timeout, loop = "blocking", tls = self:tls(is_trusted) }
 end
 
+-- Where the Debian packages keep the settings of the service.
+local SETTINGS = "/etc/default/dqlite"
+
+local function no_cluster_message()
+  local message = "no cluster specified: list some of its nodes with --cluster"
+    .. " 10.0.0.1:9001,10.0.0.2:9001, or set DQLITE_CLUSTER"
+  local file = io.open(SETTINGS)
+  if not file then return message end
+  file:close()
+  return ("%s. To use the settings of this machine's service, run:\n"
+    .. "  set -a; . %s; DQLITE_CLUSTER=$DQLITE_MEMBERS; set +a"):format(message, SETTINGS)
+end
+
 --- Returns the cluster at the given addresses, or at those in --cluster or DQLITE_CLUSTER.
 function Context:cluster(given, timeout)
   if self.cached_cluster then return self.cached_cluster end
   local list = Context.addresses(given or self.args.cluster or os.getenv "DQLITE_CLUSTER" or "")
-  if not list[1] then
-    self:misuse("no cluster specified: list some of its nodes with --cluster"
-      .. " 10.0.0.1:9001,10.0.0.2:9001, or set DQLITE_CLUSTER")
-  end
+  if not list[1] then self:misuse(no_cluster_message()) end
   local cluster, err = clusters.new(list, self:options(timeout))
   if not cluster then self:misuse(err.message) end
   self.cached_cluster = cluster

@@ -146,6 +146,8 @@ step 'a missing certificate fails the start, without a timeout' on 1 '
   systemctl stop dqlite; cp /tmp/settings /etc/default/dqlite'
 step 'systemctl enable --now' configure
 step 'a guarded cluster with TLS' eventually is_healthy
+step 'the command says how to load the settings' on 1 'env -i PATH="$PATH" bash -ec "
+  $(DQLITE_CLUSTER= luadqlite status 2>&1 | tail -n 1); luadqlite status"'
 step 'it runs as a user' on 1 '[ "$(stat -c %U /var/lib/dqlite/data)" = dqlite ]'
 step 'it is ready' on 1 'exec 3<>/dev/tcp/127.0.0.1/9080
   printf "GET /readyz HTTP/1.0\r\n\r\n" >&3; head -n 1 <&3 | grep " 200"'
