@@ -1,4 +1,4 @@
--- The recipe "Settings that reach all workers" of the handbook, across starts and reloads.
+-- The recipe "Settings shared by all nginx workers", across starts and reloads.
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
