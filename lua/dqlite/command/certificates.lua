@@ -113,7 +113,7 @@ Give the client both files and ca.pem, but no other key. Keep a copy of NAME.pem
 ]]
 
 local REVOKED = [[
-%s/ca.pem now revokes %s.pem. Replace ca.pem on every node with this file.
+%s/ca.pem now lists %s.pem as revoked. Replace ca.pem on every node with this file.
 Each node then closes that client's connections within a second and refuses new ones.
 ]]
 
