@@ -24,10 +24,16 @@ local function refusal(entry, name, module)
     print(select(2, pcall(require, %q)))]]):format(name, module, entry))
 end
 
--- The same, with C modules from that directory.
+-- Runs a program with the C modules of that directory. Under valgrind, the interpreter has
+-- dqlite.core built in (spec/faults/oom/host.c).
+local function run_with(dir, program)
+  return (subprocess.run(("package.cpath, package.preload['dqlite.core'] = %q, nil; %s"):format(
+    dir .. "/?.so", program)))
+end
+
+-- Returns the result of `require(entry)` with the C modules of that directory.
 local function refusal_in(dir, entry)
-  return (subprocess.run(("package.cpath = %q; print(select(2, pcall(require, %q)))"):format(
-    dir .. "/?.so", entry)))
+  return run_with(dir, ("print(select(2, pcall(require, %q)))"):format(entry))
 end
 
 local ENTRIES = { "dqlite", "dqlite.wire", "dqlite.session", "dqlite.node", "resty.dqlite" }
@@ -108,9 +114,8 @@ describe("C modules", function()
     if module and other ~= this:gsub("lua5.1", "luajit") then
       it("for " .. other .. " are refused", function()
         for _, name in ipairs { "dqlite.core", "dqlite.node_core", "dqlite.tls_core" } do
-          local text = subprocess.run(([[
-            package.cpath = %q
-            print(pcall(require "dqlite.util.native".load, %q))]]):format(place .. "/?.so", name))
+          local text = run_with(place,
+            ("print(pcall(require 'dqlite.util.native'.load, %q))"):format(name))
           assert.match(name .. " cannot be loaded into " .. THIS_LUA
             .. "; was it built for another Lua?", text, 1, true)
         end
