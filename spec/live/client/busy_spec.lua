@@ -158,6 +158,19 @@ live.each("busy_timeout", function(server)
     end
   end)
 
+  -- Otherwise, the node would keep the write in its queue, and the client would never pause.
+  for _, ending in ipairs { "commit", "rollback", "close" } do
+    it("knows of the coroutine's lock after its earlier transaction ends: " .. ending, function()
+      local earlier = server:connect()
+      assert(earlier:execute "BEGIN")
+      hold_lock()
+      assert(earlier[ending](earlier))
+      local opts, pauses = live.counting_pauses()
+      is_busy(server:connect(opts):execute(INSERT))
+      assert.equal(live.PAUSES, pauses())
+    end)
+  end
+
   it("repeats nothing inside a transaction", function()
     hold_lock()
     local opts, pauses = live.counting_pauses()

@@ -40,8 +40,9 @@ int dql_lock_deadline(lua_State *L)
   return 2;
 }
 
-/* Pushes a weak table that maps each coroutine to the session of its outermost
- * transaction. */
+/* Pushes a weak table that maps each coroutine to the set of sessions on which
+ * it has begun a transaction. The table is its own metatable, and that of the
+ * sets, so their keys are weak too. */
 static void push_transactions(lua_State *L)
 {
   static const char name[] = "dqlite.core_transactions";
@@ -49,35 +50,64 @@ static void push_transactions(lua_State *L)
   if (lua_istable(L, -1)) return;
   lua_pop(L, 1);
   lua_newtable(L);
-  lua_newtable(L);
-  lua_pushliteral(L, "kv");
+  lua_pushliteral(L, "k");
   lua_setfield(L, -2, "__mode");
+  lua_pushvalue(L, -1);
   lua_setmetatable(L, -2);
   lua_pushvalue(L, -1);
   lua_setfield(L, LUA_REGISTRYINDEX, name);
 }
 
-/* Returns true if this coroutine has begun a transaction on another session
- * that may still be open. If `begins` is set, also records that it begins one
- * on this session. */
-static int note_transaction(lua_State *L, struct dql_session *s, int begins)
+/* Pushes that table and this coroutine's set, or nil if it has none. */
+static void push_sessions(lua_State *L)
 {
-  luaL_checkstack(L, 4, NULL);
+  luaL_checkstack(L, 6, NULL);
   push_transactions(L);
   lua_pushthread(L);
   lua_rawget(L, -2);
-  const struct dql_session *other = lua_touserdata(L, -1);
-  int has_other = other && other != s &&
-                  other->transaction.state != DQL_TX_NONE &&
-                  other->transaction.began_in == L;
-  if (begins && !has_other && other != s) {
+}
+
+/* Records that this coroutine begins a transaction on the session, which is
+ * the first argument of the call. */
+static void note_transaction(lua_State *L, struct dql_session *s)
+{
+  push_sessions(L);
+  if (lua_isnil(L, -1)) {
+    lua_pop(L, 1);
+    lua_newtable(L);
+    lua_pushvalue(L, -2);
+    lua_setmetatable(L, -2);
     lua_pushthread(L);
-    lua_pushvalue(L, 1);
+    lua_pushvalue(L, -2);
     lua_rawset(L, -4);
   }
-  if (begins) s->transaction.began_in = L;
+  lua_pushvalue(L, 1);
+  lua_pushboolean(L, 1);
+  lua_rawset(L, -3);
   lua_pop(L, 2);
-  return has_other;
+  s->transaction.began_in = L;
+}
+
+/* Returns true if this coroutine has begun a transaction on another session
+ * that may still be open. Forgets those that have ended. */
+static int has_other_transaction(lua_State *L, const struct dql_session *s)
+{
+  int top = lua_gettop(L), found = 0;
+  push_sessions(L);
+  if (lua_istable(L, -1)) {
+    for (lua_pushnil(L); !found && lua_next(L, top + 2); lua_pop(L, 1)) {
+      const struct dql_session *other = lua_touserdata(L, -2);
+      if (other == s) continue;
+      found = !other->core.status && other->transaction.state != DQL_TX_NONE &&
+              other->transaction.began_in == L;
+      if (found) continue;
+      lua_pushvalue(L, -2);
+      lua_pushnil(L);
+      lua_rawset(L, top + 2);
+    }
+  }
+  lua_settop(L, top);
+  return found;
 }
 
 uint16_t dql_lock_wait(lua_State *L, struct dql_session *s, uint32_t flags)
@@ -86,8 +116,9 @@ uint16_t dql_lock_wait(lua_State *L, struct dql_session *s, uint32_t flags)
       !dqc_session_is_guarded(&s->core))
     return 0;
   lua_Number seconds = deadline_of(s) - dql_now();
-  if (note_transaction(
-          L, s, flags & DQL_BEGINS && s->transaction.state != DQL_TX_OPEN))
+  if (has_other_transaction(L, s))
     seconds = minimum(seconds, OWN_TRANSACTION_SECONDS);
+  if (flags & DQL_BEGINS && s->transaction.state != DQL_TX_OPEN)
+    note_transaction(L, s);
   return (uint16_t)(seconds > 0 ? minimum(1 + seconds * 1000, UINT16_MAX) : 1);
 }
