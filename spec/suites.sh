@@ -406,7 +406,7 @@ long() {
   suite 'hostile, TLS' 'DQLITE_TLS=1 make test-hostile DQLITE_LOOP=blocking'
   suite 'Debian packages' 'make test-deb'
   suite cross 'make test-cross'
-  suite 'scanner, 2,000,000' "make $build/sanitize/spec/core/sqlite_test &&
+  suite 'scanner, 2,000,000' "make BUILD=$build $build/sanitize/spec/core/sqlite_test &&
     $build/sanitize/spec/core/sqlite_test 2000000 ${SEED:-1}"
   suite install 'make check-install EVERYWHERE=1'
   suite oom 'make test-oom'
