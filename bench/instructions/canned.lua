@@ -18,7 +18,13 @@ local OPENING = frame("SERVER", { id = "1", address = ADDRESS })
 local Stream = {}
 Stream.__index = Stream
 
+-- The client does extra work if time passes during a call or between two, as it does on a busy
+-- machine. Each request sets the clock back, so that the counts do not depend on the load.
+local set_clock_offset, offset = core.set_clock_offset, 0
+
 function Stream.send(_, session)
+  offset = offset - 10
+  set_clock_offset(offset)
   session:take()
   return true
 end
