@@ -43,15 +43,25 @@ local function mount_image(path)
 end
 
 local function make_image(path)
-  return sh("truncate -s %dM %s.img && mkfs.ext4 -qF -m0 %s.img", DISK_MB, path, path)
-    and mount_image(path)
+  local ok, output = sh("truncate -s %dM %s.img && mkfs.ext4 -qF -m0 %s.img", DISK_MB, path, path)
+  if not ok then return false, output end
+  return mount_image(path)
 end
 
 --- True inside with_network.sh, which makes this directory. Otherwise no disk can fill up.
 machine.can_mount = uv.fs_stat "/run/etc" ~= nil
 
---- True if the kernel also allows loop devices. Without them, nodes are only killed.
-machine.has_power_switch = machine.can_mount and sh "mkdir /run/probe" and make_image "/run/probe"
+local function probe_power_switch()
+  if not machine.can_mount then
+    return false, "disks are mounted only inside spec/support/with_network.sh: run make test-crash"
+  end
+  sh "mkdir /run/probe"
+  local is_mounted, output = make_image "/run/probe"
+  return is_mounted, "a disk image cannot be mounted: " .. output:match "[^\n]*"
+end
+
+--- True if a disk's power can be cut, and otherwise why not. Nodes are then only killed.
+machine.has_power_switch, machine.why_no_power_switch = probe_power_switch()
 if machine.can_mount then sh "umount /run/probe; rm -r /run/probe*" end
 
 local count = 0

@@ -160,7 +160,7 @@ end
 
 describe("three machines", function()
   local rounds_left, choices = 0, random(SEED)
-  if not machine.has_power_switch then pending "lose power: that needs root and loop devices" end
+  if not machine.has_power_switch then pending("lose power: " .. machine.why_no_power_switch) end
 
   teardown(function()
     rigs.close_all()

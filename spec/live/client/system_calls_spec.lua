@@ -3,8 +3,9 @@ local live = require "spec.support.live"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 
-if subprocess.output_of "strace -o /dev/null true 2>/dev/null; echo $?" ~= "0\n" then
-  return pending "the system calls: strace is not installed, or may not trace here"
+local complaint = subprocess.output_of "strace -o /dev/null true 2>&1":match "[^\n]+"
+if complaint then
+  return pending("the system calls: " .. complaint)
 end
 
 local SELECTS = 2000
