@@ -1,5 +1,5 @@
--- lua calls.lua WHAT N: repeats a call N times, for callgrind to count its instructions. LuaJIT's
--- compiler is turned off because its work varies from run to run.
+-- lua calls.lua WHAT N [WHAT N]...: repeats each call N times, for callgrind to count its
+-- instructions. LuaJIT's compiler is turned off because its work varies from run to run.
 local canned = require "bench.instructions.canned"
 
 if jit then jit.off() end
@@ -80,4 +80,10 @@ end
 -- An extra garbage collection cycle changes the count by a few percent, and merely moving a line of
 -- source can cause one. So allocations are counted, but their collection is not.
 collectgarbage "stop"
-calls[arg[1]](tonumber(arg[2]))
+-- Each run is a forked process, since loading the library is slow under valgrind.
+local fork = require "spec.support.fork"
+for i = 1, #arg, 2 do
+  local pid = fork.fork()
+  if pid == 0 then return calls[arg[i]](tonumber(arg[i + 1])) end
+  assert(fork.wait(pid) == 0, "a run has failed")
+end

@@ -17,21 +17,28 @@ local INTERPRETERS = { "lua5.4", "luajit" }
 -- Makes libc choose the same string functions on every processor.
 local ENVIRONMENT = "GLIBC_TUNABLES=glibc.cpu.hwcaps=-AVX512F,-AVX2,-AVX2_Usable,-ERMS,-FSRM"
 
-local function count(what, n)
-  local out = os.tmpname()
-  local pipe = assert(io.popen(("env %s %s valgrind --tool=callgrind --callgrind-out-file=%s"
-    .. " %s %d 2>&1"):format(ENVIRONMENT, what.env, out, what.command, n)))
+-- Appends the count of each process to `totals`, in the order in which they end.
+local function count(program, arguments, totals)
+  local pipe = assert(io.popen(("env %s %s valgrind --tool=callgrind --callgrind-out-file=/dev/null"
+    .. " %s %s 2>&1 && echo done"):format(ENVIRONMENT, program.env, program.command, arguments)))
   local output = pipe:read "*a"
-  local ended = pipe:close()
-  os.remove(out)
-  local total = ended and output:match "Collected : (%d+)"
-  if not total then error(("callgrind failed: %s\n%s"):format(what.command, output), 0) end
-  return tonumber(total)
+  pipe:close()
+  if not output:find "done\n$" then error("callgrind failed:\n" .. output, 0) end
+  for total in output:gmatch "Collected : (%d+)" do totals[#totals + 1] = tonumber(total) end
 end
 
--- The difference between two runs excludes startup and shutdown.
-local function per_operation(what)
-  return (count(what, MANY) - count(what, FEW)) / (MANY - FEW)
+-- Returns a count per operation. The difference between two runs excludes startup and shutdown.
+local function per_operation(program, operations)
+  local runs, totals, counts = {}, {}, {}
+  for i, name in ipairs(operations) do
+    runs[2 * i - 1], runs[2 * i] = name .. " " .. FEW, name .. " " .. MANY
+  end
+  for _, arguments in ipairs(program.forks and { table.concat(runs, " ") } or runs) do
+    count(program, arguments, totals)
+  end
+  assert(#totals == #runs + (program.forks and 1 or 0), "callgrind has counted other processes")
+  for i = 1, #operations do counts[i] = (totals[2 * i] - totals[2 * i - 1]) / (MANY - FEW) end
+  return counts
 end
 
 local function has_changed(found, figure)
@@ -42,24 +49,28 @@ end
 -- an operation that is new or seems to have changed is counted up to five times. It has changed
 -- only if all counts agree on that, and then their median is returned.
 local function count_with_retries(what, figure)
-  local found = {}
+  local found = { what.count }
   for i = 1, 5 do
-    found[i] = per_operation(what)
+    if i > 1 and figure then print(("RETRY %s: counted %.0f"):format(what.name, found[i - 1])) end
+    found[i] = found[i] or per_operation(what.program, { what.operation })[1]
     if figure and not has_changed(found[i], figure) then return found[i] end
   end
   table.sort(found)
   return found[3]
 end
 
-local function commands()
+local function count_all()
   local list = {}
-  local function add(program, what, command, env)
-    list[#list + 1] = { name = program .. " " .. what, command = command .. " " .. what, env = env }
+  local function add(name, operations, program)
+    for i, found in ipairs(per_operation(program, operations)) do
+      list[#list + 1] = { name = name .. " " .. operations[i], count = found, program = program,
+        operation = operations[i] }
+    end
   end
-  for _, what in ipairs(CORE) do add("core", what, build .. "/bench/core", "") end
+  add("core", CORE, { command = build .. "/bench/core", env = "" })
   for _, lua in ipairs(INTERPRETERS) do
-    local env = ("LUA_CPATH='%s/%s/?.so;;'"):format(build, lua)
-    for _, what in ipairs(LUA) do add(lua, what, lua .. " bench/instructions/calls.lua", env) end
+    add(lua, LUA, { command = lua .. " bench/instructions/calls.lua", forks = true,
+      env = ("LUA_CPATH='%s/%s/?.so;;'"):format(build, lua) })
   end
   return list
 end
@@ -86,7 +97,7 @@ end
 
 local function main()
   local figures, lines, passed, failed = update and {} or read_figures(), {}, 0, 0
-  for _, each in ipairs(commands()) do
+  for _, each in ipairs(count_all()) do
     local found = count_with_retries(each, figures[each.name])
     lines[#lines + 1] = ("%s %.0f"):format(each.name, found)
     if update then figures[each.name] = found end
