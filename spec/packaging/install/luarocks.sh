@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# luarocks.sh LUA TARBALL RELEASE CFLAGS [pack]: builds the rocks from their rockspecs in the tree
+# luarocks.sh LUA TARBALL CFLAGS [RELEASE [pack]]: builds the rocks from their rockspecs in the tree
 # of the tarball and installs them into an empty tree. Then it installs them from the directory
 # RELEASE, which `make release` has made. With `pack`, it also packs them with `luarocks pack` and
 # installs the results.
 . "$(dirname "$0")/steps.sh"
-readonly lua=$1 tarball=$2 release=$3 cflags=$4 packing=${5:-}
+readonly lua=$1 tarball=$2 cflags=$3 release=${4:-} packing=${5:-}
 readonly made=$scratch/made packed=$scratch/packed released=$scratch/released
 
 # Lua 5.5 needs LuaRocks 3.13, which may be installed next to an older one.
@@ -88,6 +88,7 @@ step 'luarocks remove of TLS' remove "$made" lua-dqlite-tls
 step 'the client is whole' requires "$lua" "$made" dqlite
 step 'luarocks remove' remove "$made" lua-dqlite
 step 'nothing is left' nothing_left "$made"
+[ "$release" ] || { finish; exit; }
 step 'luarocks install of the released node' install_released lua-dqlite-node
 step 'the quick start' quick_start "$lua" "$released"
 step 'the quick start with its node' quick_start_with_node "$lua" "$released"

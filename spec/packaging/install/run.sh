@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # run.sh: tests every way to install, each in an empty place. Needs what make has built in BUILD
 # for lua5.4 and luajit (all, static, and the tarball TARBALL), and starts a node. The last line
-# is `N passed, N failed`.
+# is `N passed, N failed`. ONLY=luarocks tests only `luarocks make` for Lua 5.4.
 set -u
 cd "$(dirname "$0")/../../.." || exit 1
 export BUILD
@@ -24,19 +24,13 @@ start_node() {
   export DQLITE_ADDRESS=$address
 }
 
-# suites 'TITLE=COMMAND'...: prints a command that runs them, two at a time
-suites() {
-  printf '../../support/run_suites.sh -j 2'
-  printf ' %q' "$@"
-}
-
 # with_luarocks LUA CFLAGS [pack]: prints a suite
 with_luarocks() {
-  echo "luarocks, $1=./luarocks.sh $1 '$tarball' '$dir/release' ${*:2}"
+  echo "luarocks, $1=./luarocks.sh $1 '$tarball' $2 '$dir/release' ${3:-}"
 }
 
 # The longest come first. The optimization level is highest where most users build.
-sources=("release=./release.sh '$tarball' '$dir'" "tarball=./dist.sh lua5.4 '$tarball'"
+sources=("tarball=./dist.sh lua5.4 '$tarball'"
   'make install, lua5.4=./make.sh lua5.4 luajit' 'make install, luajit=./make.sh luajit lua5.4')
 rocks=("$(with_luarocks lua5.4 -O2 pack)" "$(with_luarocks luajit -O0 pack)" "$(with_luarocks lua5.1 -O0)")
 if [ -n "${EVERYWHERE:-}" ]; then rocks+=("$(with_luarocks lua5.3 -O0)" "$(with_luarocks lua5.2 -O0)"); fi
@@ -44,4 +38,8 @@ if command -v luarocks-5.5 >/dev/null; then rocks+=("$(with_luarocks lua5.5 -O0)
 
 start_node
 cd spec/packaging/install || exit 1
-../../support/run_suites.sh "sources=$(suites "${sources[@]}")" "rocks=$(suites "${rocks[@]}")"
+if [ "${ONLY:-}" = luarocks ]; then
+  ./luarocks.sh lua5.4 "$tarball" -O0
+else # the rocks need the release
+  ../../support/run_suites.sh "alone:release=./release.sh '$tarball' '$dir'" "${rocks[@]}" "${sources[@]}"
+fi
