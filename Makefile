@@ -207,17 +207,17 @@ env:
 
 # Specs and checks; the last line of their output is `N passed, N failed` -------
 
-## make test               test every part once, in two minutes
+## make test               test every part once, in two minutes; WITH=SUITE adds others to its queue
 ## make test-all           run the other specs too, on more Luas and loops; needs Chromium
 ## make test-servers       run the node specs against libdqlite from other Debian releases; needs root
-## make test-long          run everything on every Lua and event loop; takes hours
+## make test-long          run everything on every Lua and event loop; takes hours, and can be resumed
 ## make test-SUITE         run one suite (docs/internals/testing.md): core unit live nginx names
 ##                         hostile harmful crash chaos schedules asan oom valgrind hosts luas
 ##                         cross portable deb coverage examples bench
 ## make lint               check style, spelling, links and rockspecs
 .PHONY: test lint layers format
 test:
-	@spec/suites.sh quick
+	@spec/suites.sh quick $(WITH)
 test-%: FORCE
 	@spec/suites.sh $*
 lint:
@@ -348,7 +348,7 @@ manual: client
 	@mkdir -p $(BUILD)/manual
 	@eval "$$($(MAKE) -s env)" && $(LUA) tools/manual.lua $(BUILD)/manual
 
-## make check-install      test every way to install and uninstall
+## make check-install      test every way to install and uninstall; ONLY=luarocks tests one
 check-install:
 	@$(SETUP) build install
 	@$(foreach l,lua5.4 luajit,$(MAKE) LUA=$l all static &&) $(MAKE) dist

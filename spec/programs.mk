@@ -11,10 +11,11 @@ suites := spec/support/run_suites.sh
 
 # Everything that suites, checks and the bench share, so that they can run concurrently.
 .PHONY: built
+jobs = $(if $(filter -j%,$(MAKEFLAGS)),,-j $(shell nproc))
 built:
 	@$(SETUP) build test
-	@$(MAKE) -j 2 LUA=lua5.4 all static spec-modules oom-host
-	@$(MAKE) -j 2 LUA=luajit all static spec-modules
+	@$(MAKE) $(jobs) LUA=lua5.4 all static spec-modules
+	@$(MAKE) $(jobs) LUA=luajit all static spec-modules
 
 # Modules for specs in Lua ----------------------------------------------------
 

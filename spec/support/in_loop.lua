@@ -105,7 +105,9 @@ end
 local function load_file(busted, file)
   local reason = selection.reason_against(file.name, LOOP)
   if reason then
-    if not selection.is_partial then print(("\nSKIP %s: %s"):format(file.name, reason)) end
+    -- A share of the live files includes those that are meant for other loops.
+    local is_expected = os.getenv "SHARE" and live_path(file)
+    if not is_expected then print(("\nSKIP %s: %s"):format(file.name, reason)) end
     return
   end
   local looks = LOOP.name ~= "blocking" and live_path(file)
@@ -192,7 +194,6 @@ end
 
 --- Installs all this in busted. Call it before busted is loaded.
 function in_loop.install()
-  selection.check_paths()
   first_luv = require "luv"
   local stays = LOOP.name ~= "blocking"
   package.loaded.luv = stays and first_luv or nil

@@ -1,31 +1,45 @@
 #!/usr/bin/env bash
-# run_suites.sh [-j N] [-v] 'TITLE=COMMAND'...: runs the commands, N at a time, and prints a line
-# for each when it ends. It adds details only for test cases that failed or were skipped; -v shows
-# all output instead, for commands that call this script themselves.
+# run_suites.sh [-v] [-r DIR] '[KIND:]TITLE=COMMAND'...: runs the commands from one queue, and prints
+# a line for each when it ends. It adds details only for test cases that failed, were skipped or were
+# retried; -v shows all output instead. With -r, suites that pass are recorded in DIR, and those that
+# are recorded there do not run again.
 #
-# A suite prints `N passed, N failed` last, and `SKIP what` for each test case that it could not
-# run. It counts as one failure if it has no such line, runs nothing, or fails without saying so.
-# The output of this script has the same form, so suites can be nested.
+# There are two job slots for each core, or JOBS in total. Only suites of the same kind run together:
+#
+#   cpu     keeps a core busy, and takes two slots; this is the default
+#   live    mostly waits for servers, which may hold elections, and takes one slot
+#   alone   does both, and takes all slots
+#
+# A suite prints `N passed, N failed` last, `SKIP what` for each test case that it could not run, and
+# `RETRY what` for each retry. It counts as one failure if it has no such last line, runs nothing, or
+# fails without saying so. The output of this script has the same form, so a suite can call it. The
+# inner run then has a single slot.
 #
 # This is also the watchdog of last resort: a suite that prints nothing for five times the limit of
-# spec/support/watchdog.lua is ended. -v turns that off, since inner runs have their own.
+# spec/support/watchdog.lua is ended.
 set -u
 
-at_once=1 is_verbose=
-while getopts j:v option; do
+is_verbose='' records=''
+while getopts r:v option; do
   case $option in
-    j) at_once=$OPTARG ;;
+    r) records=$OPTARG ;;
     v) is_verbose=yes ;;
     *) exit 2 ;;
   esac
 done
-suites=("${@:OPTIND}")
-if ! [[ ${TEST_TIMEOUT_SCALE:-1} =~ ^[1-9][0-9]*$ ]]; then
-  echo "TEST_TIMEOUT_SCALE must be a whole number, such as 5" >&2
-  exit 2
-fi
+kinds=() titles=() commands=()
+for suite in "${@:OPTIND}"; do
+  [[ $suite =~ ^((cpu|live|alone):)?([^=]+)=(.*) ]] || { echo "not a suite: $suite" >&2; exit 2; }
+  kinds+=("${BASH_REMATCH[2]:-cpu}") titles+=("${BASH_REMATCH[3]}") commands+=("${BASH_REMATCH[4]}")
+done
+for name in JOBS TEST_TIMEOUT_SCALE; do
+  [[ ${!name:-1} =~ ^[1-9][0-9]*$ ]] || { echo "$name must be a whole number, such as 5" >&2; exit 2; }
+done
+slots=${JOBS:-$((2 * $(nproc)))}
+declare -A slots_of=([live]=1 [cpu]=2 [alone]=$slots)
 max_silence=$((5 * 60 * ${TEST_TIMEOUT_SCALE:-1}))
 passed=0 failed=0 skipped=0
+pending=("${!commands[@]}")
 declare -A running=() # index of a suite -> its process group
 
 dir=$(mktemp -d "${TMPDIR:-/tmp}/lua-dqlite-logs.XXXXXX")
@@ -45,14 +59,27 @@ mkfifo "$dir/ended"
 exec 8<>"$dir/ended"
 set -m
 
+# record_of INDEX: prints the name of the file that has the result of the suite, once it has passed
+record_of() {
+  echo "$records/$(sha1sum <<<"${commands[$1]}" | cut -c -16)"
+}
+
+can_start() { # INDEX
+  local i used=${slots_of[${kinds[$1]}]}
+  for i in "${!running[@]}"; do
+    used=$((used + slots_of[${kinds[i]}]))
+    [ "${kinds[i]}" = "${kinds[$1]}" ] && [ $used -le "$slots" ] || return
+  done
+}
+
 # start INDEX: when the suite ends, writes its status to a file and a newline to descriptor 8. That
 # only wakes this script: `read` can lose its input if it times out at the same moment.
 start() {
   : >"$dir/$1.log"
   (
-    export SUITE_LOG=$dir/$1.log
+    export SUITE_LOG=$dir/$1.log JOBS=1
     TIMEFORMAT='%0R %0U %0S'
-    { time bash -c "${suites[$1]#*=}" </dev/null >"$SUITE_LOG" 2>&1 8>&-; } 2>"$dir/$1.time"
+    { time bash -c "${commands[$1]}" </dev/null >"$SUITE_LOG" 2>&1 8>&-; } 2>"$dir/$1.time"
     echo $? >"$dir/$1.status"
     echo >&8
   ) &
@@ -81,14 +108,14 @@ failures_in() {
   local text
   text=$(awk '
     /^(Failure|Error) -> |^FAIL / { left = 15 }
-    /passed, 0 failed|^[0-9]+ passed, [0-9]+ failed$|^(SKIP|RUN) / { left = 0 }
+    /passed, 0 failed|^[0-9]+ passed, [0-9]+ failed$|^(SKIP|RETRY|RUN) / { left = 0 }
     left-- > 0' "$1" | head -n 200)
   echo "${text:-$(tail -n 25 "$1")}" | cut -c -500
 }
 
-# report INDEX STATUS
+# report INDEX STATUS [NOTE]
 report() {
-  local log=$dir/$1.log title=${suites[$1]%%=*} good bad note skips real=0 user=0 system=0
+  local log=$dir/$1.log title=${titles[$1]} good bad note skips real=0 user=0 system=0
   unset "running[$1]"
   skips=$(grep -ac '^SKIP ' "$log")
   read -r good bad note < <(counts "$log" "$2" "$skips")
@@ -97,21 +124,22 @@ report() {
   [ -z "$is_verbose" ] || { echo "== $title"; cat "$log"; }
   [ "$skips" -eq 0 ] || note+=" $skips skipped"
   printf '%-36s %5d passed, %d failed %4d s, %3d s of CPU  %s\n' \
-    "$title" "$good" "$bad" "$real" $((user + system)) "$note" | sed 's/ *$//'
+    "$title" "$good" "$bad" "$real" $((user + system)) "${3:-}$note" | sed 's/ *$//'
   if [ -z "$is_verbose" ]; then
-    grep -a '^SKIP ' "$log"
+    grep -aE '^(SKIP|RETRY) ' "$log"
     [ "$bad" -eq 0 ] || { echo "FAIL $title; its whole output is in $log"; failures_in "$log"; }
   fi
-  [ "$bad" -gt 0 ] || rm "$log"
+  [ "$bad" -eq 0 ] || return
+  if [ -n "$records" ] && [ "$good" -gt 0 ]; then mv "$log" "$(record_of "$1")"; else rm "$log"; fi
 }
 
 is_silent() { # INDEX
-  [ -z "$is_verbose" ] && [ $((EPOCHSECONDS - $(stat -c %Y "$dir/$1.log"))) -gt $max_silence ]
+  [ $((EPOCHSECONDS - $(stat -c %Y "$dir/$1.log"))) -gt $max_silence ]
 }
 
 report_ended() {
   local i is_alive
-  [ -z "${SUITE_LOG:-}" ] || touch "$SUITE_LOG" # for the watchdog of an outer run
+  [ -z "${SUITE_LOG:-}" ] || touch -c "$SUITE_LOG" # for the watchdog of an outer run
   for i in "${!running[@]}"; do
     is_alive=$(kill -0 "${running[$i]}" 2>/dev/null && echo yes)
     if [ -s "$dir/$i.status" ]; then
@@ -125,15 +153,21 @@ report_ended() {
   done
 }
 
-next=0
-while [ $next -lt ${#suites[@]} ] || [ ${#running[@]} -gt 0 ]; do
-  if [ $next -lt ${#suites[@]} ] && [ ${#running[@]} -lt "$at_once" ]; then
-    start $next
-    next=$((next + 1))
-  else
-    read -r -t 5 -u 8
-    report_ended
-  fi
+start_pending() {
+  local i
+  for i in "${pending[@]}"; do
+    if can_start "$i"; then start "$i" && unset "pending[i]"; fi
+  done
+}
+
+for i in ${records:+"${pending[@]}"}; do
+  cp "$(record_of "$i")" "$dir/$i.log" 2>/dev/null || continue
+  report "$i" 0 '(in an earlier run)'
+  unset "pending[i]"
+done
+while start_pending; [ ${#running[@]} -gt 0 ]; do
+  read -r -t 5 -u 8
+  report_ended
 done
 [ $skipped -eq 0 ] || echo "$skipped skipped"
 echo "$passed passed, $failed failed"

@@ -10,7 +10,7 @@ local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 
 local ROUNDS = tonumber(os.getenv "ROUNDS" or 1)
-local SEED = tonumber(os.getenv "SEED" or os.time())
+local SEED = tonumber(os.getenv "SEED" or 1)
 
 local PROGRAM = [[
   local app = assert(require "dqlite.app".new {

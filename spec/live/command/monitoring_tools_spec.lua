@@ -55,7 +55,7 @@ local function await_text(page, selector, text)
     selector, text)
 end
 
-describe("the HTTP port of three nodes", function()
+describe("the HTTP port of three nodes #tools", function()
   setup(function()
     browser.start()
     cluster = services.start(3)
