@@ -7,6 +7,7 @@ local faults = require "spec.support.fault_control"
 local leashed = require "spec.support.leashed"
 local patient = require "spec.support.patient"
 local ports = require "spec.support.ports"
+local print_retry = require "spec.support.print_retry"
 local proxy = require "spec.support.proxy"
 local scratch = require "spec.support.scratch"
 local session = require "dqlite.session"
@@ -63,10 +64,15 @@ local KINDS = { node = NODE, demo = DEMO }
 
 -- ---- starting ----
 
--- Another process may have taken the port in the meantime: then try again.
 local function try_start(self)
   self.process = leashed.start(self.kind.command(self), self.scratch:fresh "log")
   self.pid, self.ready = self.process.pid, false
+end
+
+-- Another process may have taken the port in the meantime. A demo does not always say so.
+local function reason_to_retry(self, message)
+  if message:find "already in use" then return "a port in use" end
+  return self.kind ~= NODE and "a failure of dqlite-demo"
 end
 
 local function await(self)
@@ -76,7 +82,9 @@ local function await(self)
     if self.process:is_running() then return false end
     local _, message = self.process:output()
     self.process:kill()
-    if tries == 5 then error("the node did not start: " .. message) end
+    local cause = reason_to_retry(self, message)
+    if tries > 3 or not cause then error("the node did not start: " .. message) end
+    print_retry(try_start, cause, message)
     tries = tries + 1
     try_start(self)
   end)
