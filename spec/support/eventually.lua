@@ -5,15 +5,16 @@ local watchdog = require "spec.support.watchdog"
 
 --- Calls a function until it returns a true value, and raises if the watchdog's time runs out.
 -- @tparam string what names the condition, for the error
--- @tparam function fn
+-- @tparam function fn may return what it has seen as a second result, for the error
 -- @return the answer
 return function(what, fn)
   local began = core.now()
+  local answer, seen
   repeat
-    local answer = fn()
+    answer, seen = fn()
     if answer then return answer end
     local waited = core.now() - began
     dqlite.sleep(math.min(0.002 + waited / 20, 0.05)) -- other suites need the processors
   until waited > watchdog.SECONDS
-  error("it never came true: " .. what, 2)
+  error("it never came true: " .. what .. (seen and "\nlast seen: " .. tostring(seen) or ""), 2)
 end

@@ -73,10 +73,9 @@ end
 -- that takes half a second to respond makes the cluster degraded.
 local function await_status(expected, pattern, ...)
   local arguments = { "status", ... }
-  attempts.until_undisturbed(function()
+  eventually(("status exits with %d and shows %s"):format(expected, pattern), function()
     local output, status = cluster:run(unpack(arguments))
-    assert.equal(expected, status, output)
-    assert.matches(pattern, output)
+    return status == expected and output:find(pattern), output
   end)
 end
 
