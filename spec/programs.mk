@@ -20,7 +20,7 @@ built:
 # Modules for specs in Lua ----------------------------------------------------
 
 .PHONY: spec-modules
-spec-modules: $(patsubst %,$(out)/spec/support/%.so,fork faults new_version power)
+spec-modules: $(patsubst %,$(out)/spec/support/%.so,fork faults new_version pauses power)
 	@:
 $(out)/spec/support/%.so: spec/support/%.c $(out)/compile
 	@mkdir -p $(@D)
