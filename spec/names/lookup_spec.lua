@@ -65,7 +65,7 @@ describe("a name that no server knows in time", function()
     it("holds up no other coroutine, and no longer than the deadline: " .. loop, function()
       local pattern = "^nil\ttimeout\t.*its name was not found in time.*\t"
         .. (loop == "blocking" and 0 or 5)
-      local is_late = attempts.with_growing_timeout(0.2, function(seconds)
+      local is_late = attempts.with_growing_timeout(0.5, function(seconds)
         local deadline = core.now() + seconds + watchdog.SECONDS -- the resolver takes 150 s
         local said = subprocess.run(PROGRAM:format(seconds, code))
         if core.now() > deadline then return true end

@@ -580,7 +580,7 @@ describe("resty.dqlite, on a cluster,", function()
   -- Servers since 1.18.2 refuse even to open the database.
   it("uses exactly this node with the option direct", function()
     local follower = members:followers()[1].address
-    attempts.with_growing_timeout(0.2, function(seconds) -- it is asked until the timeout
+    attempts.with_growing_timeout(0.5, function(seconds) -- it is asked until the timeout
       local got = run(([[
         db = resty:new()
         db:set_timeout(%d)

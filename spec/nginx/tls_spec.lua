@@ -266,7 +266,7 @@ describe("TLS under nginx", function()
   end)
 
   it("finds no leader among servers that it does not trust, and says why", function()
-    attempts.with_growing_timeout(0.2, function(seconds)
+    attempts.with_growing_timeout(0.5, function(seconds)
       local answer = run(([[
         local opts = h.options({ server_name = "node.test" }, { timeout = %g })
         local conn, err = h.dqlite.connect({ h.proxies.strange, h.proxies.strange }, opts)
@@ -301,7 +301,7 @@ describe("TLS under nginx", function()
       silent:close()
       uv.run "nowait" -- otherwise luv crashes at the end of the program
     end)
-    attempts.with_growing_timeout(0.2, function(seconds)
+    attempts.with_growing_timeout(0.5, function(seconds)
       local answer = run(([[return h.ask("127.0.0.1:%d", { verify = false },
         { connect_timeout = %g })]]):format(silent:getsockname().port, seconds))
       assert.matches("^timeout: the TLS handshake did not finish", answer)
@@ -442,7 +442,7 @@ describe("TLS under nginx", function()
       local unverified = connect { verify = false }
       local _, first = ngx.thread.wait(verified)
       return first .. "\n" .. unverified]]
-    local reasons = attempts.with_growing_timeout(0.2, function(seconds)
+    local reasons = attempts.with_growing_timeout(0.5, function(seconds)
       local answer = run(SEARCHES:format(seconds))
       local verified, unverified = answer:match "^(no_leader: .*)\n(no_leader: .*)$"
       assert(verified, answer)

@@ -1,34 +1,62 @@
 --- For specs of behaviour that itself depends on real time, such as a timeout in another process.
--- A pause of the machine can spoil one attempt, but broken code fails all of them. The function
--- makes its assertions as usual, and must not depend on what an earlier attempt has left behind.
-local core = require "dqlite.core"
-local watchdog = require "spec.support.watchdog"
+-- A failed attempt is retried only if a pause of the machine or an unplanned election was detected
+-- while it ran, and at most three times. Every retry is printed. The function makes its assertions
+-- as usual, and must not depend on what an earlier attempt has left behind.
+local pauses = require "spec.support.pauses" -- in C; `make spec-modules` builds it
+local print_retry = require "spec.support.print_retry"
+
+local MAX_RETRIES = 3
+local MARGIN_SECONDS = 0.5
+-- A spec uses some of its margin itself, and a busy process waits longer than the monitor does.
+local PAUSE_PER_MARGIN = 1 / 5
 
 local attempts = {}
 
---- Calls a function until it does not raise. Raises its last error if the watchdog's time runs out.
--- @tparam function fn
-function attempts.until_undisturbed(fn)
-  local deadline = core.now() + watchdog.SECONDS
-  while true do
-    local ok, err = pcall(fn)
-    if ok then return end
-    if core.now() > deadline then error(err, 0) end
+local function reports_election(err)
+  return tostring(err):find "not_leader: " ~= nil
+end
+
+-- Describes what has disturbed a failed attempt, or returns nil.
+local function disturbance(opts, pause, leader, err)
+  if pause >= PAUSE_PER_MARGIN * (opts.margin or MARGIN_SECONDS) then
+    return ("a pause of %.0f ms"):format(1000 * pause)
+  end
+  if opts.needs_leader and reports_election(err) or leader and opts.cluster:leader() ~= leader then
+    return "an unplanned election"
   end
 end
 
---- For a timeout that has to expire, but only after something else has happened. Calls a function
--- with the timeout, and with twice as much whenever it raises.
--- @tparam number seconds the first timeout
--- @tparam function fn
--- @return the result of `fn`, for assertions that must not get a second attempt
-function attempts.with_growing_timeout(seconds, fn)
-  while true do
-    local ok, result = pcall(fn, seconds)
+local function run(fn, opts, timeout)
+  for retries = 0, MAX_RETRIES do
+    local leader = opts.cluster and opts.cluster:leader()
+    local monitor = pauses.watch()
+    local ok, result = pcall(fn, timeout)
+    local pause = pauses.stop(monitor)
     if ok then return result end
-    seconds = 2 * seconds
-    if seconds > watchdog.SECONDS / 2 then error(result, 0) end
+    local cause = retries < MAX_RETRIES and disturbance(opts, pause, leader, result)
+    if not cause then error(result, 0) end
+    print_retry(fn, cause, result)
+    timeout = timeout and 2 * timeout
   end
+end
+
+--- Calls a function, and again if it raises after a disturbance.
+-- @tparam function fn
+-- @tparam[opt] table opts `margin` (0.5), the seconds of delay that make `fn` fail; `cluster`, one
+-- whose leader is not meant to change; `needs_leader`, if an error that reports a change of leader
+-- can only come from an unplanned election
+-- @return the result of `fn`, for assertions that must not get a second attempt
+function attempts.until_undisturbed(fn, opts)
+  return run(fn, opts or {})
+end
+
+--- For a timeout that has to expire, but only after something else has happened. Calls a function
+-- with the timeout, and with twice as much if it raises after a pause.
+-- @tparam number seconds the first timeout, which must be enough on a busy machine
+-- @tparam function fn
+-- @return the result of `fn`
+function attempts.with_growing_timeout(seconds, fn)
+  return run(fn, { margin = math.min(seconds, MARGIN_SECONDS) }, seconds)
 end
 
 return attempts

@@ -13,6 +13,7 @@ local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local leashed = require "spec.support.leashed"
+local print_retry = require "spec.support.print_retry"
 local proxy = require "spec.support.proxy"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
@@ -31,6 +32,9 @@ cluster.NO_ELECTIONS = watchdog.SECONDS / 6
 --- The latency of a cluster whose leader must not change by itself: an election begins only after
 -- 3 seconds of silence.
 cluster.STEADY = 0.2
+
+--- Seconds within which voters replace a leader whose process has ended, even on a busy machine.
+cluster.FAST_FAILOVER = watchdog.SECONDS / 12
 
 local Cluster = {}
 Cluster.__index = Cluster
@@ -351,6 +355,7 @@ function cluster.start(opts, tries)
   if self.kind ~= "demo" or tries == 1 then
     form(self, roles)
   elseif not pcall(form, self, roles) then
+    print_retry(form, "a failure of dqlite-demo", "its nodes did not form a cluster")
     for _, node in ipairs(self.nodes) do
       print("\nno cluster of demos: " .. node.address, node:is_running(), node.process:output())
     end

@@ -45,7 +45,7 @@ local function with_connection(nodes, use, history)
     local ok, err = pcall(use, conn, history)
     conn:close()
     assert(ok, err)
-  end)
+  end, { needs_leader = true })
 end
 
 local function run(history)

@@ -124,7 +124,7 @@ local pool = assert(dqlite.create_pool(three:addresses(), patient()))
 attempts.until_undisturbed(function() -- a short pause of the machine changes the leader
   assert(pool:script [[CREATE TABLE IF NOT EXISTS counter AS SELECT 0 AS n;
     CREATE TABLE IF NOT EXISTS increments (id TEXT PRIMARY KEY)]])
-end)
+end, { needs_leader = true })
 for i = 1, 4 do start_worker(i) end
 local deadline, faults = core.now() + tonumber(arg[1]), 0
 while core.now() < deadline do

@@ -237,15 +237,12 @@ function hostile.lasts(seconds, fn, ...)
   return first, second
 end
 
-local FIRST_TIMEOUT = 0.03 -- seconds
-local is_broken = false -- whether a case has failed with every timeout
+local FIRST_TIMEOUT = os.getenv "DQLITE_TLS" and 0.15 or 0.05 -- seconds, including the handshake
 
 --- Runs fn(timeout), a case in which that timeout is to expire at a certain point. The clock of
--- real sockets cannot be stopped, and on a slow machine the timeout expires before that point. So a
--- case that fails is repeated with longer ones. A fault of the client shows with all of them.
+-- real sockets cannot be stopped, so a pause of the machine makes the timeout expire before that
+-- point. The case is then repeated with a longer one.
 function hostile.with_timeout(fn)
-  if is_broken then return fn(FIRST_TIMEOUT) end -- retries would only delay the report
-  is_broken = true
   attempts.with_growing_timeout(FIRST_TIMEOUT, function(timeout)
     if timeout > FIRST_TIMEOUT then
       hostile.settle()
@@ -253,7 +250,6 @@ function hostile.with_timeout(fn)
     end
     fn(timeout)
   end)
-  is_broken = false
 end
 
 -- ---- specs ----

@@ -1,5 +1,6 @@
 -- Nodes whose libdqlite reports a version that is newer than any tested one.
 local attempts = require "spec.support.attempts"
+local cluster = require "spec.support.cluster"
 local eventually = require "spec.support.eventually"
 local files = require "dqlite.node.files"
 local integrity = require "dqlite.node.integrity"
@@ -12,7 +13,7 @@ local subprocess = require "spec.support.subprocess"
 local uv = require "luv"
 
 local PRELOAD = package.cpath:match "[^;]+":gsub("%?", "spec/support/new_version")
-local NO_ELECTIONS = require "spec.support.cluster".NO_ELECTIONS
+local NO_ELECTIONS = cluster.NO_ELECTIONS
 
 -- The hooks for 1.19.0 are those for 1.18.2 and later, and do not fit an older library.
 local function it_if_hooks_fit(title, body)
@@ -92,9 +93,8 @@ describe("with an untested libdqlite, a node", function()
 
   -- Raft's own timeout is longer than the spec waits. See fast_failover_spec.lua for the attempts.
   it_if_hooks_fit("fails over without raft's timeout, and says what is on", function()
-    local timeout = 2
+    local timeout = cluster.FAST_FAILOVER
     attempts.until_undisturbed(function()
-      timeout = timeout + 1
       machines:plan(3)
       table.sort(machines[1].members)
       table.sort(machines, function(a, b) return a.address < b.address end)

@@ -3,6 +3,7 @@
 -- number of changes than in `make test`. Needs no DQLITE_SERVERS.
 
 local ask = require "spec.support.ask"
+local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
@@ -218,7 +219,7 @@ describe("a read while leaders change", function()
 
   -- After a pause of the machine, the former leader may have stepped down before it is asked.
   it("may be older otherwise, on nodes that are not guarded", function()
-    eventually("a read is stale", function()
+    attempts.until_undisturbed(function()
       cluster.stop_all()
       three = cluster.start { cuttable = true, guarded = false }
       local pool = assert(dqlite.create_pool(three:addresses(), patient()))
@@ -243,7 +244,7 @@ describe("a read while leaders change", function()
       assert.is_true(err.retryable, tostring(err))
       assert.is_false(err.ambiguous)
       assert.equal(2, fresh)
-      return stale == 1
+      assert.equal(1, stale)
     end)
   end)
 end)

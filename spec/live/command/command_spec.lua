@@ -262,7 +262,7 @@ describe("luadqlite", function()
     nodes = cluster.start { nodes = 1 }
     local endless = [["WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n FROM c)
       SELECT count(*) FROM c"]]
-    attempts.with_growing_timeout(0.2, function(seconds)
+    attempts.with_growing_timeout(0.5, function(seconds)
       local command = ("luadqlite --timeout %g sql shop "):format(seconds)
       shows(command .. endless, "timeout: ", "use --timeout")
       shows("echo " .. endless .. " | " .. command, ": timeout: ", "use --timeout")
@@ -303,7 +303,7 @@ describe("luadqlite", function()
     assert(conn:begin())
     status_shows("luadqlite status shop", "a write lock is stuck", "shop: it has been locked for ",
       "BEGIN IMMEDIATE", "`luadqlite kill ")
-    attempts.with_growing_timeout(0.5, function(timeout)
+    attempts.with_growing_timeout(1, function(timeout)
       shows(([[luadqlite --timeout %g sql shop "DELETE FROM t"]]):format(timeout),
         "database is locked. See `luadqlite status shop` (SQLITE_BUSY, 5) at N1\n")
     end)
@@ -370,7 +370,7 @@ describe("luadqlite", function()
     run [[
       luadqlite sql shop "CREATE TABLE t (a)"
       luadqlite sql shop "PRAGMA writable_schema = 1; UPDATE sqlite_schema SET sql = 'x'"]]
-    attempts.with_growing_timeout(0.5, function(timeout)
+    attempts.with_growing_timeout(1, function(timeout)
       shows(("luadqlite --timeout %g sql shop 'SELECT 1'"):format(timeout),
         "See `luadqlite status shop`")
     end)
@@ -391,8 +391,9 @@ describe("luadqlite", function()
     fill(nodes.nodes[1]):close()
     local write = nodes.nodes[1]:send("EXEC_SQL",
       { sql = ("INSERT INTO t VALUES (zeroblob(1000000));"):rep(30) }, "shop")
-    attempts.until_undisturbed(function()
-      shows("luadqlite status shop", "is unavailable", "its disk is full", "free up disk space")
+    eventually("the write has filled the disk", function()
+      local output = run "luadqlite status shop"
+      return output:find "is unavailable.*its disk is full.*free up disk space", output
     end)
     write:close()
   end)

@@ -151,7 +151,7 @@ describe("the prompt", function()
   end)
 
   it("names --timeout after a timeout", function()
-    attempts.with_growing_timeout(0.3, function(seconds)
+    attempts.with_growing_timeout(0.5, function(seconds)
       local screen = open("--timeout " .. seconds)
       assert.matches("timeout: .*use %-%-timeout", enter(screen, ENDLESS_READ, "shop> "))
     end)

@@ -112,7 +112,7 @@ describe("the leader of a healthy cluster", function()
         close_all()
         begin()
         body()
-      end)
+      end, { margin = 0.025, cluster = five })
     end)
   end
 
@@ -207,7 +207,7 @@ describe("the leader of a healthy cluster", function()
     end)
 
     it("makes the call fail at the deadline, with an error that describes each address", function()
-      attempts.with_growing_timeout(0.3, function(timeout)
+      attempts.with_growing_timeout(0.6, function(timeout)
         local list = { proxy.unused_address(), proxy.black_hole_address() }
         local err = fails_after(timeout, "no_leader", function()
           return dqlite.connect(list, { timeout = timeout, connect_timeout = HOUR })
@@ -552,7 +552,7 @@ describe("the leader of a cluster in trouble", function()
     leader:kill()
     followers[1]:kill()
     for _, where in ipairs { followers[2].address, three:addresses() } do
-      attempts.with_growing_timeout(0.4, function(timeout)
+      attempts.with_growing_timeout(0.6, function(timeout)
         local err = fails_after(timeout, "no_leader", function()
           return dqlite.connect(where, { timeout = timeout })
         end)
@@ -563,7 +563,7 @@ describe("the leader of a cluster in trouble", function()
   end)
 
   it("is not found if no node survives", function()
-    attempts.with_growing_timeout(0.4, function(timeout)
+    attempts.with_growing_timeout(0.6, function(timeout)
       local dead = {}
       for _, node in ipairs(three.nodes) do
         node:kill()

@@ -140,7 +140,7 @@ describe("a call", function()
         settle()
         followers = three:followers()
         body()
-      end)
+      end, { margin = 0.25 })
     end)
   end
 

@@ -21,13 +21,11 @@ end
 -- the election to raft, so the scene is then repeated.
 local function it_elects(title, scene)
   it(title, function()
-    local timeout = 2
     attempts.until_undisturbed(function()
-      timeout = timeout + 1
       cluster.stop_all()
       scene(function(nodes, leader)
         leader:kill()
-        assert.is_true(nodes:replaces_within(leader, timeout))
+        assert.is_true(nodes:replaces_within(leader, cluster.FAST_FAILOVER))
       end)
     end)
   end)

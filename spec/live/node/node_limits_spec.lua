@@ -31,7 +31,7 @@ describe("a node", function()
   -- A test with a limit in seconds that some statements exceed, and the others must not reach.
   local function it_limits(title, body)
     it(title, function()
-      attempts.with_growing_timeout(0.2, function(limit)
+      attempts.with_growing_timeout(0.5, function(limit)
         nodes.stop_all()
         body(limit)
       end)

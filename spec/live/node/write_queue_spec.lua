@@ -235,7 +235,7 @@ describe("group commit", function()
         insert "7), (8", insert(7), insert(9) .. " RETURNING id", "DELETE FROM t WHERE a = 8",
       })
       assert.equal(1, entries)
-    end)
+    end, { margin = 0.01 })
     assert.same({ 2, 2 }, { responses[1].last_insert_id, responses[1].rows_affected })
     assert.equal("UNIQUE constraint failed: t.a", responses[2].message)
     assert.equal(3, responses[3].rows[1][1])
@@ -333,7 +333,7 @@ describe("a leader with waiting writes", function()
       for i, each in ipairs(waiting) do
         assert.equal(i <= 2 and LEADERSHIP_LOST or NOT_LEADER, each:receive().code)
       end
-    end)
+    end, { margin = 0.01 })
   end)
 
   it("tells those behind an open transaction when it has handed over", function()
