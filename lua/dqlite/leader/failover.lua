@@ -30,6 +30,9 @@ Failover.OVERDUE_SECONDS = 0.25 -- polling begins when a response is this late
 -- SLOW_AFTER_SECONDS; and the timeout of one poll.
 local PAUSE_SECONDS, SLOW_PAUSE_SECONDS, SLOW_AFTER_SECONDS, PROBE_SECONDS = 0.025, 0.25, 15, 1
 
+-- A former leader that still responds has this long to report the outcome of its requests.
+local DRAIN_SECONDS = 2
+
 local MAX_NODES = 10 -- polled in one round
 
 -- Polls must find no leader for this long before pools are told of an outage. It must exceed the
@@ -46,7 +49,7 @@ function failovers.new(cluster, loop, settings)
     cluster = cluster,
     loop = loop,
     settings = settings,
-    -- channel with an overdue response -> { deadline, since }
+    -- channel with an overdue response -> { deadline, since, overtaken_at }
     calls = setmetatable({}, { __mode = "k" }),
     round = nil, -- the current round of polling, while responses are overdue
     confirmed_at = -math.huge, -- when a node last responded as the leader
@@ -73,12 +76,21 @@ local function is_waiting(self, channel, call)
     and self.loop.now() < call.deadline
 end
 
+local function may_be_answered(round, channel, call, now)
+  if round.named[channel.leader_name] then return now - call.overtaken_at < DRAIN_SECONDS end
+  return now - round.began < Failover.OVERDUE_SECONDS -- its first poll may still be on its way
+end
+
 local function fail_overtaken(self, round, leader)
   if is_contradicted(round, leader) then return end
   for channel, call in pairs(self.calls) do
     if channel.leader_name ~= leader and is_waiting(self, channel, call) then
-      self.cluster:found(leader)
-      channel:interrupt_for_new_leader(leader)
+      local now = self.loop.now()
+      if not call.overtaken_at then self.cluster:found(leader) end
+      call.overtaken_at = call.overtaken_at or now
+      if not may_be_answered(round, channel, call, now) then
+        channel:interrupt_for_new_leader(leader)
+      end
     end
   end
 end
@@ -238,7 +250,8 @@ end
 -- @tparam table channel
 -- @tparam number deadline the waiting call's deadline, on the loop's clock
 function Failover:begin(channel, deadline)
-  self.calls[channel] = { deadline = deadline, since = self.loop.now() - self.OVERDUE_SECONDS }
+  local since = self.loop.now() - self.OVERDUE_SECONDS
+  self.calls[channel] = { deadline = deadline, since = since, overtaken_at = false }
   if not self.round then begin(self) end
 end
 

@@ -255,6 +255,15 @@ describe("a call", function()
     end
   end)
 
+  it_undisturbed("on a former leader that still responds waits for the outcome", function()
+    local conn = connect_proxied()
+    leader.proxy:forget()
+    keep(leader:send("TRANSFER", { id = followers[1].id }))
+    local seconds, _, err = live.timed(function() return conn:execute(INSERT) end)
+    is_overtaken("the write", err, followers[1], "ambiguous")
+    assert.is_true(seconds >= 2)
+  end)
+
   describe("on a leader that keeps leading", function()
     -- Asserts that a finished watch has left nothing behind.
     local function check_watch(descriptors)
