@@ -52,11 +52,7 @@ static int match_request(struct dqc_session *session, uint8_t type,
                          struct dqc_expected *expected)
 {
   struct dqc_bytes queue = dqc_buf_view(&session->queue);
-  if (queue.len == 0) {
-    return dqc_session_fail(
-        session, DQC_EPROTO,
-        "the server sent a reply that belongs to no request");
-  }
+  if (queue.len == 0) return dqc_session_fail_unasked(session, type);
   memcpy(expected, queue.ptr, sizeof *expected);
   if (expected->end > session->encoded) {
     return dqc_session_fail(session, DQC_EPROTO,

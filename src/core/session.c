@@ -119,6 +119,16 @@ int dqc_session_awaits_rows(const struct dqc_session *session)
   return 0;
 }
 
+int dqc_session_fail_unasked(struct dqc_session *session, int type)
+{
+  if (type == DQC_RESPONSE_FAILURE && dqc_session_is_guarded(session))
+    return dqc_session_fail(session, DQC_ECLOSED,
+                            "the server closed the connection");
+  return dqc_session_fail(
+      session, DQC_EPROTO,
+      "the server sent a reply that belongs to no request");
+}
+
 /* ---- requests ---- */
 
 /* Fails the session if it has unread input although no reply is expected,
@@ -128,10 +138,11 @@ int dqc_session_awaits_rows(const struct dqc_session *session)
 static int check_no_stray_input(struct dqc_session *session, size_t incomplete)
 {
   if (dqc_buf_len(&session->queue) > incomplete) return DQC_DONE;
-  if (dqc_buf_len(&session->in) == session->current) return DQC_DONE;
-  return dqc_session_fail(
-      session, DQC_EPROTO,
-      "the server sent a reply that belongs to no request");
+  struct dqc_bytes in = dqc_buf_view(&session->in);
+  if (in.len == session->current) return DQC_DONE;
+  int has_header = in.len - session->current >= DQC_HEADER;
+  return dqc_session_fail_unasked(
+      session, has_header ? in.ptr[session->current + 4] : -1);
 }
 
 /* Completes the LEADER request that dqc_session_filler has partly sent, by

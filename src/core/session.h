@@ -188,6 +188,10 @@ int dqc_session_next(struct dqc_session *session, struct dqc_reply *reply);
 int dqc_session_fail(struct dqc_session *session, int status,
                      const char *reason);
 
+/* The same for a reply of this type that belongs to no request. A guarded node
+ * sends such a FAILURE when it shuts down, which counts as DQC_ECLOSED. */
+int dqc_session_fail_unasked(struct dqc_session *session, int type);
+
 /* Returns the number of requests, sent or not, that have no complete reply
  * yet. The dummy requests of dqc_session_filler do not count. */
 size_t dqc_session_outstanding(const struct dqc_session *session);
