@@ -188,7 +188,7 @@ end
 
 function Run:send(i)
   local info = self.infos[i]
-  if not info or self.stopped then return false end
+  if not info or self.stopped or self.conn.fatal_error then return false end
   local n, doubt, err = self.counts[i]
   if n == 0 then
     doubt, err = request.enqueue(self.conn, call_name(self, info), info.text)
@@ -271,7 +271,11 @@ local function run(conn, settings, batch)
     stopped = false,
   }, Run)
   last_insert_id.defer_checks(conn)
+  -- After "not leader", the later responses show which writes were not applied. A transaction is
+  -- lost as a whole.
+  conn:postpone_close(not conn.core:transaction())
   local broken = window.run(conn, "a pipeline", max_in_flight, self) or self.mistake
+  conn:postpone_close(false)
   if broken then return nil, broken end
   last_insert_id.check_ids(conn, request)
   if self.failure then

@@ -287,11 +287,20 @@ describe("a pipeline whose connection is lost", function()
     { fake.failure(10, "disk I/O error") }, { fake.failure(10250, "not leader") } }
 
   it("has an error for each statement without an answer: ambiguous if it writes", function()
-    for _, answer in ipairs(ANSWERS) do
+    for i = 1, 2 do
       local conn, server = fake.open()
-      server:on("SELECT b FROM lost", answer)
+      server:on("SELECT b FROM lost", ANSWERS[i])
       assert.same({ "ok", "ok", "fatal retryable", "fatal ambiguous", "fatal retryable" },
         shown(assert(conn:pipeline(LIST))))
+      assert.is_false(conn:is_open())
+    end
+  end)
+
+  it("still reads the responses that follow a fatal error", function()
+    for i = 3, #ANSWERS do
+      local conn, server = fake.open()
+      server:on("SELECT b FROM lost", ANSWERS[i])
+      assert.same({ "ok", "ok", "fatal retryable", "ok", "ok" }, shown(assert(conn:pipeline(LIST))))
       assert.is_false(conn:is_open())
     end
   end)
