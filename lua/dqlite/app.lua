@@ -48,6 +48,7 @@ local apps = {}
 local POLL_SECONDS = 0.02 -- the interval at which the child process's state is polled
 local READY_TIMEOUT_SECONDS = 60 -- long enough for the other machines to start
 local HANDOVER_TIMEOUT_SECONDS = 5
+local STOP_TIMEOUT_SECONDS = 3 -- the node may drain its clients for two
 
 local OPTIONS = {
   dir = check.text,
@@ -377,7 +378,7 @@ function App:close(timeout)
   timeout = timeout or HANDOVER_TIMEOUT_SECONDS
   if timeout > 0 and state_of(self) == "ready" then self:handover(timeout) end
   self.collector:close()
-  self.child:stop(1)
+  self.child:stop(timeout > 0 and STOP_TIMEOUT_SECONDS or 1)
   deliver_events(self)
   self.child = false
   return true

@@ -138,6 +138,22 @@ static void test_encoders(const struct vectors *vectors)
               bytes_from(expected, sizeof expected));
 }
 
+static void test_pings(void)
+{
+  uint8_t ping[DQN_PING_SIZE];
+  struct dqn_raft_message m;
+  for (int is_for_lease = 0; is_for_lease <= 1; is_for_lease++) {
+    dqn_raft_encode_ping(ping, 77, is_for_lease);
+    CHECK_EQ(dqn_raft_parse(bytes_from(ping, sizeof ping), &m), DQN_PARSED);
+    CHECK(m.term == 0 && m.ping == 77 && m.is_for_lease == is_for_lease);
+    uint64_t echo = m.previous_index;
+    CHECK_EQ(PARSE(&m, DQN_APPEND_ENTRIES_RESULT, 24, 7, echo, 9), DQN_PARSED);
+    CHECK(m.term == 7 && m.ping == 77 && m.is_for_lease == is_for_lease);
+  }
+  CHECK_EQ(PARSE(&m, DQN_APPEND_ENTRIES_RESULT, 24, 7, 77, 9), DQN_PARSED);
+  CHECK_EQ(m.ping, 0);
+}
+
 int main(void)
 {
   struct vectors vectors;
@@ -150,6 +166,7 @@ int main(void)
   TEST(test_several_entries());
   TEST(test_other_versions());
   TEST(test_malformed());
+  TEST(test_pings());
   TEST(test_encoders(&vectors));
   vectors_free(&vectors);
   return check_done();

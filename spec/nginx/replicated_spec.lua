@@ -10,6 +10,17 @@ local NOTES = [[
     on_event = function(event) if event.name == "ready" then io.open(%q, "w"):close() end end })
   return { app = app, pool = assert(app:pool "notes") }]]
 
+-- Starts 32 writers that run until their worker exits, and log any failure.
+local LOAD = [[
+  for _ = 1, 32 do
+    assert(ngx.timer.at(0, function()
+      repeat
+        local done, err = require "notes".pool:execute "INSERT INTO t VALUES (2)"
+        if not done then ngx.log(ngx.ERR, "a write failed: ", tostring(err)) end
+      until ngx.worker.exiting()
+    end))
+  end]]
+
 local TLS = "{ ca = %q, cert = %q, key = %q, server_name = 'node.test' }"
 
 describe("an app in nginx", function()
@@ -37,6 +48,7 @@ describe("an app in nginx", function()
       locations = {
         ["= /state"] = "ngx.print(require 'notes'.app:status().state)",
         ["= /metrics"] = [[ngx.print(require "notes".app:metrics():match "\ndqlite_ready (%d)")]],
+        ["= /load"] = LOAD,
         ["= /write"] = [[
           local pool = require "notes".pool
           assert(pool:execute "CREATE TABLE IF NOT EXISTS t (a)")
@@ -72,10 +84,23 @@ describe("an app in nginx", function()
       eventually("all have metrics", function() return table.concat(ask_all "/metrics") == "11" end)
       eventually("a worker runs the node", is_ready_in_one) -- it serves a little earlier
       server:reload()
-      -- An INSERT may fail while the node moves from the old worker to a new one.
       eventually("a new worker runs the node", is_ready_in_one)
       assert.same({ "3", "4" }, ask_all "/write")
       server:stop()
     end
+  end)
+
+  it("fails no write during reloads", function()
+    start "nil"
+    for _ = 1, 3 do
+      assert.equal(200, server:get "/write".status)
+      ask_all "/load"
+      assert.equal(200, server:get "/write".status)
+      server:reload()
+      ask_all "/load"
+      eventually("a new worker runs the node", is_ready_in_one)
+    end
+    assert.equal(200, server:get "/write".status)
+    assert.is_nil(server:log():match "a write failed[^\n]*")
   end)
 end)

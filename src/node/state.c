@@ -62,3 +62,11 @@ void dqn_force_error(struct dqn_client *client, int code, const char *message)
   snprintf(client->forced_message, sizeof client->forced_message, "%s",
            message);
 }
+
+const char *dqn_drain_reason(const struct dqn_node *node)
+{
+  if (!dqn_is_set(&node->n_refusing)) return NULL;
+  return dqn_is_set(&node->is_shutting_down)
+             ? "the node is shutting down"
+             : "the node is handing over leadership";
+}

@@ -56,7 +56,9 @@ struct dqn_node {
   int has_fast_failover;
 
   /* Any thread may use these. */
-  int is_stopping; /* a flag */
+  int is_shutting_down; /* a flag, set before the last drain */
+  int is_stopping; /* a flag, set after that drain */
+  int n_refusing; /* drains that refuse writes; set by the loop thread */
   int has_other_voters; /* a flag */
   struct dqn_identity *identity;
   struct dqn_disk *disk;
@@ -72,7 +74,9 @@ struct dqn_node {
   struct dqn_activity *activities; /* a list, with one for each client */
   uint64_t last_client_id;
   struct dqn_stats stats;
+  int n_draining; /* server/drain.h */
   struct dqn_lease *lease;
+  struct dqn_peer *peers; /* a list */
   struct dqn_progress *progress;
   struct dqn_failover *failover; /* NULL before the first raft message */
   struct dqn_reconnect *reconnects; /* a list of those in progress */
@@ -87,6 +91,9 @@ struct dqn_node {
 void dqn_register_node(struct dqn_node *node);
 void dqn_unregister_node(struct dqn_node *node);
 struct dqn_node *dqn_find_node(const void *engine_or_vfs);
+
+/* Returns why a drain refuses writes, or NULL if none does. For any thread. */
+const char *dqn_drain_reason(const struct dqn_node *node);
 
 /* The running node that this thread works for. It is NULL while a node
  * starts. */
@@ -150,6 +157,7 @@ struct dqn_client {
   /* The current request */
   int request_type;
   int is_interrupted; /* a flag, which the loop thread may set at any time */
+  int is_write; /* a flag: judging by its text, or by what SQLite has run */
   sqlite3_stmt *writer; /* the running statement, if that can write */
   int has_committed; /* even though the statement may have failed */
   uint64_t commit_began_ns; /* of uv_hrtime, or 0 */

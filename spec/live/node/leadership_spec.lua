@@ -121,8 +121,8 @@ describe("a leader", function()
     send(sessions[1], "EXEC_SQL", { sql = "CREATE TABLE t (a)" })
     core.sleep(0.2)
     send(sessions[2], "TRANSFER", { id = followers[1].id })
-    core.sleep(0.2)
-    send(sessions[3], "EXEC_SQL", { sql = "CREATE TABLE t (a)" })
+    core.sleep(2) -- the drain waits for the pending write
+    send(sessions[3], "EXEC_SQL", { sql = "BEGIN" })
     local answer = sessions[3]:receive() -- 1.18.1 closes the connection
     assert.equal("FAILURE", answer and answer.name or "FAILURE")
     for _, raw in ipairs(sessions) do raw:close() end
@@ -130,45 +130,16 @@ describe("a leader", function()
     assert.is_table(ask(leader.address, "LEADER"))
   end)
 
-  describe("that no majority has answered for half an election timeout", function()
-    -- Returns the name of the answer to a query.
-    local function query(latency, before, meanwhile)
-      local nodes = cluster.start { latency = latency }
-      write(nodes, "CREATE TABLE t (a)")
-      local leader, followers = nodes:leader(), nodes:followers()
-      local raw = assert(session.connect(leader.address, patient()))
-      local admin = assert(session.connect(leader.address, patient()))
-      assert(raw:request("OPEN", { database = "default" }))
-      for _, node in ipairs(followers) do node:freeze() end
-      if before then send(admin, before, { id = followers[1].id }) end
-      ask(leader.address, "LEADER") -- by now it has read their last responses
-      core.sleep(8 * latency)
-      ask(leader.address, "LEADER")
-      send(raw, "QUERY_SQL", { sql = "SELECT count(*) FROM t" })
-      if meanwhile then meanwhile(followers) end
-      local answer = assert(raw:receive())
-      raw:close()
-      admin:close()
-      return answer.name
-    end
-
-    it("answers no query until it steps down", function()
-      assert.equal("FAILURE", query(0.2))
-    end)
-
-    it("answers none during a transfer either", function()
-      assert.equal("FAILURE", query(0.2, "TRANSFER"))
-    end)
-
-    it("answers a query once a follower is back", function()
-      attempts.until_undisturbed(function() -- after a pause, the leader may have stepped down
-        cluster.stop_all()
-        assert.equal("ROWS", query(0.5, nil, function(followers)
-          core.sleep(0.2)
-          followers[1]:thaw()
-        end))
-      end)
-    end)
+  it("answers no query during a transfer while its followers are silent", function()
+    local nodes = cluster.start { latency = cluster.STEADY }
+    local leader, followers = nodes:leader(), nodes:followers()
+    local conn = leader:connect()
+    assert(conn:fetchval "SELECT 1")
+    for _, node in ipairs(followers) do node:freeze() end
+    local admin = leader:send("TRANSFER", { id = followers[1].id })
+    eventually("it has begun", function() return ask(leader.address, "LEADER").address == "" end)
+    assert.equal("not_leader", select(2, conn:fetchval "SELECT 1").kind)
+    admin:close()
   end)
 
   it("that is the only voter answers queries while its standby is down", function()

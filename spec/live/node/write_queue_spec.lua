@@ -308,15 +308,15 @@ describe("a leader with waiting writes", function()
   end
 
   it("answers none of a group, and shows none to readers, before the commit", function()
-    start { latency = 1 }
+    start { latency = 1, faulty = true }
     local followers = nodes:followers()
     local waiting, before = queue { insert(1), insert(1), insert(2) }, count_entries()
-    freeze_followers()
+    for _, follower in ipairs(followers) do follower:set_fault("plan", "hang 0 0 append *") end
     assert(gate:execute "ROLLBACK")
     eventually("the entry is in the leader's log", function() return count_entries() > before end)
     assert.same({}, values())
     for _, each in ipairs(waiting) do assert.is_nil(each:poll()) end
-    followers[1]:thaw()
+    followers[1]:set_fault "plan"
     assert.same({ "RESULT", "FAILURE", "RESULT" },
       { waiting[1]:receive().name, waiting[2]:receive().name, waiting[3]:receive().name })
   end)

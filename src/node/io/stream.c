@@ -196,6 +196,7 @@ static int receive(struct dqn_stream *stream, uint8_t *bytes, size_t size)
 {
   const struct dqn_handoff *handoff = &stream->handoff;
   if (stream->is_aborted) return UV_ECONNABORTED;
+  stream->n_reads++;
   if (handoff->tls) {
     int n = handoff->endpoint->receive(handoff->tls, bytes, (int)size);
     return n < 0 ? UV_EOF : n;

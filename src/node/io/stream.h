@@ -46,6 +46,7 @@ struct dqn_stream {
   int is_paused; /* libdqlite is reading, but the owner has cleared is_reading */
   int is_polled; /* by libuv */
   struct dqn_input input;
+  uint64_t n_reads; /* changes whenever more input may have arrived */
   int is_delivering; /* atomic; other threads must leave the input alone */
   int is_aborted;
 

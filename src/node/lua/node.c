@@ -106,6 +106,15 @@ static struct handle *check_handle(lua_State *L, enum state wanted)
 
 /* ---- the life of a node ---- */
 
+/* Lets the node answer what it has received (server/drain.h). The loop does not
+ * run while the process exits. */
+static void drain(struct dqn_node *node)
+{
+  if (!(dqn_features & DQN_GUARD) || dqn_is_set(&dqn_is_exiting)) return;
+  dqn_set_flag(&node->is_shutting_down, 1);
+  dqn_request_transfer(node, node->id);
+}
+
 /* Stops the node if it runs and returns the code of dqlite_node_stop. The node
  * is destroyed later, in release, so that its error text can still be read. */
 static int halt(struct handle *handle)
@@ -114,6 +123,7 @@ static int halt(struct handle *handle)
       dqn_is_unloading())
     return 0;
   handle->state = BOUND;
+  drain(&handle->node);
   dqn_set_flag(&handle->node.is_stopping, 1);
   /* Once the node has closed its abstract socket, another process could take
    * the name and receive what the proxy has decrypted. */

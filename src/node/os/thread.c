@@ -64,6 +64,13 @@ int64_t dqn_coarse_now(void)
   return read_clock(CLOCK_MONOTONIC_COARSE);
 }
 
+int64_t dqn_boot_time_us(void)
+{
+  struct timespec now;
+  clock_gettime(CLOCK_BOOTTIME, &now);
+  return (int64_t)now.tv_sec * 1000000 + now.tv_nsec / 1000;
+}
+
 int64_t dqn_wall_clock(void)
 {
   return read_clock(CLOCK_REALTIME);

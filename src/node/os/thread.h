@@ -26,6 +26,10 @@ int64_t dqn_now(void);
 /* The same, but cheaper, and up to 10 ms behind. */
 int64_t dqn_coarse_now(void);
 
+/* Returns the microseconds of a monotonic clock that keeps running while the
+ * machine is suspended. */
+int64_t dqn_boot_time_us(void);
+
 /* Returns the milliseconds since 1970. */
 int64_t dqn_wall_clock(void);
 

@@ -1,25 +1,315 @@
-/* Tracks when each follower last responded (lease.h). Runs in the loop
+/* Pings the voters and counts their answers (lease.h). Runs in the loop
  * thread. */
+#define _GNU_SOURCE
+
 #include "node/raft/lease.h"
 
+#include <stdlib.h>
 #include <string.h>
 
-#include "node/os/log.h"
+#include "node/raft/reconnect.h"
 
-/* libdqlite's role management changes members silently */
-#define REFRESH_MS 1000
+/* The lease is renewed at this interval, until it has long been unused. A lost
+ * ping is repeated after the same time. */
+#define RENEW_MS 100
+#define UNUSED_MS 10000
 
-static int64_t duration_ms(const struct dqn_node *node)
+/* A follower gets one ping at a time, unless it takes longer than this. */
+#define OVERLAP_MS 5
+
+#define US_PER_MS INT64_C(1000)
+#define ALWAYS INT64_MAX /* a leader agrees with itself */
+
+/* One of raft's connections to a follower */
+struct dqn_link {
+  uv_timer_t timer; /* comes first */
+  struct dqn_link *next;
+  struct dqn_node *node;
+  uv_stream_t *handle;
+  uint64_t id; /* of the follower; 0 until it has answered */
+  int64_t last_ping;
+  int is_answered;
+};
+
+struct ping_write {
+  uv_write_t request; /* comes first */
+  uv_buf_t buf;
+  uint8_t bytes[DQN_PING_SIZE];
+};
+
+/* ---- the quorum ---- */
+
+static struct dqn_voter *find_voter(struct dqn_lease *lease, uint64_t id)
 {
-  return node->limits.election_timeout_ms / 2;
-}
-
-static struct dqn_contact *find(struct dqn_lease *lease, uint64_t id)
-{
-  for (size_t i = 0; i < lease->n; i++) {
-    if (lease->members[i].id == id) return &lease->members[i];
+  for (size_t i = 0; i < lease->n_voters; i++) {
+    if (lease->voters[i].id == id) return &lease->voters[i];
   }
   return NULL;
+}
+
+static void count_answers(struct dqn_lease *lease)
+{
+  size_t n = lease->knows_voters ? lease->n_voters : 0;
+  lease->answered = lease->granted = 0;
+  for (size_t i = 0; i < n; i++) {
+    const struct dqn_voter *voter = &lease->voters[i];
+    size_t n_answered = 0, n_granted = 0;
+    for (size_t k = 0; k < n; k++) {
+      n_answered += lease->voters[k].answered >= voter->answered;
+      n_granted += lease->voters[k].granted >= voter->granted;
+    }
+    if (n_answered > n / 2 && voter->answered > lease->answered)
+      lease->answered = voter->answered;
+    if (n_granted > n / 2 && voter->granted > lease->granted)
+      lease->granted = voter->granted;
+  }
+  for (struct dqn_waiter *each = lease->waiters; each; each = each->next) {
+    if (lease->answered > each->after) each->wake(each->data);
+  }
+}
+
+/* ---- pings ---- */
+
+static void on_renew_timer(uv_timer_t *timer);
+
+static void on_ping_written(uv_write_t *request, int status)
+{
+  (void)status;
+  free(request);
+}
+
+static int is_transferring(const struct dqn_lease *lease)
+{
+  return dqn_now() < lease->transfer_ends_at;
+}
+
+static void send_ping(struct dqn_link *link)
+{
+  struct dqn_lease *lease = link->node->lease;
+  if (link->id && !find_voter(lease, link->id)) return;
+  struct ping_write *write = malloc(sizeof *write);
+  if (!write) return;
+  int64_t now = dqn_boot_time_us();
+  lease->last_ping = now > lease->last_ping ? now : lease->last_ping + 1;
+  link->last_ping = lease->last_ping;
+  link->is_answered = 0;
+  dqn_raft_encode_ping(write->bytes, link->last_ping, !is_transferring(lease));
+  write->buf = uv_buf_init((char *)write->bytes, sizeof write->bytes);
+  if (dqn_outgoing_write(&write->request, link->handle, &write->buf, 1,
+                         on_ping_written))
+    free(write);
+  uv_timer_start(&link->timer, on_renew_timer, RENEW_MS, 0);
+}
+
+/* Pings must not pile up for a follower that reads nothing. */
+static int is_congested(const struct dqn_link *link)
+{
+  return !link->is_answered &&
+         uv_stream_get_write_queue_size(link->handle) > 0;
+}
+
+static void on_renew_timer(uv_timer_t *timer)
+{
+  struct dqn_link *link = (struct dqn_link *)timer;
+  const struct dqn_lease *lease = link->node->lease;
+  if (!lease->is_following && !is_congested(link) &&
+      dqn_boot_time_us() - lease->used_at_us < UNUSED_MS * US_PER_MS)
+    send_ping(link);
+}
+
+static void ping_for_waiters(struct dqn_lease *lease)
+{
+  if (!lease->waiters || lease->answered > lease->wanted_after) return;
+  int64_t now = dqn_boot_time_us();
+  for (struct dqn_link *link = lease->links; link; link = link->next) {
+    int64_t age_ms = (now - link->last_ping) / US_PER_MS;
+    int is_due = link->last_ping > lease->wanted_after
+                     ? age_ms >= RENEW_MS
+                     : link->is_answered || age_ms >= OVERLAP_MS;
+    if (is_due && !is_congested(link)) send_ping(link);
+  }
+}
+
+int dqn_lease_on_answer(struct dqn_node *node, uint64_t id,
+                        const struct dqn_raft_message *answer)
+{
+  struct dqn_lease *lease = node->lease;
+  struct dqn_voter *voter = find_voter(lease, id);
+  DQN_ASSERT_LOOP_THREAD(node);
+  lease->is_following |= answer->term > lease->term;
+  if (answer->term != lease->term || answer->ping > lease->last_ping)
+    return answer->term > lease->term;
+  for (struct dqn_link *link = lease->links; link; link = link->next) {
+    if (link->last_ping != answer->ping) continue;
+    link->id = id;
+    link->is_answered = 1;
+  }
+  if (voter && answer->ping > voter->answered) {
+    voter->answered = answer->ping;
+    if (answer->is_for_lease) voter->granted = answer->ping;
+    count_answers(lease);
+  }
+  ping_for_waiters(lease);
+  return 0;
+}
+
+/* ---- statements ---- */
+
+int dqn_lease_is_valid(struct dqn_node *node)
+{
+  struct dqn_lease *lease = node->lease;
+  DQN_ASSERT_LOOP_THREAD(node);
+  if (!lease || lease->granted == ALWAYS) return 1;
+  lease->used_at_us = dqn_boot_time_us();
+  return lease->granted > lease->revoked &&
+         lease->used_at_us - lease->granted < DQN_LEASE_MS * US_PER_MS;
+}
+
+int64_t dqn_lease_last_ping(const struct dqn_node *node)
+{
+  return node->lease ? node->lease->last_ping : 0;
+}
+
+int dqn_lease_is_confirmed(const struct dqn_node *node, int64_t after)
+{
+  return !node->lease || node->lease->answered > after;
+}
+
+/* A leader that becomes the sole voter sends no message that would show it, so
+ * the members are refreshed if the wait takes long. */
+void dqn_lease_wait(struct dqn_node *node, struct dqn_waiter *waiter)
+{
+  struct dqn_lease *lease = node->lease;
+  DQN_ASSERT_LOOP_THREAD(node);
+  if (waiter->link) {
+    dqn_lease_refresh(node);
+  } else {
+    waiter->next = lease->waiters;
+    waiter->link = &lease->waiters;
+    if (waiter->next) waiter->next->link = &waiter->next;
+    lease->waiters = waiter;
+  }
+  if (waiter->after > lease->wanted_after) lease->wanted_after = waiter->after;
+  ping_for_waiters(lease);
+}
+
+void dqn_lease_stop_waiting(struct dqn_waiter *waiter)
+{
+  *waiter->link = waiter->next;
+  if (waiter->next) waiter->next->link = waiter->link;
+  waiter->link = NULL;
+}
+
+/* ---- raft's messages and connections ---- */
+
+static struct dqn_link **find_link(struct dqn_lease *lease, const void *handle)
+{
+  struct dqn_link **place = &lease->links;
+  while (*place && (*place)->handle != handle) place = &(*place)->next;
+  return place;
+}
+
+static void add_link(struct dqn_node *node, uv_stream_t *handle)
+{
+  struct dqn_link **place = find_link(node->lease, handle);
+  if (*place || !(*place = malloc(sizeof **place))) return;
+  **place = (struct dqn_link){.node = node, .handle = handle};
+  uv_timer_init(handle->loop, &(*place)->timer);
+}
+
+/* A change of the voters takes effect only after it has been sent. */
+void dqn_lease_on_send(struct dqn_node *node, uv_stream_t *handle,
+                       const struct dqn_raft_message *message)
+{
+  struct dqn_lease *lease = node->lease;
+  if (!lease || message->term < lease->term) return;
+  if (message->type == DQN_TIMEOUT_NOW) dqn_lease_release(node);
+  if (message->type != DQN_APPEND_ENTRIES) return;
+  add_link(node, handle);
+  lease->is_following = 0;
+  if (message->term > lease->term) {
+    lease->term = message->term;
+    lease->transfer_ends_at = 0;
+    lease->n_voters = 0;
+  } else if (!message->changes_members) {
+    return;
+  }
+  lease->knows_voters = 0;
+  count_answers(lease);
+  dqn_lease_refresh(node);
+}
+
+void dqn_lease_on_close(struct dqn_node *node, const uv_handle_t *handle)
+{
+  if (!node || !node->lease) return;
+  struct dqn_link **place = find_link(node->lease, handle), *link = *place;
+  if (!link) return;
+  *place = link->next;
+  uv_close((uv_handle_t *)&link->timer, (uv_close_cb)free);
+  dqn_lease_revoke(node);
+}
+
+void dqn_lease_revoke(struct dqn_node *node)
+{
+  node->lease->revoked = node->lease->last_ping;
+}
+
+/* A transfer times out at the first tick after an election timeout. */
+void dqn_lease_release(struct dqn_node *node)
+{
+  struct dqn_lease *lease = node->lease;
+  lease->transfer_ends_at =
+      dqn_now() + node->limits.election_timeout_ms * 3 / 2;
+  dqn_lease_revoke(node);
+  for (struct dqn_link *link = lease->links; link; link = link->next)
+    send_ping(link);
+}
+
+/* ---- the leader and the members ---- */
+
+/* During a transfer a leader names nobody, but still answers queries. */
+void dqn_lease_note_leader(struct dqn_node *node, uint64_t id)
+{
+  struct dqn_lease *lease = node->lease;
+  if (lease && (id != 0 || !is_transferring(lease)))
+    lease->is_following = id != node->id;
+}
+
+static void set_voters(struct dqn_node *node,
+                       const struct dqn_members *members)
+{
+  struct dqn_voter voters[DQN_MAX_MEMBERS];
+  size_t n = 0;
+  for (size_t i = 0; i < members->n; i++) {
+    uint64_t id = members->list[i].id;
+    if (members->list[i].role != DQN_VOTER) continue;
+    const struct dqn_voter *known = find_voter(node->lease, id);
+    int64_t ping = id == node->id ? ALWAYS : 0;
+    voters[n++] = known ? *known : (struct dqn_voter){id, ping, ping};
+  }
+  memcpy(node->lease->voters, voters, n * sizeof *voters);
+  node->lease->n_voters = n;
+}
+
+void dqn_lease_note_members(struct dqn_node *node,
+                            const struct dqn_members *members)
+{
+  DQN_ASSERT_LOOP_THREAD(node);
+  if (!node->lease) return;
+  if (members) set_voters(node, members);
+  node->lease->knows_voters = 1;
+  count_answers(node->lease);
+}
+
+int dqn_lease_needs_members(const struct dqn_node *node)
+{
+  return node->lease && !node->lease->knows_voters;
+}
+
+int dqn_lease_is_other_voter(const struct dqn_node *node, uint64_t id)
+{
+  if (!node->lease || id == node->id) return 0;
+  return id ? find_voter(node->lease, id) != NULL : node->lease->n_voters > 1;
 }
 
 void dqn_lease_refresh(struct dqn_node *node)
@@ -27,78 +317,7 @@ void dqn_lease_refresh(struct dqn_node *node)
   if (node->lease) dqn_set_flag(&node->lease->needs_refresh, 1);
 }
 
-void dqn_lease_renew(struct dqn_node *node, uint64_t id)
-{
-  struct dqn_lease *lease = node->lease;
-  DQN_ASSERT_LOOP_THREAD(node);
-  if (!lease) return;
-  int64_t now = dqn_now();
-  struct dqn_contact *member = find(lease, id);
-  if (!member && lease->n < DQN_MAX_MEMBERS) {
-    member = &lease->members[lease->n++];
-    *member = (struct dqn_contact){.id = id};
-  }
-  if (member) member->heard_at = now;
-  if (!lease->is_leading || now - lease->refreshed_at > REFRESH_MS)
-    dqn_lease_refresh(node);
-  lease->is_leading = 1;
-  lease->is_following = 0;
-}
-
-/* A transfer times out at the first tick after an election timeout. */
-void dqn_lease_note_transfer(struct dqn_node *node)
-{
-  dqn_log(DQN_INFO("transfer"), "this node was asked to hand over leadership");
-  if (node->lease)
-    node->lease->transfer_ends_at = dqn_now() + 3 * duration_ms(node);
-}
-
-/* During a transfer a leader names nobody, but still answers queries. */
-void dqn_lease_note_leader(struct dqn_node *node, uint64_t id)
-{
-  struct dqn_lease *lease = node->lease;
-  if (!lease || (id == 0 && dqn_now() < lease->transfer_ends_at)) return;
-  lease->is_leading = id == node->id;
-  lease->is_following = !lease->is_leading;
-}
-
 int dqn_lease_has_stepped_down(const struct dqn_node *node)
 {
   return node->lease && node->lease->is_following;
-}
-
-void dqn_lease_note_members(struct dqn_node *node,
-                            const struct dqn_members *members)
-{
-  struct dqn_lease *lease = node->lease;
-  struct dqn_contact contacts[DQN_MAX_MEMBERS];
-  DQN_ASSERT_LOOP_THREAD(node);
-  if (!lease) return;
-  for (size_t i = 0; i < members->n; i++) {
-    const struct dqc_server *member = &members->list[i];
-    const struct dqn_contact *known = find(lease, member->id);
-    contacts[i] = (struct dqn_contact){.id = member->id,
-                                       .heard_at = known ? known->heard_at : 0,
-                                       .is_voter = member->role == DQN_VOTER};
-  }
-  memcpy(lease->members, contacts, members->n * sizeof *contacts);
-  lease->n = members->n;
-  lease->refreshed_at = dqn_now();
-}
-
-int dqn_lease_has_expired(const struct dqn_node *node)
-{
-  const struct dqn_lease *lease = node->lease;
-  size_t voters = 0, in_contact = 0;
-  DQN_ASSERT_LOOP_THREAD(node);
-  if (!lease || !lease->is_leading) return 0;
-  int64_t oldest = dqn_now() - duration_ms(node);
-  for (size_t i = 0; i < lease->n; i++) {
-    const struct dqn_contact *member = &lease->members[i];
-    if (!member->is_voter) continue;
-    voters++;
-    in_contact += member->id == node->id ||
-                  (member->heard_at && member->heard_at > oldest);
-  }
-  return voters > 0 && in_contact <= voters / 2;
 }

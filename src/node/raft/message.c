@@ -17,6 +17,10 @@
 enum { FLAG_DISRUPT_LEADER = 1, FLAG_PRE_VOTE = 2 }; /* of RequestVote */
 enum { ENTRY_CONFIGURATION = 3 };
 
+/* Bits of the index in a ping. No log is that long. */
+#define PING (UINT64_C(1) << 62)
+#define PING_FOR_LEASE (UINT64_C(1) << 61)
+
 /* ---- parsing ---- */
 
 static int read_u64(struct dqc_bytes *cursor, uint64_t *value)
@@ -42,6 +46,13 @@ static int read_position(struct dqc_bytes *cursor,
 {
   return read_u64(cursor, &position->index) &&
          read_u64(cursor, &position->term);
+}
+
+static void read_ping(uint64_t index, struct dqn_raft_message *message)
+{
+  if (!(index & PING)) return;
+  message->ping = (int64_t)(index & (PING_FOR_LEASE - 1));
+  message->is_for_lease = (index & PING_FOR_LEASE) != 0;
 }
 
 /* The header of an entry: term (8 bytes), type (1), unused (3), data size
@@ -70,6 +81,8 @@ static int read_append_entries(struct dqc_bytes *cursor,
       !read_u64(cursor, &commit_index) || !read_u64(cursor, &count))
     return 0;
   message->previous_index = message->last.index;
+  if (message->header_size == DQN_PING_SIZE)
+    read_ping(message->previous_index, message);
   for (; count > 0; count--)
     if (!read_entry(cursor, message)) return 0;
   return 1;
@@ -85,6 +98,7 @@ static int read_append_entries_result(struct dqc_bytes *cursor,
       !read_u64(cursor, &rejected_index) ||
       !read_u64(cursor, &message->stored_index))
     return 0;
+  read_ping(rejected_index, message);
   if (rejected_index > 0 && rejected_index <= message->stored_index)
     message->stored_index = rejected_index - 1;
   return 1;
@@ -112,7 +126,10 @@ static int read_request_vote_result(struct dqc_bytes *cursor,
                                     struct dqn_raft_message *message)
 {
   uint64_t is_granted;
-  return read_u64(cursor, &message->term) && read_u64(cursor, &is_granted);
+  if (!read_u64(cursor, &message->term) || !read_u64(cursor, &is_granted))
+    return 0;
+  message->is_granted = is_granted != 0;
+  return 1;
 }
 
 /* InstallSnapshot: term, last index, last term, configuration index,
@@ -212,4 +229,13 @@ void dqn_raft_encode_pre_vote(uint8_t bytes[DQN_PRE_VOTE_SIZE])
   const uint64_t header[] = {term, candidate, last_index, last_term,
                              FLAG_PRE_VOTE};
   encode(bytes, DQN_PRE_VOTE_SIZE, DQN_REQUEST_VOTE, header);
+}
+
+void dqn_raft_encode_ping(uint8_t bytes[DQN_PING_SIZE], int64_t id,
+                          int is_for_lease)
+{
+  const uint64_t term = 0, previous_term = 0, commit_index = 0, count = 0;
+  uint64_t index = PING | (is_for_lease ? PING_FOR_LEASE : 0) | (uint64_t)id;
+  const uint64_t header[] = {term, index, previous_term, commit_index, count};
+  encode(bytes, DQN_PING_SIZE, DQN_APPEND_ENTRIES, header);
 }

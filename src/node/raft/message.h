@@ -47,6 +47,9 @@ struct dqn_raft_message {
   int changes_members; /* AppendEntries that contains a configuration */
   /* AppendEntriesResult: the follower has no more entries of the leader */
   uint64_t stored_index;
+  int64_t ping; /* a ping or its answer: the id, which is positive */
+  int is_for_lease; /* the ping asks for the lease, or the answer grants it */
+  int is_granted; /* RequestVoteResult */
   int is_pre_vote; /* RequestVote */
   int is_transfer; /* RequestVote that disrupts the leader and is no pre-vote */
 };
@@ -66,12 +69,19 @@ size_t dqn_raft_shorten(uint8_t *bytes, const struct dqn_raft_message *message,
 
 #define DQN_TIMEOUT_NOW_SIZE 40 /* bytes */
 #define DQN_PRE_VOTE_SIZE 56 /* bytes */
+#define DQN_PING_SIZE 56 /* bytes */
 
 void dqn_raft_encode_timeout_now(uint8_t bytes[DQN_TIMEOUT_NOW_SIZE],
                                  uint64_t term, struct dqn_log_position last);
 
 /* Encodes a RequestVote for a pre-vote in term 0, which every node refuses. */
 void dqn_raft_encode_pre_vote(uint8_t bytes[DQN_PRE_VOTE_SIZE]);
+
+/* Encodes a ping: an empty AppendEntries of term 0, with an id below 2^61 in
+ * place of the previous index. Raft rejects it without changing any state. Its
+ * answer has the node's current term, and the id as the rejected index. */
+void dqn_raft_encode_ping(uint8_t bytes[DQN_PING_SIZE], int64_t id,
+                          int is_for_lease);
 
 #pragma GCC visibility pop
 

@@ -9,10 +9,15 @@
 
 #include "core/le.h"
 #include "node/raft/failover.h"
+#include "node/raft/large_messages.h"
 #include "node/raft/lease.h"
 #include "node/raft/progress.h"
 
+/* Longer than the lease, in case the leader's clock is slower than this one */
+#define GRANT_MS (DQN_LEASE_MS * 11 / 10)
+
 struct dqn_peer {
+  struct dqn_peer *next;
   struct dqn_node *node;
   struct dqn_stream *stream;
   uint64_t id;
@@ -24,6 +29,8 @@ struct dqn_peer {
   uint64_t payload_left;
   /* the false payload size shown to libdqlite, or 0 */
   size_t size_placeholder;
+  int64_t granted_until; /* of dqn_now; the peer may have a lease until then */
+  int is_held;
 };
 
 struct dqn_peer *dqn_peer_open(struct dqn_node *node,
@@ -36,10 +43,51 @@ struct dqn_peer *dqn_peer_open(struct dqn_node *node,
     return NULL;
   struct dqn_peer *peer = malloc(sizeof *peer);
   if (!peer) return NULL;
-  *peer = (struct dqn_peer){.node = node, .stream = stream, .id = id};
+  *peer = (struct dqn_peer){
+      .next = node->peers, .node = node, .stream = stream, .id = id};
   strcpy(peer->address, address);
-  return peer;
+  return node->peers = peer;
 }
+
+/* ---- the follower's side of the lease ---- */
+
+/* A node that has granted a lease neither votes nor wins an election until the
+ * lease has ended, or the leader's connection has closed. */
+static int must_hold(const struct dqn_peer *peer)
+{
+  const struct dqn_raft_message *message = &peer->message;
+  if (!message->is_granted &&
+      (message->type != DQN_REQUEST_VOTE || message->is_pre_vote))
+    return 0;
+  const struct dqn_peer *leader = peer->node->peers;
+  while (leader && leader->granted_until <= dqn_now()) leader = leader->next;
+  return leader != NULL;
+}
+
+static int is_election_waiting(const struct dqn_node *node)
+{
+  const struct dqn_peer *peer = node->peers;
+  while (peer && !peer->is_held) peer = peer->next;
+  return peer != NULL;
+}
+
+/* Raft echoes the ping, so a lease is refused by removing the request. */
+static void on_ping(struct dqn_peer *peer, uint8_t *bytes)
+{
+  if (!peer->message.is_for_lease)
+    peer->granted_until = 0;
+  else if (is_election_waiting(peer->node))
+    dqn_raft_encode_ping(bytes, peer->message.ping, 0);
+  else
+    peer->granted_until = dqn_now() + GRANT_MS;
+}
+
+int dqn_peer_is_held(const struct dqn_peer *peer)
+{
+  return peer->is_held;
+}
+
+/* ---- incoming messages ---- */
 
 /* libdqlite gets the last bytes of the message only after this. */
 static void on_message(const struct dqn_peer *peer)
@@ -47,8 +95,6 @@ static void on_message(const struct dqn_peer *peer)
   dqn_failover_on_message(peer->node, peer->stream, peer->id, peer->address,
                           &peer->message);
   dqn_progress_on_receive(peer->node, peer->id, peer->address, &peer->message);
-  if (peer->message.type == DQN_APPEND_ENTRIES_RESULT)
-    dqn_lease_renew(peer->node, peer->id);
 }
 
 static void hide_snapshot_size(struct dqn_peer *peer, uint8_t *header)
@@ -70,34 +116,82 @@ static int restore_snapshot_size(struct dqn_peer *peer)
   return is_restored;
 }
 
-/* A payload can be a whole snapshot, so it is passed on as it arrives. */
-size_t dqn_peer_feed(struct dqn_peer *peer, uint8_t *bytes, size_t size)
+/* Raft would take the answer to a ping for a sign that the follower's log
+ * differs, so it gets one only if that makes it step down. */
+static enum dqn_parse_result parse_next(struct dqn_peer *peer)
 {
+  const struct dqn_input *input = &peer->stream->input;
+  struct dqn_raft_message *message = &peer->message;
+  for (;;) {
+    enum dqn_parse_result result =
+        dqn_raft_parse((struct dqc_bytes){input->bytes, input->size}, message);
+    if (result != DQN_PARSED || !message->ping ||
+        message->type != DQN_APPEND_ENTRIES_RESULT ||
+        dqn_lease_on_answer(peer->node, peer->id, message))
+      return result;
+    dqn_stream_skip(peer->stream, message->header_size);
+  }
+}
+
+static size_t feed_header(struct dqn_peer *peer)
+{
+  const struct dqn_input *input = &peer->stream->input;
+  const struct dqn_raft_message *message = &peer->message;
+  switch (parse_next(peer)) {
+  case DQN_INCOMPLETE: return 0;
+  case DQN_MALFORMED: peer->is_garbled = 1; return input->size;
+  case DQN_PARSED: break;
+  }
+  peer->is_held = must_hold(peer);
+  if (peer->is_held) return 0;
+  peer->payload_left = message->payload_size;
+  if (message->type == DQN_INSTALL_SNAPSHOT)
+    hide_snapshot_size(peer, input->bytes);
+  if (message->type == DQN_APPEND_ENTRIES && message->ping)
+    on_ping(peer, input->bytes);
+  else if (peer->payload_left == 0)
+    on_message(peer);
+  return message->header_size;
+}
+
+/* A payload can be a whole snapshot, so it is passed on as it arrives. */
+size_t dqn_peer_feed(struct dqn_peer *peer)
+{
+  size_t size = peer->stream->input.size;
   if (peer->is_garbled) return size;
   if (peer->size_placeholder && !restore_snapshot_size(peer)) {
     dqn_stream_fail(peer->stream, UV_EMSGSIZE);
     return 0;
   }
-  if (peer->payload_left > 0) {
-    if (size > peer->payload_left) size = (size_t)peer->payload_left;
-    peer->payload_left -= size;
-  } else {
-    switch (dqn_raft_parse((struct dqc_bytes){bytes, size}, &peer->message)) {
-    case DQN_INCOMPLETE: return 0;
-    case DQN_MALFORMED: peer->is_garbled = 1; return size;
-    case DQN_PARSED: break;
-    }
-    size = peer->message.header_size;
-    peer->payload_left = peer->message.payload_size;
-    if (peer->message.type == DQN_INSTALL_SNAPSHOT)
-      hide_snapshot_size(peer, bytes);
-  }
+  if (peer->payload_left == 0) return feed_header(peer);
+  if (size > peer->payload_left) size = (size_t)peer->payload_left;
+  peer->payload_left -= size;
   if (peer->payload_left == 0) on_message(peer);
   return size;
 }
 
+/* A follower that restarts forgets the lease that it has granted. */
 void dqn_peer_close(struct dqn_peer *peer)
 {
-  if (peer) dqn_failover_on_close(peer->node, peer->stream);
+  if (!peer) return;
+  struct dqn_peer **link = &peer->node->peers;
+  while (*link != peer) link = &(*link)->next;
+  *link = peer->next;
+  dqn_lease_revoke(peer->node);
+  dqn_failover_on_close(peer->node, peer->stream);
   free(peer);
+}
+
+/* ---- outgoing messages ---- */
+
+int dqn_raft_write(uv_write_t *request, uv_stream_t *handle,
+                   const uv_buf_t bufs[], unsigned n, uv_write_cb written)
+{
+  struct dqc_bytes header = {(const uint8_t *)bufs->base, bufs->len};
+  struct dqn_raft_message message;
+  if (dqn_loop_node && dqn_raft_parse(header, &message) == DQN_PARSED) {
+    dqn_progress_on_send(dqn_loop_node, handle, &message);
+    dqn_lease_on_send(dqn_loop_node, handle, &message);
+  }
+  return dqn_write_unless_duplicate(request, handle, bufs, n, written);
 }

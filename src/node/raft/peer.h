@@ -1,4 +1,4 @@
-/* An incoming connection on which another node sends raft messages. These
+/* The connections on which raft's messages pass; a peer is an incoming one. These
  * functions are for the loop thread. */
 #ifndef DQN_PEER_H
 #define DQN_PEER_H
@@ -15,11 +15,19 @@ struct dqn_peer *dqn_peer_open(struct dqn_node *node,
                                struct dqn_stream *stream,
                                const uint8_t *connect);
 
-/* Inspects the input, and returns like a dqn_frame_cb. */
-size_t dqn_peer_feed(struct dqn_peer *peer, uint8_t *bytes, size_t size);
+/* Inspects the stream's input, and returns like a dqn_frame_cb. */
+size_t dqn_peer_feed(struct dqn_peer *peer);
+
+/* True if its next message waits for a leader's lease to end. The stream must
+ * then be resumed every few milliseconds. */
+int dqn_peer_is_held(const struct dqn_peer *peer);
 
 /* The peer may be NULL. */
 void dqn_peer_close(struct dqn_peer *peer);
+
+/* Like uv_write, for one of raft's messages */
+int dqn_raft_write(uv_write_t *request, uv_stream_t *handle,
+                   const uv_buf_t bufs[], unsigned n, uv_write_cb written);
 
 #pragma GCC visibility pop
 

@@ -130,23 +130,19 @@ void dqn_progress_on_receive(struct dqn_node *node, uint64_t id,
 }
 
 void dqn_progress_on_send(struct dqn_node *node, const uv_stream_t *handle,
-                          uv_buf_t header)
+                          const struct dqn_raft_message *message)
 {
-  struct dqc_bytes bytes = {(const uint8_t *)header.base, header.len};
-  struct dqn_raft_message message;
-  if (!node || !node->progress ||
-      dqn_raft_parse(bytes, &message) != DQN_PARSED)
-    return;
-  if (message.type == DQN_APPEND_ENTRIES) {
-    note_leader(node, node->address, message.term);
-    note_append(node->progress, &message);
-  } else if (message.type == DQN_REQUEST_VOTE) {
-    note_candidacy(node->progress, &message);
-  } else if (message.type == DQN_INSTALL_SNAPSHOT) {
+  if (!node->progress) return;
+  if (message->type == DQN_APPEND_ENTRIES) {
+    note_leader(node, node->address, message->term);
+    note_append(node->progress, message);
+  } else if (message->type == DQN_REQUEST_VOTE) {
+    note_candidacy(node->progress, message);
+  } else if (message->type == DQN_INSTALL_SNAPSHOT) {
     char address[DQN_ADDRESS_SIZE] = "";
     uv_os_fd_t fd;
     if (uv_fileno((const uv_handle_t *)handle, &fd) == 0)
       dqn_dialed_address(fd, address);
-    log_snapshot("sending", address, &message);
+    log_snapshot("sending", address, message);
   }
 }

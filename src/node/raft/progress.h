@@ -42,9 +42,8 @@ void dqn_progress_on_receive(struct dqn_node *node, uint64_t id,
                              const char *address,
                              const struct dqn_raft_message *message);
 
-/* Takes the first buffer of a message. The node may be NULL. */
 void dqn_progress_on_send(struct dqn_node *node, const uv_stream_t *handle,
-                          uv_buf_t header);
+                          const struct dqn_raft_message *message);
 
 /* Returns how long ago a follower last had all of the leader's entries. */
 int64_t dqn_lag_ms(const struct dqn_progress *progress,

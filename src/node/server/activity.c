@@ -8,6 +8,7 @@
 #include "node/io/stream.h"
 #include "node/server/notify.h"
 #include "node/sql/catalog.h"
+#include "node/sql/commit.h"
 #include "node/sql/group.h"
 
 const double dqn_commit_bucket_seconds[DQN_COMMIT_BUCKETS] = {
@@ -70,14 +71,6 @@ static uint64_t count_writes(const struct dqn_group *group)
   return n;
 }
 
-/* Returns how many pages were written since the last call. SQLite also commits a transaction that has changed nothing. */
-static int take_written_pages(const struct dqn_client *client)
-{
-  int pages = 0, peak;
-  sqlite3_db_status(client->db, SQLITE_DBSTATUS_CACHE_WRITE, &pages, &peak, 1);
-  return pages;
-}
-
 static void count_commit(const struct dqn_client *client)
 {
   struct dqn_stats *stats = &client->node->stats;
@@ -134,8 +127,10 @@ void dqn_activity_respond(struct dqn_activity *activity, int response_type,
   if (has_more_rows || !client->db) return;
   client->node->stats.statements +=
       client->group ? count_writes(client->group) : 1;
-  if (client->commit_began_ns && take_written_pages(client) > 0) {
-    if (response_type != DQC_RESPONSE_FAILURE) count_commit(client);
+  if ((client->commit_began_ns || client->is_write) &&
+      dqn_take_written_pages(client) > 0) {
+    if (client->commit_began_ns && response_type != DQC_RESPONSE_FAILURE)
+      count_commit(client);
     dqn_notify_listeners(client);
   }
   if (client->exceeded_limit)

@@ -13,12 +13,12 @@
 #include "core/le.h"
 #include "core/value.h"
 #include "node/io/stream.h"
-#include "node/raft/large_messages.h"
 #include "node/raft/lease.h"
 #include "node/raft/peer.h"
-#include "node/raft/progress.h"
 #include "node/raft/reconnect.h"
 #include "node/server/admin.h"
+#include "node/server/confirmation.h"
+#include "node/server/drain.h"
 #include "node/server/notify.h"
 #include "node/server/response.h"
 #include "node/server/validate.h"
@@ -28,9 +28,10 @@
 #include "node/storage/disk.h"
 
 #define LARGE_BUFFER_BYTES (1 << 18)
-#define HOLD_QUERY_MS 5 /* between checks of whether a held query can run */
+#define POLL_MS 5 /* while a request or a response is held */
 
-/* The requests that the node injects: EXEC_SQL, with a body of three words */
+/* The requests that the node injects: CLUSTER with roles, and EXEC_SQL with a body of three words */
+static const char LIST_MEMBERS[2 * DQC_WORD] = "\1\0\0\0\x10\0\0\0\1";
 #define EXEC_SQL "\3\0\0\0\x08\0\0\0\0\0\0\0\0\0\0\0"
 static const char ROLLBACK[4 * DQC_WORD] = EXEC_SQL "ROLLBACK";
 static const char BEGIN_GROUP[4 * DQC_WORD] = EXEC_SQL "BEGIN IMMEDIATE";
@@ -47,18 +48,22 @@ struct connection {
   struct dqn_prepared prepared;
   struct dqn_writer writer;
   struct dqn_activity activity;
-  uv_timer_t *timer; /* for an idle transaction or a held query, or NULL */
+  struct dqn_confirmation confirmation;
+  struct dqn_drain drain;
+  uv_timer_t timer; /* for an idle transaction, or for whatever is held */
   int is_idle; /* the node waits for the client to send or to read something */
 
   struct dqc_frame frame; /* the last request; its body is in request_buffer */
   struct dqn_request request; /* what is still needed of it for the response */
-  int is_rolling_back; /* that request is ours, so it gets no response */
+  const char *injected; /* that request, if the client gets no response */
+  uv_buf_t response; /* the current frame, as the client gets it */
   int has_more_rows; /* more ROWS frames follow the last response */
   dqn_failure failure;
   struct dqc_buf admin_response;
 
   /* These are libdqlite's. */
   uv_buf_t request_buffer, response_buffer;
+  uv_write_t *write;
   uv_read_cb read;
   uv_write_cb written;
   uv_close_cb closed;
@@ -71,17 +76,18 @@ static struct connection *find(const void *handle)
   return (struct connection *)dqn_stream_of(handle);
 }
 
-/* Returns 0 if there is no memory. */
-static int start_timer(struct connection *connection, uv_timer_cb callback,
-                       int64_t ms)
+static void start_timer(struct connection *connection, uv_timer_cb callback,
+                        int64_t ms)
 {
-  if (!connection->timer) {
-    connection->timer = malloc(sizeof *connection->timer);
-    if (!connection->timer) return 0;
-    uv_timer_init(connection->stream.handle->loop, connection->timer);
-    connection->timer->data = connection;
-  }
-  return uv_timer_start(connection->timer, callback, (uint64_t)ms, 0) == 0;
+  uv_timer_start(&connection->timer, callback, (uint64_t)ms, 0);
+}
+
+/* Returns false if there is no memory. */
+static int inject(struct connection *connection, const char *request,
+                  size_t size)
+{
+  connection->injected = request;
+  return dqn_stream_prepend(&connection->stream, request, size);
 }
 
 /* ---- idle_in_transaction_timeout ---- */
@@ -107,8 +113,7 @@ static void on_idle(uv_timer_t *timer)
     shutdown(connection->stream.fd, SHUT_RDWR);
     return;
   }
-  connection->is_rolling_back =
-      dqn_stream_prepend(&connection->stream, ROLLBACK, sizeof ROLLBACK);
+  inject(connection, ROLLBACK, sizeof ROLLBACK);
   dqn_stream_resume(&connection->stream);
 }
 
@@ -120,14 +125,6 @@ static void await_client(struct connection *connection)
     start_timer(connection, on_idle, timeout_ms);
 }
 
-static void finish_injected_rollback(struct connection *connection)
-{
-  struct dqn_client *client = connection->client;
-  connection->is_rolling_back = 0;
-  if (client->db && !is_in_transaction(client))
-    dqn_note_rollback(client, IDLE_TOO_LONG);
-}
-
 /* ---- requests ---- */
 
 static void on_hold_timer(uv_timer_t *timer)
@@ -136,17 +133,25 @@ static void on_hold_timer(uv_timer_t *timer)
   dqn_stream_unpause(&connection->stream);
 }
 
-/* libdqlite gets no query while the leader's lease has expired. If the leader
- * steps down meanwhile, libdqlite refuses the query itself. Returns true if it
- * is held back. */
-static int hold_query(struct connection *connection)
+static void hold_input(struct connection *connection)
 {
-  struct dqn_node *node = connection->client->node;
-  if (!connection->client->db || !dqn_lease_has_expired(node)) return 0;
-  dqn_lease_refresh(node);
-  if (!start_timer(connection, on_hold_timer, HOLD_QUERY_MS)) return 0;
+  start_timer(connection, on_hold_timer, POLL_MS);
   dqn_stream_pause(&connection->stream);
-  return 1;
+}
+
+static int admit_transfer(struct connection *connection, uint64_t id)
+{
+  if (dqn_drain_advance(&connection->drain, connection->client, id)) return 1;
+  hold_input(connection);
+  return 0;
+}
+
+static int needs_members(const struct connection *connection, int request_type)
+{
+  return dqn_lease_needs_members(connection->client->node) &&
+         !connection->injected &&
+         (dqn_runs_statement(request_type) ||
+          request_type == DQC_REQUEST_TRANSFER);
 }
 
 static void send_refusal(struct connection *connection)
@@ -169,6 +174,7 @@ static int begin_request(struct connection *connection, uint8_t *header)
   client->started_ms = 0;
   dqn_set_flag(&client->is_interrupted, 0);
   connection->request_buffer.len = 0;
+  dqn_drain_check_request(client, header[4]);
   int rc = dqn_validate_header(
       client, header, connection->expects == FIRST_HEADER, &connection->frame);
   client->request_type = connection->frame.type;
@@ -184,7 +190,7 @@ static void enqueue(struct connection *connection,
     dqn_activity_wait(&connection->activity, request);
 }
 
-/* Returns false if the next request has to wait. The write queue and the check of rights need all of a small one. */
+/* Returns false if the next request has to wait. The write queue, the drain and the check of rights need all of a small one. */
 static int admit(struct connection *connection, struct dqc_bytes input)
 {
   struct dqc_frame request;
@@ -194,13 +200,18 @@ static int admit(struct connection *connection, struct dqc_bytes input)
   int rc = dqc_frame_next(input, DQN_SMALL_REQUEST_BYTES, &request, &size);
   if (input.len < DQC_HEADER ||
       (rc == DQC_WANT_READ &&
-       (dqn_runs_statement(input.ptr[4]) || connection->client->rights))) {
+       (dqn_runs_statement(input.ptr[4]) ||
+        input.ptr[4] == DQC_REQUEST_TRANSFER || connection->client->rights))) {
     if (connection->is_idle) await_client(connection); /* restarts the timer */
     return 0;
   }
   connection->is_idle = 0;
-  if (dqn_is_query(input.ptr[4]) && hold_query(connection)) return 0;
+  dqn_set_flag(&connection->client->is_write, 0);
+  if (needs_members(connection, input.ptr[4]))
+    return inject(connection, LIST_MEMBERS, sizeof LIST_MEMBERS);
   if (rc != DQC_DONE) return 1;
+  if (request.type == DQC_REQUEST_TRANSFER)
+    return admit_transfer(connection, dqc_load64(request.body.ptr));
   if (request.type == DQC_REQUEST_CLIENT)
     return !dqn_hold_until_commit(connection->client,
                                   dqc_load64(request.body.ptr));
@@ -269,8 +280,11 @@ static size_t on_frame(struct dqn_stream *stream, uint8_t *bytes, size_t size)
   case HANDSHAKE: return on_handshake_bytes(connection, bytes, size);
   case RAFT: break;
   }
-  return connection->peer ? dqn_peer_feed(connection->peer, bytes, size)
-                          : size;
+  if (!connection->peer) return size;
+  size = dqn_peer_feed(connection->peer);
+  if (connection->peer && dqn_peer_is_held(connection->peer))
+    hold_input(connection);
+  return size;
 }
 
 /* The body is now in libdqlite's buffer, but libdqlite has not been told yet.
@@ -295,8 +309,6 @@ static int finish_request(struct connection *connection)
   dqn_activity_begin(&connection->activity, frame);
   /* Statements may have been prepared since the rollback. */
   if (client->rollback_reason) dqn_set_authorizer(client);
-  if (frame->type == DQC_REQUEST_TRANSFER)
-    dqn_lease_note_transfer(client->node);
   if (frame->type == DQC_REQUEST_CONNECT) {
     connection->expects = RAFT;
     connection->activity.is_internal = 1;
@@ -408,7 +420,7 @@ static void note_response(struct connection *connection, uv_buf_t response)
   connection->has_more_rows =
       frame.type == DQC_RESPONSE_ROWS &&
       dqc_load64(response.base + response.len - DQC_WORD) == DQC_ROWS_PART;
-  if (connection->has_more_rows) await_client(connection);
+  dqn_drain_end(&connection->drain, connection->client->node);
 }
 
 static uv_buf_t response_for_client(struct connection *connection,
@@ -425,6 +437,95 @@ static uv_buf_t response_for_client(struct connection *connection,
   return response;
 }
 
+static void finish_injected(struct connection *connection)
+{
+  struct dqn_client *client = connection->client;
+  if (connection->injected == ROLLBACK && client->db &&
+      !is_in_transaction(client))
+    dqn_note_rollback(client, IDLE_TOO_LONG);
+  connection->injected = NULL;
+  connection->response.len = 0;
+}
+
+static int send_response(struct connection *connection)
+{
+  uv_buf_t response = connection->response;
+  if (connection->has_more_rows)
+    await_client(connection);
+  else
+    response = dqn_writer_finish(&connection->writer, response);
+  return dqn_stream_write(&connection->stream, connection->write, response,
+                          on_written);
+}
+
+static uv_buf_t signed_failure(struct connection *connection, int code,
+                               const char *message)
+{
+  uv_buf_t failure = dqn_encode_failure(connection->failure, code, message);
+  dqn_sign_response(connection->failure);
+  return failure;
+}
+
+/* libdqlite would follow the error with more rows, so that connection ends. */
+static void replace_held_response(struct connection *connection)
+{
+  connection->response =
+      signed_failure(connection, connection->confirmation.failure_code,
+                     "the node is no longer the leader");
+  if (!connection->has_more_rows) return;
+  dqn_stream_try_write(&connection->stream, connection->response);
+  dqn_stream_abort(&connection->stream);
+}
+
+static void release_response(struct connection *connection,
+                             enum dqn_confirmation_state state)
+{
+  dqn_lease_stop_waiting(&connection->confirmation.waiter);
+  if (state != DQN_CONFIRMED) replace_held_response(connection);
+  connection->write->handle = connection->stream.handle;
+  int rc = send_response(connection);
+  if (rc) on_written(connection->write, rc);
+}
+
+static void on_confirmation_timer(uv_timer_t *timer);
+
+static void await_confirmation(struct connection *connection)
+{
+  start_timer(connection, on_confirmation_timer, POLL_MS);
+  dqn_lease_wait(connection->client->node, &connection->confirmation.waiter);
+}
+
+static void on_confirmation_timer(uv_timer_t *timer)
+{
+  struct connection *connection = timer->data;
+  enum dqn_confirmation_state state =
+      dqn_confirmation_state(&connection->confirmation, connection->client);
+  if (state == DQN_UNCONFIRMED)
+    await_confirmation(connection);
+  else
+    release_response(connection, state);
+}
+
+static void on_confirmed(void *connection)
+{
+  start_timer(connection, on_confirmation_timer, 0);
+}
+
+/* Returns true if the frame must wait for a confirmation. */
+static int prepare_response(struct connection *connection, uv_buf_t original)
+{
+  int position = connection->has_more_rows ? 0 : DQN_FIRST_FRAME;
+  connection->response = response_for_client(connection, original);
+  if (!connection->has_more_rows) position |= DQN_LAST_FRAME;
+  if (connection->injected) {
+    finish_injected(connection);
+    return 0;
+  }
+  struct dqc_frame frame = dqn_frame_of(connection->response);
+  return dqn_confirmation_begin(&connection->confirmation, connection->client,
+                                &connection->frame, &frame, position);
+}
+
 /* libdqlite writes each frame with one call. It survives an error only if the
  * callback reports it. */
 static int write_response(uv_write_t *request, uv_stream_t *handle,
@@ -432,23 +533,18 @@ static int write_response(uv_write_t *request, uv_stream_t *handle,
                           uv_write_cb written)
 {
   struct connection *connection = find(handle);
-  uv_buf_t response = {NULL, 0};
-  if (!connection) {
-    dqn_progress_on_send(dqn_loop_node, handle, *bufs);
-    return dqn_write_unless_duplicate(request, handle, bufs, n, written);
-  }
+  if (!connection) return dqn_raft_write(request, handle, bufs, n, written);
   DQN_ASSERT(n == 1 && connection->expects == HEADER);
+  connection->write = request;
   connection->written = written;
   connection->response_buffer = *bufs;
-  if (connection->is_rolling_back)
-    finish_injected_rollback(connection);
-  else
-    response = response_for_client(connection, *bufs);
+  int is_held = prepare_response(connection, *bufs);
   dqn_activity_respond(&connection->activity, bufs->base[4],
                        connection->has_more_rows);
-  if (!connection->has_more_rows)
-    response = dqn_writer_finish(&connection->writer, response);
-  return dqn_stream_write(&connection->stream, request, response, on_written);
+  if (!is_held) return send_response(connection);
+  if (!connection->has_more_rows) dqn_writer_update_lock(&connection->writer);
+  await_confirmation(connection);
+  return 0;
 }
 
 /* ---- accepting and closing ---- */
@@ -472,6 +568,10 @@ static int accept_stream(uv_stream_t *listener, uv_stream_t *handle)
   connection->client = client;
   dqn_writer_init(&connection->writer, client, &connection->prepared);
   dqc_buf_init(&connection->admin_response, dqc_alloc_default);
+  uv_timer_init(handle->loop, &connection->timer);
+  connection->timer.data = connection;
+  connection->confirmation.waiter =
+      (struct dqn_waiter){.wake = on_confirmed, .data = connection};
   connection->expects = HANDSHAKE;
   connection->missing = DQC_WORD;
   dqn_stream_open(&connection->stream, handle, on_frame);
@@ -500,20 +600,36 @@ void dqn_interrupt_client(const sqlite3 *db)
   }
 }
 
+static void free_connection(uv_handle_t *timer)
+{
+  free(timer->data);
+}
+
 static void on_closed(uv_handle_t *handle)
 {
   struct connection *connection = find(handle);
   uv_close_cb closed = connection->closed;
   connection->client->stream = NULL;
   if (!connection->client->db) free(connection->client);
-  if (connection->timer)
-    uv_close((uv_handle_t *)connection->timer, (uv_close_cb)free);
   dqn_forget_statements(&connection->prepared);
   dqn_writer_destroy(&connection->writer);
   dqn_stream_destroy(&connection->stream);
   dqc_buf_free(&connection->admin_response);
-  free(connection);
+  uv_close((uv_handle_t *)&connection->timer, free_connection);
   if (closed) closed(handle);
+}
+
+/* A client whose request crosses the shutdown takes this for the response, and
+ * so knows that the request has not run. */
+static void announce_shutdown(struct connection *connection)
+{
+  const struct dqn_client *client = connection->client;
+  const char *reason = dqn_drain_reason(client->node);
+  if (reason && dqn_is_set(&client->node->is_stopping) && client->database &&
+      connection->stream.is_reading &&
+      connection->writer.state == DQN_WRITER_IDLE)
+    dqn_stream_try_write(&connection->stream,
+                         signed_failure(connection, DQN_NOT_LEADER, reason));
 }
 
 static void close_handle(uv_handle_t *handle, uv_close_cb closed)
@@ -521,6 +637,11 @@ static void close_handle(uv_handle_t *handle, uv_close_cb closed)
   struct connection *connection = find(handle);
   if (connection) {
     connection->closed = closed;
+    announce_shutdown(connection);
+    if (connection->confirmation.waiter.link)
+      release_response(connection, DQN_DEPOSED);
+    uv_timer_stop(&connection->timer);
+    dqn_drain_end(&connection->drain, connection->client->node);
     dqn_activity_close(&connection->activity);
     dqn_stop_listening(connection->client);
     if (connection->client->rights) connection->client->rights = "";
@@ -529,6 +650,7 @@ static void close_handle(uv_handle_t *handle, uv_close_cb closed)
     connection->peer = NULL;
     dqn_stream_close(&connection->stream);
   } else {
+    dqn_lease_on_close(dqn_loop_node, handle);
     dqn_outgoing_close(handle);
   }
   uv_close(handle, connection ? on_closed : closed);

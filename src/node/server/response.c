@@ -63,6 +63,9 @@ static uv_buf_t correct_failure(struct dqn_client *client, uv_buf_t response,
     if (!client->refusal)
       compat->on_failure(client, dqc_load64(body), body + DQC_WORD);
   }
+  const char *drain_reason = dqn_drain_reason(client->node);
+  if (drain_reason && client->is_write && dqc_load64(body) == SQLITE_BUSY)
+    dqn_refuse(client, DQN_NOT_LEADER, drain_reason);
   if (!client->refusal && client->access == DQN_WRITE_ACCESS &&
       strstr(body + DQC_WORD, " may not be modified") &&
       !strstr(body + DQC_WORD, "table sqlite_"))
@@ -74,6 +77,12 @@ static uv_buf_t correct_failure(struct dqn_client *client, uv_buf_t response,
 }
 
 /* ---- other responses ---- */
+
+static int is_unavailable(const struct dqn_node *node, uint64_t leader)
+{
+  return leader == node->id ? node->n_refusing > 0
+                            : dqn_leader_is_down(node, leader);
+}
 
 /* Makes the response to LEADER say that there is none. */
 static uv_buf_t clear_leader(uv_buf_t response)
@@ -136,7 +145,7 @@ static uv_buf_t correct_body(struct dqn_client *client,
   switch (dqn_frame_of(response).type) {
   case DQC_RESPONSE_FAILURE: return correct_failure(client, response, failure);
   case DQC_RESPONSE_SERVER:
-    if (dqn_leader_is_down(client->node, dqc_load64(body)))
+    if (is_unavailable(client->node, dqc_load64(body)))
       return clear_leader(response);
     break;
   case DQC_RESPONSE_WELCOME:
@@ -179,11 +188,11 @@ static void note_members(struct dqn_node *node, struct dqc_bytes body)
 {
   struct dqn_members members;
   size_t voters = 0;
-  if (!dqn_parse_members(body, &members)) return;
+  int is_parsed = dqn_parse_members(body, &members);
+  dqn_lease_note_members(node, is_parsed ? &members : NULL);
   for (size_t i = 0; i < members.n; i++)
     voters += members.list[i].role == DQN_VOTER;
-  dqn_set_flag(&node->has_other_voters, voters > 1);
-  dqn_lease_note_members(node, &members);
+  if (is_parsed) dqn_set_flag(&node->has_other_voters, voters > 1);
 }
 
 void dqn_note_cluster_state(struct dqn_node *node,

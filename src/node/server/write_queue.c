@@ -135,6 +135,11 @@ static void form_group(struct dqn_writer *first)
     dqn_group_end(carrier);
 }
 
+static int can_grant(const struct dqn_write_queue *queue)
+{
+  return !queue->holder && !queue->node->n_draining;
+}
+
 /* The carrier of a group stays in the list, since its write may have to run
  * again. */
 static void grant(struct dqn_write_queue *queue)
@@ -157,11 +162,12 @@ static int is_stalled(const struct dqn_write_queue *queue)
          uv_now(queue->timer.loop) >= queue->held_since_ms + STALL_MS;
 }
 
-/* On a former leader, libdqlite tells the client that it is not the leader. */
+/* A draining node refuses the request, and so does a former leader. */
 static int is_overdue(const struct dqn_writer *writer)
 {
   const struct dqn_write_queue *queue = writer->queue;
   return uv_now(queue->timer.loop) >= writer->deadline_ms ||
+         queue->node->n_refusing ||
          (is_stalled(queue) && dqn_lease_has_stepped_down(queue->node));
 }
 
@@ -208,7 +214,7 @@ static void on_timer(uv_timer_t *timer)
   if (queue->holder && has_lost_lock(queue->holder)) queue->holder = NULL;
   if (!queue->first) return;
   uv_timer_start(timer, on_timer, TICK_MS, 0);
-  if (!queue->holder) {
+  if (can_grant(queue)) {
     struct dqn_stream *stream = queue->first->client->stream;
     grant(queue);
     dqn_stream_unpause(stream);
@@ -275,6 +281,7 @@ void dqn_writer_enqueue(struct dqn_writer *writer,
       writer->client->access == DQN_READ_ACCESS)
     return;
   struct dqn_statement_info info = dqn_examine(request, writer->prepared);
+  dqn_set_flag(&writer->client->is_write, info.need != DQN_NO_LOCK);
   if (info.need == DQN_NO_LOCK || (!queue && !(queue = join(writer))) ||
       sqlite3_txn_state(db, "main") != SQLITE_TXN_NONE)
     return;
@@ -282,7 +289,7 @@ void dqn_writer_enqueue(struct dqn_writer *writer,
   if (queue->holder && (is_overdue(writer) || has_lost_patience(writer)))
     return;
   link_writer(writer);
-  if (queue->first == writer && !queue->holder)
+  if (queue->first == writer && can_grant(queue))
     grant(queue);
   else if (!uv_is_active((uv_handle_t *)&queue->timer))
     uv_timer_start(&queue->timer, on_timer, queue->holder ? TICK_MS : 0, 0);
@@ -344,19 +351,21 @@ static void finish_group(struct dqn_writer *carrier, uv_buf_t commit)
   set_holder(carrier->queue, NULL);
 }
 
-uv_buf_t dqn_writer_finish(struct dqn_writer *writer, uv_buf_t response)
+void dqn_writer_update_lock(struct dqn_writer *writer)
 {
   struct dqn_write_queue *queue = writer->queue;
-  if (!queue) return response;
-  if (writer->client->group) {
-    finish_group(writer, response);
-    return responses_of(writer);
-  }
+  if (!queue || (queue->holder && queue->holder->client->group)) return;
   int is_holder = has_lock(writer->client);
-  if (is_holder != (queue->holder == writer) &&
-      !(queue->holder && queue->holder->client->group))
+  if (is_holder != (queue->holder == writer))
     set_holder(queue, is_holder ? writer : NULL);
-  return response;
+}
+
+uv_buf_t dqn_writer_finish(struct dqn_writer *writer, uv_buf_t response)
+{
+  dqn_writer_update_lock(writer);
+  if (!writer->client->group) return response;
+  finish_group(writer, response);
+  return responses_of(writer);
 }
 
 /* ---- coming and going ---- */

@@ -60,6 +60,9 @@ void dqn_writer_enqueue(struct dqn_writer *writer,
  * IMMEDIATE before the input. */
 int dqn_writer_proceed(struct dqn_writer *writer);
 
+/* Notes whether the writer has the lock, after libdqlite has run its request. */
+void dqn_writer_update_lock(struct dqn_writer *writer);
+
 /* Call this with the last frame of each response of libdqlite. Returns what to
  * send instead, which is valid until its next response. */
 uv_buf_t dqn_writer_finish(struct dqn_writer *writer, uv_buf_t response);

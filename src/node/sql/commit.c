@@ -33,17 +33,41 @@ static int check_disk(struct dqn_client *client)
                     "the leader cannot write to its disk: see its log");
 }
 
+static int check_drain(struct dqn_client *client)
+{
+  const char *reason = dqn_drain_reason(client->node);
+  return reason ? dqn_refuse(client, DQN_NOT_LEADER, reason) : SQLITE_OK;
+}
+
 /* Returns true to roll the transaction back. */
 static int on_commit(void *data)
 {
   struct dqn_client *client = data;
   if (!client) return 0;
   if (dqn_check_killed(client) || dqn_check_transaction_size(client) ||
-      dqn_check_room(client) || check_disk(client))
+      dqn_check_room(client) || check_disk(client) || check_drain(client))
     return 1;
   client->has_committed = 1;
   client->commit_began_ns = uv_hrtime();
   return 0;
+}
+
+static int count_written_pages(const struct dqn_client *client, int reset)
+{
+  int pages = 0, peak;
+  sqlite3_db_status(client->db, SQLITE_DBSTATUS_CACHE_WRITE, &pages, &peak,
+                    reset);
+  return pages;
+}
+
+int dqn_has_written_pages(const struct dqn_client *client)
+{
+  return count_written_pages(client, 0) > 0;
+}
+
+int dqn_take_written_pages(const struct dqn_client *client)
+{
+  return count_written_pages(client, 1);
 }
 
 void dqn_set_client(sqlite3 *db, struct dqn_client *client)

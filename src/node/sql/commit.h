@@ -15,6 +15,12 @@ void dqn_set_client(sqlite3 *db, struct dqn_client *client);
  * libdqlite. */
 struct dqn_client *dqn_client_of(sqlite3 *db);
 
+/* SQLite also commits a transaction that has changed nothing. The first is true
+ * if the current request has written pages. The second returns their number, and
+ * resets it for the next request. */
+int dqn_has_written_pages(const struct dqn_client *client);
+int dqn_take_written_pages(const struct dqn_client *client);
+
 #pragma GCC visibility pop
 
 #endif

@@ -129,6 +129,7 @@ int dqn_step(sqlite3_stmt *stmt)
   if (!client) return sqlite3_step(stmt);
   if (client->access == DQN_READ_ACCESS && !sqlite3_stmt_isexplain(stmt))
     return step_for_reader(client, stmt);
+  if (!sqlite3_stmt_isexplain(stmt)) dqn_set_flag(&client->is_write, 1);
   if (client->run_group) return client->run_group(client, stmt);
   DQN_FOR_EACH_COMPAT (compat, before_write) {
     int rc = compat->before_write(client, stmt);

@@ -1,0 +1,178 @@
+-- A leader answers only while a majority of the voters confirm it (docs/internals/leadership.md).
+local attempts = require "spec.support.attempts"
+local cluster = require "spec.support.cluster"
+local core = require "dqlite.core"
+local dqlite = require "dqlite"
+local patient = require "spec.support.patient"
+local session = require "dqlite.session"
+local uv = require "luv"
+local watchdog = require "spec.support.watchdog"
+
+local NOT_LEADER, LEASE_SECONDS = 10250, 0.25
+local NO_OP = "UPDATE t SET a = 1"
+
+-- The last statement of each list leaves no log entry.
+local WRITES = {
+  { NO_OP },
+  { "DELETE FROM t WHERE a = 2" },
+  { "INSERT OR IGNORE INTO t VALUES (1, 1)" },
+  { "INSERT INTO t VALUES (1, 1)" },
+  { "INSERT INTO missing VALUES (1)" },
+  { "DELETE FROM t WHERE a = 2 RETURNING a" },
+  { "DELETE FROM t WHERE a = 2 /*" .. (" "):rep(70000) .. "*/" },
+  { "CREATE TABLE IF NOT EXISTS t (a)" },
+  { "DROP TRIGGER IF EXISTS missing" },
+  { NO_OP .. "; BEGIN" },
+  { "BEGIN IMMEDIATE", NO_OP, "COMMIT" },
+  { "SAVEPOINT s", NO_OP, "RELEASE s" },
+  { "BEGIN", "DROP TABLE IF EXISTS missing" },
+  { "CREATE TEMP TABLE own (a)", NO_OP },
+  { "VACUUM", NO_OP },
+}
+
+local READS = {
+  "SELECT a FROM t",
+  "SELECT a FROM missing",
+  "WITH r(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM r LIMIT 9999) SELECT i FROM r",
+}
+
+local sessions = {}
+
+local function open(node)
+  local raw = assert(session.connect(node.address, patient()))
+  sessions[#sessions + 1] = raw
+  assert(raw:request("OPEN", { database = "db" .. #sessions }))
+  assert.equal("RESULT", raw:request("EXEC_SQL",
+    { sql = "CREATE TABLE t (id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 1)" }).name)
+  return raw
+end
+
+-- Sends statements together, and does not wait for their responses.
+local function send(raw, ...)
+  for _, sql in ipairs { ... } do
+    local is_query = sql:find "SELECT" or sql:find "RETURNING"
+    assert(raw:send(is_query and "QUERY_SQL" or "EXEC_SQL", { sql = sql }))
+  end
+  assert(raw.channel:push(raw.channel.loop.now() + watchdog.SECONDS))
+end
+
+local function assert_refused(raw, sql)
+  local response = assert(raw:receive())
+  assert.same({ "FAILURE", NOT_LEADER }, { response.name, tonumber(response.code) }, sql:sub(1, 60))
+end
+
+local function each(nodes, method)
+  for _, node in ipairs(nodes) do node[method](node) end
+end
+
+local function clean_up()
+  each(sessions, "close")
+  sessions = {}
+  cluster.stop_all()
+end
+
+describe("a leader whose followers are silent", function()
+  after_each(clean_up)
+
+  it("refuses writes that change nothing at once, and reads after its lease", function()
+    local nodes = cluster.start { latency = cluster.STEADY }
+    local leader, followers = nodes:leader(), nodes:followers()
+    for _, list in ipairs(WRITES) do
+      local raw = open(leader)
+      for i = 1, #list - 1 do raw:request("EXEC_SQL", { sql = list[i] }) end
+    end
+    for _ in ipairs(READS) do open(leader) end
+    local grouped = open(leader)
+    assert.equal("ROWS", grouped:request("QUERY_SQL", { sql = READS[1] }).name)
+    each(followers, "freeze")
+    for i, list in ipairs(WRITES) do send(sessions[i], list[#list]) end
+    send(grouped, NO_OP, NO_OP, NO_OP)
+    core.sleep(LEASE_SECONDS)
+    for i, sql in ipairs(READS) do send(sessions[#WRITES + i], sql) end
+    for i, list in ipairs(WRITES) do assert_refused(sessions[i], list[#list]) end
+    for i, sql in ipairs(READS) do assert_refused(sessions[#WRITES + i], sql) end
+    for _ = 1, 3 do assert_refused(grouped, "a group") end
+  end)
+
+  it("counts neither old answers nor those of a former voter", function()
+    local nodes = cluster.start { latency = cluster.STEADY }
+    local leader, followers = nodes:leader(), nodes:followers()
+    local early, late = open(leader), open(leader)
+    nodes:assign(followers[2], "standby")
+    followers[1]:freeze()
+    send(early, NO_OP, READS[1])
+    core.sleep(0.1)
+    leader:freeze()
+    followers[1]:thaw()
+    core.sleep(LEASE_SECONDS)
+    followers[1]:freeze()
+    send(late, READS[1])
+    leader:thaw()
+    assert_refused(late, READS[1])
+  end)
+
+  it("answers once one of them is back, even if that is not guarded", function()
+    attempts.until_undisturbed(function() -- after a pause, the leader may have stepped down
+      clean_up()
+      local nodes = cluster.start { nodes = 1, latency = 0.5 }
+      nodes.guarded = false
+      local raw = open(nodes.nodes[1])
+      local followers = { nodes:add_node "voter", nodes:add_node "voter" }
+      each(followers, "freeze")
+      send(raw, NO_OP, READS[1])
+      core.sleep(LEASE_SECONDS)
+      followers[1]:thaw()
+      assert.equal("RESULT", raw:receive().name)
+      assert.equal("ROWS", raw:receive().name)
+    end)
+  end)
+
+  it("can be stopped while it holds responses", function()
+    local nodes = cluster.start { latency = 0.5 }
+    local leader, followers = nodes:leader(), nodes:followers()
+    local writer, reader = open(leader), open(leader)
+    each(followers, "freeze")
+    send(writer, NO_OP, NO_OP)
+    send(reader, READS[3])
+    leader:stop()
+    assert_refused(writer, NO_OP)
+    local response = reader:receive() -- 1.18.7 closes the connection
+    assert.equal("FAILURE", response and response.name or "FAILURE")
+  end)
+end)
+
+describe("a lease", function()
+  after_each(clean_up)
+
+  it("is not needed on a network that is too slow for it", function()
+    local nodes = cluster.start { cuttable = true, latency = 0.5 }
+    local raw = open(nodes:leader())
+    for _, node in ipairs(nodes:followers()) do node.proxy:delay(LEASE_SECONDS + 0.05) end
+    for _ = 1, 3 do assert.equal("ROWS", raw:request("QUERY_SQL", { sql = READS[1] }).name) end
+  end)
+
+  -- Sends a ping that asks for a lease (src/node/raft/message.h), in the leader's name.
+  local function ask_for_lease(node, leader)
+    local function word(low, high) return string.char(low, 0, 0, 0, 0, 0, 0, high or 0) end
+    local connect = "\4\0\0\0\11\0\0\0" .. word(tonumber(leader.id))
+      .. (leader.address .. ("\0"):rep(24)):sub(1, 24)
+    local ping = word(1) .. word(40) .. word(0) .. word(1, 0x60) .. word(0):rep(3)
+    local tcp, host, port = uv.new_tcp(), node.address:match "(.*):(%d+)"
+    tcp:connect(host, tonumber(port), function() tcp:write(word(1) .. connect .. ping) end)
+    finally(function()
+      tcp:close()
+      uv.run()
+    end)
+    uv.run()
+  end
+
+  it("keeps the follower that has granted it from becoming the leader", function()
+    local nodes = cluster.start { latency = cluster.STEADY }
+    local leader, successor = nodes:leader(), nodes:followers()[1]
+    local admin, began = assert(dqlite.cluster(leader.address, patient())), core.now()
+    ask_for_lease(successor, leader)
+    assert(admin:transfer(successor.id))
+    admin:close()
+    assert.is_true(core.now() - began >= LEASE_SECONDS)
+  end)
+end)

@@ -1,0 +1,130 @@
+-- Before a node hands over or stops, each write is either committed or refused.
+local ask = require "spec.support.ask"
+local attempts = require "spec.support.attempts"
+local cluster = require "spec.support.cluster"
+local core = require "dqlite.core"
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local patient = require "spec.support.patient"
+
+local NOT_LEADER = 10250
+local INSERT = "INSERT INTO t VALUES (1)"
+
+local nodes, leader, followers, conn
+
+local function start(opts)
+  nodes = cluster.start(opts or { latency = cluster.STEADY })
+  leader, followers = nodes:leader(), nodes:followers()
+  conn = leader:connect()
+  assert(conn:execute "CREATE TABLE t (a)")
+end
+
+local function stop()
+  if conn then conn:close() end
+  cluster.stop_all()
+end
+
+local function response_of(raw)
+  local response = assert(raw:receive())
+  raw:close()
+  return response.name == "FAILURE" and tonumber(response.code) or response.name
+end
+
+local function count_rows()
+  local pool = assert(dqlite.create_pool(nodes:addresses(), patient()))
+  local count = assert(pool:fetchval "SELECT count(*) FROM t")
+  pool:close()
+  return count
+end
+
+local function begin_transfer()
+  return leader:send("TRANSFER", { id = followers[1].id })
+end
+
+local function await_refusals()
+  eventually("the leader names nobody", function()
+    return ask(leader.address, "LEADER").address ~= leader.address
+  end)
+end
+
+-- The drain's limits are real time.
+local function it_drains(title, fn)
+  it(title, function()
+    attempts.until_undisturbed(function()
+      stop()
+      start()
+      fn()
+    end)
+  end)
+end
+
+describe("a handover", function()
+  after_each(stop)
+
+  it_drains("waits for the commit in progress", function()
+    for _, node in ipairs(followers) do node:freeze() end
+    local write = leader:send("EXEC_SQL", { sql = INSERT }, "default")
+    core.sleep(0.1)
+    local transfer = begin_transfer()
+    core.sleep(0.1)
+    followers[1]:thaw()
+    assert.same({ "RESULT", "EMPTY" }, { response_of(write), response_of(transfer) })
+  end)
+
+  it_drains("lets an open transaction commit", function()
+    assert(conn:begin())
+    local transfer = begin_transfer()
+    core.sleep(0.2)
+    assert(conn:execute(INSERT))
+    assert(conn:commit())
+    assert.same({ "EMPTY", 1 }, { response_of(transfer), count_rows() })
+  end)
+
+  it_drains("refuses a transaction that stays open, and the writes behind it", function()
+    local holder = leader:send("EXEC_SQL", { sql = "BEGIN; " .. INSERT }, "default")
+    assert.equal("RESULT", holder:receive().name)
+    local transfer = begin_transfer()
+    local large = { "INSERT INTO t VALUES (?)", ("x"):rep(70000) }
+    -- A coroutine in which another spec has left a transaction open would not wait for the lock.
+    local results = assert(coroutine.wrap(conn.pipeline)(conn, { large, { INSERT }, { INSERT } }))
+    for _, result in ipairs(results) do
+      local err = result.error
+      assert.same({ "not_leader", true, false }, { err.kind, err.retryable, err.ambiguous })
+    end
+    assert(holder:send("EXEC_SQL", { sql = "COMMIT" }))
+    assert.equal(NOT_LEADER, response_of(holder))
+    assert.same({ "EMPTY", 0 }, { response_of(transfer), count_rows() })
+  end)
+
+  it_drains("that fails leaves the leader serving", function()
+    followers[1]:freeze()
+    local transfer = begin_transfer()
+    await_refusals()
+    assert.equal(0, conn:fetchval "SELECT count(*) FROM t")
+    assert.is_number(response_of(transfer))
+    assert(conn:execute(INSERT))
+  end)
+end)
+
+describe("a node that stops", function()
+  after_each(stop)
+
+  it("refuses a request that is still on its way", function()
+    start { nodes = 1, cuttable = true }
+    local raw = leader:send("QUERY_SQL", { sql = "SELECT 1" }, "default")
+    assert.equal("ROWS", raw:receive().name)
+    leader.proxy:black_hole()
+    assert(raw:send("EXEC_SQL", { sql = INSERT }))
+    assert(raw.channel:push(math.huge))
+    leader:stop()
+    leader.proxy:pass()
+    assert.equal(NOT_LEADER, response_of(raw))
+  end)
+
+  it("looks to an idle client as if it had just closed the connection", function()
+    start { nodes = 1 }
+    leader:stop()
+    local _, err = conn:execute(INSERT)
+    assert.same({ "closed", false }, { err.kind, err.ambiguous })
+  end)
+end)
