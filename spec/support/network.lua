@@ -39,6 +39,14 @@ function network.cut(machine)
     machine.id))
 end
 
+--- Drops all incoming packets from these machines, and from no others.
+function Machine:drop_packets_from(senders)
+  local rules = {}
+  for i, each in ipairs(senders) do rules[i] = ("ip saddr 10.9.0.%d drop;"):format(each.host) end
+  run("nsenter --net=/run/netns/%s nft 'flush ruleset; table ip filter { chain input { %s %s }; }'",
+    self.id, "type filter hook input priority 0;", table.concat(rules, " "))
+end
+
 --- Is a machine connected to the node of another one?
 function network.is_connected(machine, other)
   return subprocess.output_of(("ip netns exec %s ss -tnH dst 10.9.0.%d:9001"):format(machine.id,
@@ -73,6 +81,16 @@ function Machine:start(log, variables, ...)
   self.node = leashed.start(command_at(self, variables, "node", ...), log)
 end
 
+--- Starts the node with any command line.
+function Machine:spawn(command, log)
+  self.node = leashed.start(("ip netns exec %s %s"):format(self.id, command), log)
+end
+
+--- Sends a signal, such as "STOP", to all processes of a machine.
+function Machine:signal(name)
+  subprocess.output_of(("kill -s %s $(ip netns pids %s) 2>&1"):format(name, self.id))
+end
+
 --- Runs another command of luadqlite.
 -- @treturn string what it prints
 function Machine:run(variables, ...)
@@ -82,7 +100,7 @@ end
 --- Kills the node, which has a process of its own, and the program that supervises it.
 function Machine:kill()
   if not self.node then return end
-  subprocess.output_of(("kill -9 $(ip netns pids %s) 2>&1"):format(self.id))
+  self:signal "KILL"
   self.node:kill()
   self.node = nil
 end

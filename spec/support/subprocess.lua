@@ -37,6 +37,14 @@ function subprocess.lua_command(...)
   return table.concat(words, " ")
 end
 
+--- Returns the command line of `luadqlite`.
+-- @tparam[opt] string checkout the path of another version, built for Lua 5.4
+function subprocess.luadqlite(checkout)
+  if not checkout then return subprocess.lua_command "bin/luadqlite" end
+  return (("env 'LUA_PATH=@/lua/?.lua;@/lua/?/init.lua;;' 'LUA_CPATH=@/build/lua5.4/?.so;;'"
+    .. " lua5.4 @/bin/luadqlite"):gsub("@", checkout))
+end
+
 --- Runs a Lua program from its text.
 -- @tparam string text
 -- @tparam string ... its arguments

@@ -90,11 +90,7 @@ end
 local function command_of(self)
   local words = ("node --dir %s --address %s --latency %s"):format(self.dir, self.address, LATENCY)
   if self.members then words = words .. " --members " .. table.concat(self.members, ",") end
-  local command = subprocess.lua_command "bin/luadqlite"
-  if self.checkout then
-    command = ("env 'LUA_PATH=@/lua/?.lua;@/lua/?/init.lua;;' 'LUA_CPATH=@/build/lua5.4/?.so;;'"
-      .. " lua5.4 @/bin/luadqlite"):gsub("@", self.checkout)
-  end
+  local command = subprocess.luadqlite(self.checkout)
   local init = FREQUENT_SNAPSHOTS .. app_timing(self.disk_restart_seconds) .. (self.init or "")
   return ("LUA_INIT=%s %s %s"):format(subprocess.quote(init), command, words)
 end
