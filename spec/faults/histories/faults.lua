@@ -1,0 +1,266 @@
+--- The faults of the cluster in nodes.lua. Each is called as fn(cluster, workload), and ends its
+-- fault before it returns. The nodes restore the roles by themselves.
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local fault_control = require "spec.support.fault_control"
+local scratch = require "spec.support.scratch"
+
+local random = math.random
+
+local PREALLOCATED_MB = 24 -- the log grows by this much before Raft needs another file
+
+local faults = {}
+
+local function sleep(least, most)
+  dqlite.sleep(least + random() * (most - least))
+end
+
+local function either(a, b)
+  return random(2) == 1 and a or b
+end
+
+local function any_voter(cluster)
+  return either(cluster:leader(), cluster:follower())
+end
+
+-- ---- planned changes ----
+
+local function restart(cluster, node)
+  cluster:stop(node)
+  cluster:start(node)
+end
+
+function faults.restart_leader(cluster) restart(cluster, cluster:leader()) end
+function faults.restart_follower(cluster) restart(cluster, cluster:follower()) end
+
+local function transfer(cluster, node)
+  return cluster.admin:transfer(cluster:id(node))
+end
+
+function faults.handover(cluster)
+  eventually("a handover succeeds", function() return transfer(cluster, cluster:follower()) end)
+end
+
+function faults.rolling(cluster, workload)
+  for _, node in ipairs(cluster.nodes) do
+    restart(cluster, node)
+    workload:await_recovery()
+  end
+end
+
+-- ---- membership; these changes compete with those of the nodes, and may be refused ----
+
+local function assign(cluster, node, role)
+  cluster.admin:assign(cluster:id(node), role)
+  return node
+end
+
+function faults.demote(cluster)
+  return assign(cluster, cluster:follower(), either("standby", "spare"))
+end
+
+local function non_voter(cluster)
+  return cluster:non_voter() or faults.demote(cluster)
+end
+
+function faults.swap_roles(cluster)
+  assign(cluster, non_voter(cluster), "voter")
+  faults.demote(cluster)
+end
+
+function faults.replace(cluster)
+  local node = cluster.nodes[random(2, #cluster.nodes)]
+  cluster:stop(node)
+  cluster.admin:remove(cluster:id(node))
+  scratch.run("/", "rm -r " .. node.dir)
+  cluster:start(node)
+end
+
+-- ---- crashes ----
+
+local function crash(cluster, node)
+  cluster:kill(node)
+  sleep(0.2, 1.2)
+  cluster:start(node)
+end
+
+function faults.kill(cluster) crash(cluster, cluster:leader()) end
+function faults.kill_follower(cluster) crash(cluster, cluster:follower()) end
+function faults.kill_non_voter(cluster) crash(cluster, non_voter(cluster)) end
+
+function faults.kill_all(cluster)
+  for _, node in ipairs(cluster.nodes) do node.machine:signal "STOP" end
+  for _, node in ipairs(cluster.nodes) do cluster:kill(node) end
+  for _, node in ipairs(cluster.nodes) do cluster:start(node) end
+end
+
+function faults.kill_in_promotion(cluster)
+  local leader = cluster:leader()
+  local promotion = dqlite.spawn(assign, cluster, non_voter(cluster), "voter")
+  sleep(0, 0.1)
+  crash(cluster, leader)
+  promotion:wait()
+end
+
+-- ---- pauses ----
+
+local function freeze(_, node) node.machine:signal "STOP" end
+local function thaw(_, node) node.machine:signal "CONT" end
+
+local function pause(cluster, node)
+  freeze(cluster, node)
+  sleep(0.2, 4)
+  thaw(cluster, node)
+end
+
+function faults.pause(cluster) pause(cluster, cluster:leader()) end
+function faults.pause_follower(cluster) pause(cluster, cluster:follower()) end
+
+-- Returns the frozen leader and its successor.
+local function depose(cluster)
+  local old = cluster:leader()
+  freeze(cluster, old)
+  return old, cluster:leader(old)
+end
+
+function faults.kill_paused(cluster)
+  crash(cluster, (depose(cluster)))
+end
+
+function faults.pause_successor(cluster)
+  local old, new = depose(cluster)
+  sleep(0, 0.2)
+  freeze(cluster, new)
+  thaw(cluster, old)
+  sleep(0, 4)
+  thaw(cluster, new)
+end
+
+-- ---- partitions ----
+
+local function isolate(cluster, node)
+  cluster:partition(function(from, to) return from == node or to == node end)
+end
+
+local function heal(cluster)
+  cluster:partition()
+end
+
+function faults.isolate(cluster)
+  isolate(cluster, cluster:leader())
+  sleep(1, 5)
+  heal(cluster)
+end
+
+function faults.one_way(cluster)
+  local leader, is_outgoing = cluster:leader(), random(2) == 1
+  cluster:partition(function(from, to) return (is_outgoing and from or to) == leader end)
+  sleep(1, 4)
+  heal(cluster)
+end
+
+function faults.bridge(cluster)
+  local is_apart = { [cluster:leader()] = true, [cluster:follower()] = true }
+  cluster:partition(function(from, to) return is_apart[from] and is_apart[to] end)
+  sleep(1, 2)
+  transfer(cluster, cluster:follower())
+  dqlite.sleep(1)
+  heal(cluster)
+end
+
+-- ---- a leader is deposed with no write pending, and only its successor gets writes ----
+
+local function leader_of_this_version(cluster)
+  return eventually("a node of this version leads", function()
+    local leader = cluster:leader()
+    if not leader.checkout then return leader end
+    transfer(cluster, assign(cluster, cluster.nodes[1], "voter"))
+  end)
+end
+
+local function quietly(begin, finish)
+  return function(cluster, workload)
+    local old = leader_of_this_version(cluster)
+    workload:go_quiet()
+    dqlite.sleep(0.6)
+    begin(cluster, old)
+    workload:write_to(cluster:leader(old).address)
+    dqlite.sleep(2.5)
+    finish(cluster, old)
+    dqlite.sleep(0.2)
+  end
+end
+
+faults.quiet_isolate = quietly(isolate, heal)
+faults.quiet_pause = quietly(freeze, thaw)
+
+-- ---- connections of clients ----
+
+local function tell_proxies(cluster, command, ...)
+  for _, node in ipairs(cluster.nodes) do node.proxy[command](node.proxy, ...) end
+end
+
+local function proxied(inject)
+  return function(cluster, workload)
+    workload:use_proxies()
+    dqlite.sleep(0.5)
+    inject(cluster, cluster:leader().proxy)
+    sleep(0.3, 1.5)
+    tell_proxies(cluster, "pass")
+    tell_proxies(cluster, "accept")
+  end
+end
+
+faults.half_close = proxied(function(cluster) tell_proxies(cluster, "half_close") end)
+faults.delay = proxied(function(cluster) tell_proxies(cluster, "delay", random(20, 200) / 1000) end)
+
+faults.reset = proxied(function(cluster)
+  for _ = 1, random(4) do
+    tell_proxies(cluster, "cut")
+    sleep(0.05, 0.3)
+  end
+end)
+
+faults.refuse = proxied(function(_, leader)
+  leader:refuse()
+  leader:cut()
+end)
+
+faults.black_hole = proxied(function(_, leader)
+  leader:black_hole()
+  sleep(0.3, 1.5)
+  if random(2) == 1 then leader:cut() end
+end)
+
+-- ---- clocks and disks ----
+
+function faults.jump_clock(cluster)
+  local node = any_voter(cluster)
+  fault_control.set(node.dir, "clock", either(-1, 1) * random(60, 600))
+  sleep(0.3, 2)
+  fault_control.set(node.dir, "clock")
+end
+
+-- Uses a separate database, whose lock no client needs.
+local function grow_log(cluster)
+  local conn = cluster.admin:connect { database = "ballast", timeout = 2 }
+  if not conn then return end
+  conn:execute "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, bytes)"
+  for _ = 1, PREALLOCATED_MB do
+    if not conn:execute "REPLACE INTO t VALUES (1, randomblob(1000000))" then break end
+  end
+  conn:close()
+end
+
+-- The node is killed while its disk is full. It is allowed to have restarted before that.
+function faults.fill_disk(cluster)
+  local node = any_voter(cluster)
+  fault_control.set(node.dir, "disk", either(0, 4096))
+  grow_log(cluster)
+  sleep(0, 1)
+  node.machine:kill()
+  fault_control.set(node.dir, "disk")
+  cluster:start(node)
+end
+
+return faults

@@ -1,0 +1,267 @@
+--- What clients do. Each operation is called as fn(op, pool, workload), fills in `op`
+-- (history.lua), and returns a true value, or nil and an error.
+local dqlite = require "dqlite"
+local writers = require "spec.faults.writers"
+
+local random = math.random
+
+local BREAK = os.getenv "BREAK" or ""
+assert(({ [""] = true, transaction = true, fencing = true, linearizable = true })[BREAK],
+  "BREAK must be transaction, fencing or linearizable")
+
+local MAX_AGE_SECONDS, LOCK_TTL_SECONDS = 0.2, 0.2
+local FLAGS = 100000 -- enough for about an hour
+
+local UPSERT = " ON CONFLICT DO UPDATE SET v = v || ' ' || excluded.v"
+local APPEND = "INSERT INTO lists VALUES (?, ?)" .. UPSERT
+local READ = "SELECT coalesce((SELECT v FROM lists WHERE k = ?), '')"
+local LINEARIZABLE = { consistency = "linearizable" }
+
+local kinds = {}
+local operations = { kinds = kinds }
+
+--- Creates the tables, and may be repeated after an error.
+operations.SCHEMA = ([[
+  CREATE TABLE IF NOT EXISTS lists (k TEXT PRIMARY KEY, v TEXT NOT NULL);
+  CREATE TABLE IF NOT EXISTS entries (k INTEGER PRIMARY KEY, v TEXT);
+  CREATE TABLE IF NOT EXISTS flags (k INTEGER PRIMARY KEY, v TEXT);
+  WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < %d)
+    REPLACE INTO flags SELECT i, 'n' FROM n]]):format(FLAGS)
+
+local last_value, last_flag = 0, 0
+
+local function unique_value()
+  last_value = last_value + 1
+  return tostring(last_value)
+end
+
+-- Operations share a few keys at a time, so that they conflict and lists stay short.
+local function some_key()
+  return "k" .. math.floor(last_value / 100) + random(6)
+end
+
+-- Returns the parameters of APPEND.
+local function record_append(op, key)
+  local step = { key = key or some_key(), append = unique_value() }
+  table.insert(op.steps, step)
+  return step.key, step.append
+end
+
+local function record_read(op, key, text, err)
+  if text then table.insert(op.steps, { key = key, read = text }) end
+  return text, err
+end
+
+local function read(op, target, opts, key)
+  key = key or some_key()
+  return record_read(op, key, target:fetchval(READ, { key }, opts))
+end
+
+-- Turns an error that an operation provokes into a string, which is not recorded.
+local function expect(kind, done, err)
+  if type(err) == "table" and err.kind == kind and not err.ambiguous then return nil, kind end
+  return done, err
+end
+
+-- ---- single statements ----
+
+function kinds.read(op, pool)
+  op.max_age = 0
+  return read(op, pool)
+end
+
+function kinds.cached(op, pool)
+  op.max_age = MAX_AGE_SECONDS
+  return read(op, pool, { max_age = op.max_age })
+end
+
+-- Default reads may be linearizable too, so BREAK uses the cache.
+function kinds.linearizable(op, pool)
+  return read(op, pool, BREAK == "linearizable" and { max_age = 5 } or LINEARIZABLE)
+end
+
+function kinds.append(op, target)
+  return target:execute(APPEND, record_append(op))
+end
+
+function kinds.returning(op, pool)
+  local key, value = record_append(op)
+  return record_read(op, key, pool:fetchval(APPEND .. " RETURNING v", key, value))
+end
+
+-- Sometimes the second row violates a constraint, which must undo the first.
+function kinds.two_rows(op, pool)
+  local key1, value1 = record_append(op)
+  local key2, value2 = record_append(op)
+  local sql = (random(4) == 1 and "INSERT OR ROLLBACK" or "INSERT")
+    .. " INTO lists VALUES (?, ?), (?, nullif(?, ''))" .. UPSERT
+  return expect("constraint", pool:execute(sql, key1, value1, key2, random(4) > 1 and value2 or ""))
+end
+
+function kinds.insert(op, pool)
+  op.value = unique_value()
+  local done, err = pool:execute("INSERT INTO entries (v) VALUES (?)", op.value)
+  op.key = done and tostring(done.last_insert_id)
+  return done, err
+end
+
+function kinds.without_pool(op, _, workload)
+  op.client = "a connection"
+  local conn, connect_err = dqlite.connect(workload.cluster.addresses)
+  if not conn then return nil, connect_err end
+  local done, err = kinds.append(op, conn)
+  conn:close()
+  return done, err
+end
+
+-- ---- transactions ----
+
+local function run_steps(op, conn, writes)
+  local count = random(2, 4)
+  local certain_write = random(count)
+  for i = 1, count do
+    local step = writes and (i == certain_write or random(3) == 1) and kinds.append or read
+    local done, err = step(op, conn)
+    if not done then return nil, err end
+  end
+  if writes and random(10) == 1 then return nil, "rollback" end
+  return true
+end
+
+-- A retry claims that the earlier attempt had no effect. If it had, the checker finds "garbage".
+local function transaction(op, pool, mode, writes)
+  if not writes then op.max_age = 0 end
+  if BREAK == "transaction" then return run_steps(op, pool, writes) end
+  return pool:transaction(function(conn)
+    op.steps = {}
+    return run_steps(op, conn, writes)
+  end, { mode = mode })
+end
+
+function kinds.immediate(op, pool) return transaction(op, pool, "immediate", true) end
+function kinds.deferred(op, pool) return expect("busy", transaction(op, pool, "deferred", true)) end
+function kinds.read_only(op, pool) return transaction(op, pool, "read", false) end
+function kinds.unchanged(op, pool) return transaction(op, pool, "immediate", false) end
+
+local function append_once(pool, opts, key, value)
+  return pool:once(value, function(conn)
+    return conn:fetchval(APPEND .. " RETURNING v", key, value)
+  end, opts)
+end
+
+-- Two pools race with the same id.
+function kinds.once(op, pool, workload)
+  op.client = "two pools"
+  local key, value = record_append(op)
+  local task = dqlite.spawn(append_once, workload:any_pool(), nil, key, value)
+  local done, err = append_once(pool, nil, key, value)
+  local rival, rival_err = task:wait()
+  if done and rival then
+    assert(done.value == rival.value and (done.repeated or rival.repeated), "once ran twice")
+  end
+  if done or rival then return record_read(op, key, (done or rival).value) end
+  return nil, rival_err.ambiguous and rival_err or err
+end
+
+-- ---- timeouts that may be shorter than a failover ----
+
+local function short_timeout(op)
+  op.timeout = 0.5 + 2 * random()
+  return { timeout = op.timeout }
+end
+
+function kinds.hurried_append(op, pool)
+  return pool:execute(APPEND, { record_append(op) }, short_timeout(op))
+end
+
+function kinds.hurried_once(op, pool)
+  return append_once(pool, short_timeout(op), record_append(op))
+end
+
+function kinds.hurried_read(op, pool)
+  op.max_age = 0
+  return read(op, pool, short_timeout(op))
+end
+
+-- ---- locks and dictionaries ----
+
+-- The lock sometimes expires after the read. Only fencing then prevents a lost update.
+local function read_and_overwrite(op, pool, lock, key)
+  local text, err = read(op, pool, LINEARIZABLE, key)
+  if not text then return nil, err end
+  if random(5) == 1 then dqlite.sleep(2 * LOCK_TTL_SECONDS) end
+  local _, value = record_append(op, key)
+  return (BREAK == "fencing" and pool or lock):transaction(function(conn)
+    return conn:execute("REPLACE INTO lists VALUES (?, ?)", key, text .. " " .. value)
+  end)
+end
+
+function kinds.lock(op, pool)
+  local key = "locked" .. math.floor(last_value / 1000) + random(2)
+  local lock, lock_err = pool:lock(key, { ttl = LOCK_TTL_SECONDS, timeout = 0.3 })
+  if not lock then return nil, lock_err.kind == "timeout" and "timeout" or lock_err end
+  local done, err = read_and_overwrite(op, pool, lock, key)
+  lock:unlock()
+  return done, err
+end
+
+function kinds.incr(op, pool)
+  local count, err = writers.increment(pool:dict "writers")
+  op.count = count
+  return count, err
+end
+
+function kinds.add(op, pool)
+  op.key, op.value = some_key(), unique_value()
+  return pool:dict "added":add(op.key, op.value)
+end
+
+-- ---- one pool sets a flag and another clears it, which changes nothing on a deposed leader ----
+
+local function undo(set, clear)
+  return function(op, pool, workload)
+    last_flag = last_flag + 1
+    op.flag = tostring(last_flag)
+    local done, err = set(pool, op.flag)
+    if not done then return nil, err end
+    return clear(workload:any_pool(), op.flag)
+  end
+end
+
+local function statement(sql)
+  return function(pool, flag) return pool:execute(sql, flag) end
+end
+
+kinds.undo_update = undo(statement "UPDATE flags SET v = 'y' WHERE k = ?",
+  statement "UPDATE flags SET v = 'n' WHERE k = ?")
+kinds.undo_insert = undo(statement "REPLACE INTO flags VALUES (-?, 'y')",
+  statement "DELETE FROM flags WHERE k = -?")
+kinds.undo_set = undo(function(pool, flag) return pool:dict "flags":set(flag, 1) end,
+  function(pool, flag) return pool:dict "flags":delete(flag) end)
+
+-- ---- the final state ----
+
+local function fetch_map(conn, sql)
+  local map = {}
+  for _, row in ipairs(assert(conn:fetchall(sql))) do map[tostring(row[1])] = row[2] end
+  return map
+end
+
+local function fetch_state(conn)
+  return {
+    lists = fetch_map(conn, "SELECT k, v FROM lists"),
+    rows = fetch_map(conn, "SELECT k, v FROM entries"),
+    added = fetch_map(conn, "SELECT key, value FROM dqlite_dict WHERE dict = 'added'"),
+    flags = fetch_map(conn, [[SELECT abs(k), 1 FROM flags WHERE v = 'y'
+      UNION ALL SELECT key, 1 FROM dqlite_dict WHERE dict = 'flags']]),
+    counter = assert(conn:fetchcol(writers.COUNTER))[1] or 0,
+  }
+end
+
+--- Returns the contents of the database, or nil. The write settles all ambiguous ones before it.
+function operations.final_state(pool)
+  return pool:dict "end":set("mark", unique_value())
+    and pool:transaction(fetch_state, { mode = "read" })
+end
+
+return operations
