@@ -215,21 +215,24 @@ schedules() {
     'require \"spec.support.pool_schedule\".run_many(${SEED:-1}, ${SCHEDULES:-10000})'")"
 }
 
-# Faults in the nodes of a cluster, and in apps. SEED determines their sequence.
-chaos() { # LUA SECONDS
-  local kind history seed=${SEED:-1}
-  mkdir -p "$build/chaos"
-  for kind in nodes apps; do
-    history=$build/chaos/$seed-$1-$kind.txt
-    suite live "chaos of $kind, $1, $2 s" "$(in_tree "$1" \
-      "$1 spec/faults/chaos/run.lua $kind $2 $history $seed &&
-        $1 spec/faults/chaos/check.lua $history")"
-  done
+# histories NAME: records a history under faults in $build/histories, and checks it
+histories() {
+  local lua=${LUA:-lua5.4} dir=$build/histories/${1// /-}-${SEED:-1} network=$support/with_network.sh
+  local probe='ip netns add a && ip link add type veth && ip netns exec a nft add table ip a'
+  [ -z "$release" ] || dir=build${dir#"$build"}
+  [ "${APPS:-}" != 1 ] || network='' probe=true
+  suite live "histories, $1" "if ! reason=\$($network sh -c '$probe' 2>&1); then
+      echo SKIP histories, which need network namespaces and nftables: \$reason
+      exec echo 0 passed, 0 failed
+    fi
+    ulimit -Sn 8192; rm -rf $dir; mkdir -p $dir
+    $(in_tree "$lua" "$network $lua spec/faults/histories/run.lua $dir")"
 }
 
-# Locks and dictionaries while leaders fail.
-shared() { # LUA SECONDS
-  suite live "chaos of locks, $1, $2 s" "$(in_tree "$1" "$1 spec/faults/chaos/shared.lua $2")"
+# Locks and dictionaries of several processes while leaders fail.
+locks() {
+  local lua=${LUA:-lua5.4}
+  suite live "locks, $lua" "$(in_tree "$lua" "$lua spec/faults/locks.lua ${LOCKS_S:-16}")"
 }
 
 # Programs that host Lua: gcc and clang, and the first under valgrind.
@@ -411,6 +414,7 @@ gate() {
   unit luajit
   suite cpu layers "tools/check_layers.sh $build"
   lint
+  with STRICT=1 FAULTS='quiet_isolate kill handover restart_leader quiet_isolate' histories short
   on_other_releases short_node
   pages
   on_other_releases power_cuts
@@ -434,6 +438,7 @@ rest() {
   done
   suite cpu 'fuzz replay' 'make fuzz-replay'
   benchmarks
+  with STRICT=1 NODES=5 VOTERS=3 histories 'all faults'
   crash
   names
   nginx
@@ -444,13 +449,18 @@ rest() {
   hostile luajit blocking
   hostile lua5.4 luv
   suite live 'harmful, continued' "$(specs lua5.4 "$(files faults/harmful memory other_cluster)")"
-  chaos lua5.4 15
-  shared lua5.4 16
+  with APPS=1 histories apps
+  locks
   c_hosts
   in_go
   portable
   each examples
   sanitized_node
+}
+
+long_histories() {
+  with STRICT=1 HISTORY_S=600 NODES=3 histories '3 nodes'
+  with STRICT=1 HISTORY_S=600 NODES=5 histories '5 nodes'
 }
 
 long() {
@@ -459,7 +469,9 @@ long() {
   with EVERYWHERE=1 ROWS=1000000 QUERIES=200000 FAILOVERS=5 on_loops live
   with ROUNDS=500 FLIPS=200 COPIES=200 crash
   on_other_releases node
-  chaos lua5.4 60
+  long_histories
+  on_other_releases long_histories
+  with APPS=1 HISTORY_S=60 histories apps
   with EVERYWHERE=1 on_loops hostile
   label=', TLS' with DQLITE_TLS=1 each hostile blocking
   with EVERYWHERE=1 names
@@ -506,7 +518,7 @@ extend_watchdog() {
 
 choose() {
   case $target in
-    quick | gate | node | nginx | names | harmful | crash | schedules | cross | portable | lint)
+    quick | gate | node | nginx | names | harmful | crash | locks | schedules | cross | portable | lint)
       "$target"
       ;;
     all) quick; rest ;;
@@ -519,12 +531,7 @@ choose() {
     asan) sanitized_node ;;
     luas) other_luas ;;
     coverage) V=1; coverage ;;
-    chaos)
-      V=1
-      extend_watchdog
-      chaos "${LUA:-lua5.4}" "${CHAOS_S:-60}"
-      shared "${LUA:-lua5.4}" "${CHAOS_S:-60}"
-      ;;
+    histories) V=1; histories custom ;;
     valgrind) extend_watchdog; each valgrind 4 --run=unit ;;
     hosts) c_hosts ;;
     examples) each examples; pages ;;
@@ -543,8 +550,9 @@ prepare() {
     deb) "$setup" machines ;;
     lint) "$setup" build test lint && compile LUA=lua5.4 all spec-modules ;;
     quick | node) "$setup" build "${target/quick/test}" && compile LUA=lua5.4 all spec-modules ;;
+    histories) "$setup" build node && compile LUA="${LUA:-lua5.4}" all spec-modules ;;
     core | unit | hostile | harmful | asan | schedules | oom) "$setup" build test && compile built ;;
-    live | nginx | names | crash | chaos | valgrind | hosts | luas | cross | coverage | portable | \
+    live | nginx | names | crash | locks | valgrind | hosts | luas | cross | coverage | portable | \
       examples | bench)
       "$setup" build test all && compile built
       ;;

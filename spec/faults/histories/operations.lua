@@ -75,9 +75,15 @@ function kinds.cached(op, pool)
   return read(op, pool, { max_age = op.max_age })
 end
 
--- Default reads may be linearizable too, so BREAK uses the cache.
+local old_results = {}
+
+-- Default reads may be linearizable too, so BREAK repeats an earlier result instead.
 function kinds.linearizable(op, pool)
-  return read(op, pool, BREAK == "linearizable" and { max_age = 5 } or LINEARIZABLE)
+  local key = some_key()
+  if old_results[key] then return record_read(op, key, old_results[key]) end
+  local text, err = read(op, pool, LINEARIZABLE, key)
+  if BREAK == "linearizable" then old_results[key] = text end
+  return text, err
 end
 
 function kinds.append(op, target)

@@ -6,6 +6,7 @@ local cjson = require "cjson"
 local dqlite = require "dqlite"
 local history = require "spec.faults.histories.history"
 local node_faults = require "spec.faults.histories.faults"
+local pauses = require "spec.support.pauses"
 local random = require "spec.support.random"
 local scratch = require "spec.support.scratch"
 local start_nodes = require "spec.faults.histories.nodes"
@@ -18,9 +19,11 @@ local IS_STRICT, USES_APPS = os.getenv "STRICT" == "1", os.getenv "APPS" == "1"
 local STALE_SECONDS = 1.5 -- the lease of version 1.1.0
 local IS_PLANNED = { handover = true, restart_leader = true, restart_follower = true,
   rolling = true }
+local MAX_PAUSE_SECONDS = 0.25 -- a longer pause of the machine is an unplanned fault
 local EXAMPLES = 3 -- shown for each kind of anomaly
 
 local faults = USES_APPS and apps.faults or node_faults
+local disturbed = {} -- the faults during which the machine paused: `began`, `ended`
 
 -- ---- recording ----
 
@@ -43,9 +46,13 @@ end
 
 local function inject(name, cluster, workload)
   print(("%s %8.3f %s"):format(os.date "!%H:%M:%S", workload:now(), name))
+  local monitor, began = pauses.watch(), workload:now()
   workload:begin_phase(name, IS_PLANNED[name])
   faults[name](cluster, workload)
   workload:await_recovery()
+  if pauses.stop(monitor) > MAX_PAUSE_SECONDS then
+    table.insert(disturbed, { began = began, ended = workload:now() })
+  end
 end
 
 -- Returns the final state.
@@ -64,6 +71,16 @@ local function record(plan)
 end
 
 -- ---- checking ----
+
+local function excuse_errors(ops, period)
+  local count = 0
+  for _, op in ipairs(ops) do
+    if op.error and op.is_planned and op.began < period.ended and op.ended > period.began then
+      op.is_planned, count = false, count + 1
+    end
+  end
+  if count > 0 then print(("SKIP %d errors in a handover: the machine paused"):format(count)) end
+end
 
 local function print_outcomes(ops)
   local counts = { ok = 0, failed = 0, ambiguous = 0 }
@@ -91,6 +108,7 @@ local function check(final)
   local run, passed = { ops = history.read(PATH), final = final, is_strict = IS_STRICT,
     stale_seconds = IS_STRICT and 0 or STALE_SECONDS }, 0
   print_outcomes(run.ops)
+  for _, period in ipairs(disturbed) do excuse_errors(run.ops, period) end
   for _, entry in ipairs(checker) do
     if run_check(entry, run) then passed = passed + 1 end
   end

@@ -10,7 +10,6 @@ local watchdog = require "spec.support.watchdog"
 local MAX_BURST, MAX_PENDING = 7, 64 -- calls of one client
 local CALM_SECONDS, PROGRESS_WRITES = 1, 20 -- the minimum between two faults
 local TICK_SECONDS = 0.05 -- between two measurements of the lag
-local STALL_SECONDS = 0.25 -- a longer pause of the machine is an unplanned fault
 
 local function pick(list)
   return list[math.random(#list)]
@@ -66,10 +65,6 @@ end
 local function update_lag(self)
   local now = core.now()
   local late = math.max(0, now - self.next_tick)
-  if late > STALL_SECONDS and self.phase.is_planned then
-    self.phase.is_planned = false
-    print(("SKIP errors during %s: the machine paused for %.1f s"):format(self.phase.fault, late))
-  end
   self.lag, self.next_tick = self.lag + late, now + TICK_SECONDS
   return self.lag
 end

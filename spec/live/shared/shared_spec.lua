@@ -1,5 +1,5 @@
 -- Dictionaries, locks and watches of a pool. spec/nginx/shared_spec.lua compares a dictionary with
--- ngx.shared.DICT, and spec/faults/chaos/shared.lua runs them while leaders fail.
+-- ngx.shared.DICT, and spec/faults/locks.lua runs them while leaders fail.
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"

@@ -1,7 +1,6 @@
--- shared.lua SECONDS: four processes use a lock, a dictionary and sessions on three nodes whose
+-- locks.lua SECONDS: four processes use a lock, a dictionary and sessions on three nodes whose
 -- clocks are 3 s apart. Every 5 s the leader is killed or cut off, and the holder of the lock is
 -- killed. The last line is `N passed, N failed`.
-local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
@@ -121,10 +120,10 @@ local function cut_off(leader)
 end
 
 local pool = assert(dqlite.create_pool(three:addresses(), patient()))
-attempts.until_undisturbed(function() -- a short pause of the machine changes the leader
-  assert(pool:script [[CREATE TABLE IF NOT EXISTS counter AS SELECT 0 AS n;
-    CREATE TABLE IF NOT EXISTS increments (id TEXT PRIMARY KEY)]])
-end, { needs_leader = true })
+eventually("the tables exist", function() -- a short pause of the machine changes the leader
+  return pool:script [[CREATE TABLE IF NOT EXISTS counter AS SELECT 0 AS n;
+    CREATE TABLE IF NOT EXISTS increments (id TEXT PRIMARY KEY)]]
+end)
 for i = 1, 4 do start_worker(i) end
 local deadline, faults = core.now() + tonumber(arg[1]), 0
 while core.now() < deadline do
