@@ -16,6 +16,7 @@ local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.pool_options"
 local outages = require "dqlite.pool.outage"
+local retry = require "dqlite.client.retry"
 
 local math, table, error, next, pairs = math, table, error, next, pairs
 local pcall, setmetatable, tostring, type = pcall, setmetatable, tostring, type
@@ -130,25 +131,49 @@ local function is_usable(conn, leader)
     and (not stream.is_usable or stream:is_usable())
 end
 
--- Reads `data_version`, on the previous connection if that still goes to the leader. Returns the
--- connection and the value, or nil and an error.
-local function read_version(self, deadline, cutoff)
-  local pool, conn = self.pool, self.conn
-  self.conn = false
-  if conn and is_usable(conn, pool.cluster.leader_name) then
-    conn:set_limit(pool.outage:check_limit(deadline, cutoff))
-    local data_version = conn:fetchval(READ_VERSION)
-    if data_version then return conn, data_version end
-  end
-  if conn then conn:close() end
-  local channel, unreached = pool.outage:connect(deadline, cutoff)
-  if not channel then return nil, unreached end
-  conn = connection.new(channel, pool.settings)
+-- Returns the connection and its `data_version`; or closes it, and returns nil and the error.
+local function query_version(conn, deadline)
   conn:set_limit(deadline)
   local data_version, err = conn:fetchval(READ_VERSION)
   if data_version then return conn, data_version end
   conn:close()
   return nil, err
+end
+
+-- A call that can fall back on a stale result does so instead of retrying.
+local function may_retry(pool, err, deadline, cutoff)
+  return retry.is_lost(err) and cutoff ~= outages.FALLBACK and pool:is_open()
+    and not pool.outage:rejects(deadline, cutoff)
+end
+
+-- Reads `data_version` on a new connection, and retries like any other read (dqlite.pool.calls): a
+-- failure to connect is final unless the call has already lost a connection.
+local function reconnect(pool, deadline, cutoff, was_lost)
+  local tries = 0
+  while true do
+    local channel, result = pool.outage:connect(deadline, cutoff)
+    local conn = channel and connection.new(channel, pool.settings)
+    if conn then conn, result = query_version(conn, deadline) end
+    if conn then return conn, result end
+    tries, was_lost = tries + 1, was_lost or channel ~= nil
+    local again = was_lost and may_retry(pool, result, deadline, cutoff)
+    if not (again and retry.pause(pool.loop, tries, deadline)) then return nil, result end
+    pool.observer:retried(result, tries)
+  end
+end
+
+-- Reads `data_version`, on the previous connection if that still goes to the leader. Returns the
+-- connection and the value, or nil and an error.
+local function read_version(self, deadline, cutoff)
+  local pool, conn = self.pool, self.conn
+  self.conn = false
+  if not (conn and is_usable(conn, pool.cluster.leader_name)) then
+    if conn then conn:close() end
+    return reconnect(pool, deadline, cutoff, false)
+  end
+  local kept, data_version = query_version(conn, pool.outage:check_limit(deadline, cutoff))
+  if kept then return kept, data_version end
+  return reconnect(pool, deadline, cutoff, true)
 end
 
 local function check_version(self, now, deadline, cutoff)

@@ -455,3 +455,38 @@ describe("a pool with a leader", function()
     end)
   end)
 end)
+
+describe("a cached read, while the leader accepts connections but serves no query,", function()
+  local function fail_for(seconds, fault)
+    server.rates = fault
+    world.loop.start(function()
+      sleep(seconds)
+      come_back()
+    end)
+  end
+
+  for _, is_cached in ipairs { false, true } do
+    it("is retried " .. (is_cached and "if its result is too old" or "the first time"), function()
+      run("luv", {}, function(pool)
+        if is_cached then assert(read(pool, { max_age = 0.1 })) end
+        sleep(0.2)
+        fail_for(2, { query_close = 1 })
+        assert.same({ 1 }, { read(pool, { max_age = 0.1 }) })
+      end)
+    end)
+  end
+
+  it("ends at its timeout, or returns a stale result if it may", function()
+    run("luv", {}, function(pool)
+      assert(read(pool, { max_age = 0.1 }))
+      sleep(0.2)
+      server.rates = { query_close = 1 }
+      local seconds, value = timed(read, pool, { max_age = 0.1, stale = 60 })
+      assert.equal(1, value)
+      assert_between(0, 1, seconds)
+      seconds, value = timed(read, pool, { max_age = 0.1, timeout = 3 })
+      assert.is_nil(value)
+      assert_between(2.8, 3.1, seconds)
+    end)
+  end)
+end)
