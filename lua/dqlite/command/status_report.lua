@@ -142,8 +142,15 @@ local function unopened(name, err)
   return { name = name, exists = true, damaged = err.kind == "closed", error = err }
 end
 
+-- Changes no value, but writes a page, so the commit has to go through the Raft log.
+local function rewrite_header(conn)
+  local version, err = conn:fetchval "PRAGMA user_version"
+  if not version then return nil, err end
+  return conn:execute(("PRAGMA user_version = %d"):format(version))
+end
+
 -- Returns the report on one database: its size, and any error. Whether it is writable is tested
--- with a linearizable read, which begins with a no-op write.
+-- with a no-op write.
 local function read_database(leader, options, name, skipped)
   local conn, err = write_probe.connect(leader, options, name)
   if err and err.name == "SQLITE_PERM" then
@@ -153,7 +160,7 @@ local function read_database(leader, options, name, skipped)
   if not conn then return unopened(name, err) end
   local found, failed = conn:query(DATABASE)
   local row, _ = found and found[1] or {}, nil
-  if found then _, failed = conn:fetchval("SELECT 1", {}, { consistency = "linearizable" }) end
+  if found then _, failed = conn:transaction(rewrite_header) end
   conn:close()
   if failed and failed.message:find "lacks the right" then
     skipped[#skipped + 1] = ("writes to %s: the certificate grants read-only access"):format(name)
