@@ -260,6 +260,10 @@ end
 -- @tfield[opt="default"] string database
 -- @tfield[opt=true] bool create create the database if it does not exist. If false, connecting to
 -- one without tables fails with an error named "SQLITE_CANTOPEN"
+-- @tfield[opt="leader"] "leader"|"linearizable" consistency "linearizable" rules out stale reads
+-- without relying on clocks: the leader first confirms its leadership with a majority. Unguarded
+-- nodes and those up to 1.1.0 need a no-op write instead, before each read or transaction. Writes
+-- and reads with `max_age` are not affected
 -- @tfield[opt=2] number connect_timeout seconds to connect to one node and ask it for the leader
 -- @tfield[opt] Loop loop default: nginx in its workers; in a coroutine, whichever of a host loop, a
 -- cqueues controller or luv's loop is running it; otherwise blocking
@@ -308,8 +312,8 @@ end
 --- Options for `execute`, `query` and the fetch calls.
 -- @table FetchOptions
 -- @extends CallOptions
--- @tfield[opt="leader"] "leader"|"linearizable" consistency "linearizable" rules out stale reads by
--- first committing a no-op write, which takes four round trips and the write lock
+-- @tfield[opt] "leader"|"linearizable" consistency for a read: overrides the option in
+-- @{dqlite.ConnectOptions}
 
 --- Options for `query` and the fetch calls on a pool.
 -- @table CachedOptions
@@ -322,13 +326,14 @@ end
 --- Options for `rows`.
 -- @table RowsOptions
 -- @extends CommonOptions
--- @tfield[opt="leader"] "leader"|"linearizable" consistency as in @{dqlite.FetchOptions}
+-- @tfield[opt] "leader"|"linearizable" consistency as in @{dqlite.FetchOptions}
 -- @tfield[opt=false] bool arrays return rows by position
 -- @tfield[opt=false] bool reuse use one table for all rows
 
 --- Options for `pipeline`.
 -- @table PipelineOptions
 -- @extends BufferedOptions
+-- @tfield[opt] "leader"|"linearizable" consistency for its reads, as in @{dqlite.FetchOptions}
 -- @tfield[opt=false] bool arrays return rows by position
 -- @tfield[opt=false] bool idempotent as in @{dqlite.CallOptions}
 

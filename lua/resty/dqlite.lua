@@ -274,6 +274,7 @@ end
 -- lets at most this many calls wait for one
 -- @tparam[opt] string opts.pool a name; only objects with the same name share connections
 -- @tparam[opt] int|string opts.max_packet_size largest frame in bytes
+-- @tparam[opt="leader"] "leader"|"linearizable" opts.consistency as for dqlite.connect
 -- @tparam[opt] string opts.shared_dict as for dqlite.connect
 -- @tparam[opt] table opts.array_mt as for dqlite.connect
 -- @tparam[opt=false] bool opts.ssl use TLS

@@ -595,6 +595,16 @@ describe("resty.dqlite, on a cluster,", function()
     end)
   end)
 
+  it("shares no connections between objects that differ in `consistency`", function()
+    assert.same({ "1", "linearizable", "leader" }, run(([[
+      local strict, plain, nodes = resty:new(), resty:new(), { "%s" }
+      assert(strict:connect { cluster = nodes, consistency = "linearizable" })
+      assert(plain:connect { cluster = nodes })
+      assert(strict:send_query "SELECT 1 AS a")
+      return assert(strict:read_result())[1].a, strict.pool.settings.consistency,
+        plain.pool.settings.consistency]]):format(members:leader().address)))
+  end)
+
   it("follows the leader, also between two queries", function()
     run [[
       db = resty:new()

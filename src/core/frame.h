@@ -24,10 +24,21 @@
  *
  * In requests, libdqlite ignores them. A guarded node reads them as how long
  * the statement may wait for the write lock, in milliseconds plus 1; 0 means
- * not specified. */
+ * not specified. For reads, see DQC_CONFIRM_READ. */
 #define DQC_EXTRA 6
 #define DQC_GUARDED 0xD900
 #define DQC_FEATURES_SHIFT 4
+
+/* A guarded node that can confirm its leadership with a majority of the voters
+ * puts DQC_CONFIRMS in the unused half of its DB response, which other clients
+ * ignore. It means nothing without DQC_GUARDED, because libdqlite leaves those
+ * bytes uninitialized.
+ *
+ * Such a node confirms its leadership before it answers a write that changed
+ * nothing, or a QUERY or QUERY_SQL that does not write and has a nonzero value
+ * at DQC_EXTRA. Clients send DQC_CONFIRM_READ. */
+#define DQC_CONFIRMS 0x464E4F43 /* "CONF" */
+#define DQC_CONFIRM_READ 1
 
 /* The largest frame body in bytes, in either direction and whatever limit is
  * configured. Requests above 2 GiB crash a server or make it loop forever

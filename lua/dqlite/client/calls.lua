@@ -11,7 +11,7 @@ local request = require "dqlite.client.request"
 local savepoints = require "dqlite.client.savepoint"
 local server_features = require "dqlite.client.server_features"
 
-local pairs, select, type = pairs, select, type
+local pairs, rawget, select, type = pairs, rawget, select, type
 
 local calls = {
   -- The methods that run one statement. `fetch_arrays` is another name of `fetchall`.
@@ -63,7 +63,8 @@ end
 -- @param ... its parameters
 -- @treturn table|nil the error
 function calls.refusal(conn, info, ...)
-  if conn.configured.consistency and (info.writes or info.yields_rows == false) then
+  local settings = conn.configured
+  if settings ~= conn.settings and rawget(settings, "consistency") and not info.is_read then
     return lifecycle.mistake "option 'consistency' applies only to reads"
   end
   return calls.check_control(conn, info) or calls.check_reads_only(conn, info)

@@ -4,6 +4,7 @@
 -- @module dqlite.client.last_insert_id
 
 local core = require "dqlite.core"
+local options = require "dqlite.config.options"
 
 local pairs = pairs
 
@@ -21,7 +22,7 @@ function last_insert_id.check_id(conn, request, stmt, result)
   local insert = core.scan_insert(request.info(conn, stmt).text)
   local sets_id = 0
   if insert.table and not insert.updates then
-    sets_id = request.run(conn, "fetchval", HAS_ROWID_SQL, insert.table, insert.schema)
+    sets_id = request.run_internal(conn, "fetchval", HAS_ROWID_SQL, insert.table, insert.schema)
   end
   if sets_id ~= 1 then result.last_insert_id = nil end
   if sets_id and not insert.updates then conn.core:set_assigns_id(stmt, sets_id == 1) end
@@ -35,7 +36,7 @@ end
 function last_insert_id.check_id_by(pool, text, result)
   local insert = core.scan_insert(text)
   local sets_id = insert.table and not insert.updates
-    and pool:fetchval(HAS_ROWID_SQL, insert.table, insert.schema)
+    and pool:fetchval(HAS_ROWID_SQL, { n = 2, insert.table, insert.schema }, options.LEADER_READ)
   if sets_id ~= 1 then result.last_insert_id = nil end
 end
 

@@ -58,7 +58,7 @@ end
 -- even if only one of its statements has them.
 local TRAITS = {
   "writes", "fails", "makes_fail", "returning", "returns_star", "rollback", "temporary",
-  "disables_foreign_keys", "drops_table", "suspected",
+  "disables_foreign_keys", "drops_table", "suspected", "is_read",
 }
 
 -- Adds a statement that is new to the batch. Records `i` as the first entry with each of its TRAITS
@@ -294,10 +294,11 @@ local CHECKS = {
   disables_foreign_keys = preflight.check_foreign_keys,
   drops_table = preflight.check_foreign_keys,
   suspected = typed_columns.check,
+  is_read = preflight.ensure_consistency,
 }
 
 local function perform(conn, settings, batch)
-  local ready, err = preflight.send(conn, batch.widest)
+  local ready, err = preflight.check(conn, batch.widest)
   for trait, check in pairs(CHECKS) do
     local i = batch.first[trait]
     if ready and i then

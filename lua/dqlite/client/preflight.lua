@@ -148,7 +148,8 @@ end
 local function refuse_barrier(conn)
   return errors.new {
     kind = "value",
-    message = "a linearizable read cannot run in a transaction because it needs one of its own",
+    message = "on this node, a linearizable read cannot run in a transaction unless `consistency`"
+      .. " is set for the whole connection",
     address = conn.address,
     sql = conn.sql,
   }
@@ -173,7 +174,6 @@ end
 -- Leaders). The barrier takes the write lock like any other write. Its errors are never ambiguous,
 -- since it changes nothing.
 local function pass_barrier(conn)
-  if conn.core:transaction() then return nil, refuse_barrier(conn) end
   local scope, refused = savepoints.open(conn, "BEGIN IMMEDIATE", "refuse")
   if not scope then return nil, refused end
   conn.core:set_internal(true)
@@ -184,15 +184,38 @@ local function pass_barrier(conn)
   return true
 end
 
--- ---- entry point ----
+local function opens_transaction(info)
+  return info.begins and info.kind ~= "rollback_to"
+end
 
---- Runs every preflight step that the statement needs.
+--- Makes a read linearizable, if that is requested and the node cannot confirm its leadership
+-- itself. The barrier needs a transaction of its own, so a linearizable connection passes it before
+-- each transaction. That includes BEGIN IMMEDIATE, which may end without having written.
+-- @tparam table conn a connection with a call in progress
+-- @tparam table info from dqlite.client.statement_info
+-- @treturn true|nil
+-- @treturn table|nil the error
+function preflight.ensure_consistency(conn, info)
+  if conn.configured.consistency ~= "linearizable" or conn.core:confirms_leadership()
+    or not (info.is_read or opens_transaction(info)) then
+    return true
+  end
+  local is_known, err = savepoints.find_open(conn)
+  if not is_known then return nil, err end
+  if not conn.core:transaction() then return pass_barrier(conn) end
+  if conn.settings.consistency == "linearizable" then return true end
+  return nil, refuse_barrier(conn)
+end
+
+-- ---- entry points ----
+
+--- Runs every preflight step that the statement needs, except `ensure_consistency`.
 -- @tparam table conn a connection with a call in progress
 -- @tparam table info from dqlite.client.statement_info
 -- @param ... its parameters; none if it is only being prepared
 -- @treturn true|nil
 -- @treturn table|nil the error
-function preflight.send(conn, info, ...)
+function preflight.check(conn, info, ...)
   conn.core:skip_preflight()
   local ready, err = true, nil
   local _, surely_open = conn.core:transaction()
@@ -205,10 +228,15 @@ function preflight.send(conn, info, ...)
   if ready then ready, err = preflight.check_temporary(conn, info) end
   if ready then ready, err = preflight.check_foreign_keys(conn, info) end
   if ready then ready, err = typed_columns.check(conn, info, ...) end
-  if ready and conn.configured.consistency == "linearizable" then
-    ready, err = pass_barrier(conn)
-  end
   return ready, err
+end
+
+--- Runs every preflight step for a statement that is about to run. The arguments and results are
+-- those of `check`.
+function preflight.send(conn, info, ...)
+  local ready, err = preflight.check(conn, info, ...)
+  if not ready then return nil, err end
+  return preflight.ensure_consistency(conn, info)
 end
 
 return preflight

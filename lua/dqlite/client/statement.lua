@@ -69,7 +69,7 @@ function statement.prepare(conn, text)
   local ready, refused = lifecycle.begin(conn, text)
   if not ready then return lifecycle.reject(conn, refused) end
   close_collected(conn)
-  ready, refused = preflight.send(conn, info)
+  ready, refused = preflight.check(conn, info)
   local stmt = ready and request.new_statement(conn, info)
   if ready then ready, refused = request.run(conn, "prepare", stmt) end
   if not ready then

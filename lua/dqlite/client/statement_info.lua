@@ -146,6 +146,7 @@ end
 
 local function classify(info)
   info.plain = is_plain(info)
+  info.is_read = info.yields_rows and not info.writes or false
   info.can_multiplex = info.plain and info.kind == "read" and not info.problem
   info.can_batch = info.counts and info.params <= statement_info.MAX_PORTABLE_PARAMS
     and not (info.problem or info.fails or info.returns_star)
@@ -196,6 +197,7 @@ local function examine(text, scanned)
     temporary = effect == "define" and (scanned.temporary or scanned.verb == "VACUUM"),
     disables_foreign_keys = scanned.kind == "pragma" and disables_foreign_keys(scanned),
     drops_table = drops_table(scanned),
+    is_read = false, -- yields rows and writes nothing, so the option `consistency` applies
     can_multiplex = false, -- a read that may share a connection (dqlite.pool.multiplex)
     can_batch = false, -- a write that may join a batch (dqlite.pool.batch)
     plain = false, -- true if it can be sent without any preflight check

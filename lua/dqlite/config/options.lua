@@ -19,6 +19,8 @@ local in_nginx = rawget(_G, "ngx") ~= nil
 
 -- ---- valid options ----
 
+local CONSISTENCY = check.one_of("leader", "linearizable")
+
 local CALL = {
   timeout = check.seconds,
   busy_timeout = check.seconds_or_none,
@@ -36,6 +38,7 @@ local CALL = {
 local CONNECT = {
   database = check.text,
   create = check.flag,
+  consistency = CONSISTENCY,
   connect_timeout = check.seconds,
   statement_cache = check.count_or_none,
   loop = check.loop,
@@ -58,7 +61,7 @@ CONNECT.row_types, CONNECT.idempotent = nil, nil
 local CLUSTER = { refresh = check.flag }
 for name, each in pairs(CONNECT) do CLUSTER[name] = each end
 
---- The sorted names of the options that cannot be overridden for a single call.
+--- The sorted names of the options that not every call can override.
 options.FIXED = {}
 for name in pairs(CLUSTER) do
   if not CALL[name] then options.FIXED[#options.FIXED + 1] = name end
@@ -67,13 +70,13 @@ table.sort(options.FIXED)
 
 -- The additional options that the fetch methods, `rows` and `pipeline` each accept.
 local BY_CALL = {
-  fetch = { consistency = check.one_of("leader", "linearizable") },
+  fetch = { consistency = CONSISTENCY },
   rows = {
-    consistency = check.one_of("leader", "linearizable"),
+    consistency = CONSISTENCY,
     arrays = check.flag,
     reuse = check.flag,
   },
-  pipeline = { arrays = check.flag },
+  pipeline = { consistency = CONSISTENCY, arrays = check.flag },
 }
 for call_kind, known in pairs(BY_CALL) do
   for name, each in pairs(CALL) do known[name] = each end
@@ -95,6 +98,7 @@ local RETRY = { timeout = check.seconds, retries = check.count_or_none, loop = c
 options.DEFAULTS = {
   database = "default",
   create = true,
+  consistency = "leader",
   timeout = 15,
   connect_timeout = 2,
   busy_timeout = 5,
@@ -109,6 +113,9 @@ options.DEFAULTS = {
   slow_query = 1,
   tls = false,
 }
+
+--- The options of a read that need not be linearizable, whatever its connection's default is.
+options.LEADER_READ = { consistency = "leader" }
 
 -- Derives the values that represent NULL from the `null` option. By default, NULL is nil in rows
 -- keyed by name and dqlite.null in arrays; the option overrides both.

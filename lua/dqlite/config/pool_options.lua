@@ -94,15 +94,17 @@ end
 
 --- Separates the caching options from the others, for a call with `max_age`.
 -- @tparam table given
+-- @tparam table settings those of the pool, whose `consistency` does not apply to such a call
 -- @treturn table|nil the other options, for the call itself
 -- @treturn number the `stale` option in seconds; -1 if it is not given
 -- @treturn boolean true if the options allow the result to be cached for other calls
-function pool_options.cached(given)
+function pool_options.cached(given, settings)
   local own, others, is_shareable = {}, nil, true
+  if settings.consistency ~= "leader" then others = { consistency = "leader" } end
   for name, value in pairs(given) do
     if CACHED[name] then
       own[name] = value
-    else
+    elseif name ~= "consistency" or value ~= "leader" then
       others, is_shareable = others or {}, is_shareable and RESULT_NEUTRAL[name] or false
       others[name] = value
     end

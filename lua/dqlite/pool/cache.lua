@@ -22,6 +22,8 @@ local math, table, error, next, pairs = math, table, error, next, pairs
 local pcall, setmetatable, tostring, type = pcall, setmetatable, tostring, type
 local math_type = math.type -- nil before Lua 5.3
 
+local LEADER_READ, NO_PARAMS = require "dqlite.config.options".LEADER_READ, {}
+
 local caches = {}
 
 local Cache = {}
@@ -134,7 +136,7 @@ end
 -- Returns the connection and its `data_version`; or closes it, and returns nil and the error.
 local function query_version(conn, deadline)
   conn:set_limit(deadline)
-  local data_version, err = conn:fetchval(READ_VERSION)
+  local data_version, err = conn:fetchval(READ_VERSION, NO_PARAMS, LEADER_READ)
   if data_version then return conn, data_version end
   conn:close()
   return nil, err
@@ -278,7 +280,8 @@ local function is_leader_up(self, entry, call)
     return pool.outage:last_contact() > call.began and not pool.outage:error()
   end
   if entry.version == self.version or self.checked_at >= call.began then return true end
-  local _, err = self.run_until(pool, deadline, outages.FALLBACK, "fetchval", "SELECT 1")
+  local _, err = self.run_until(pool, deadline, outages.FALLBACK, "fetchval", "SELECT 1",
+    NO_PARAMS, LEADER_READ)
   return not (err and err.fatal)
 end
 
@@ -321,7 +324,7 @@ function Cache:call(name, text, params, opts)
   local pool, max_age = self.pool, opts.max_age
   local group, key = key_of(name, params)
   local entry, now = key and find(self, text, group, key), pool.loop.now()
-  local others, stale, is_common = options.cached(opts)
+  local others, stale, is_common = options.cached(opts, pool.settings)
   local is_cached = key and is_common and pool:is_open()
   if not is_cached then return pool[name](pool, text, params, others) end
   entry = entry or { text = text, name = group, key = key, value = nil, version = nil, sent = nil }

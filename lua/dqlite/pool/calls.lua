@@ -18,7 +18,7 @@ local outages = require "dqlite.pool.outage"
 local retry = require "dqlite.client.retry"
 local examined = require "dqlite.client.statement_info".examined
 
-local math, error, ipairs, pcall, type = math, error, ipairs, pcall, type
+local math, error, ipairs, next, pcall, type = math, error, ipairs, next, pcall, type
 
 local pool_calls = { shortcuts = {} }
 
@@ -160,10 +160,18 @@ local function recover(pool, name, conn, ok, raised, err, ...)
     Connection[name], ...)
 end
 
+local function sets_only_consistency(opts)
+  if type(opts) ~= "table" then return false end
+  local name, value = next(opts)
+  return name == "consistency" and (value == "linearizable" or value == "leader")
+    and next(opts, name) == nil
+end
+
 -- True if this read should be pipelined on the connection that coroutines share for reads, instead
--- of taking its own. Calls with options never are.
+-- of taking its own. Calls with options other than `consistency` never are.
 local function should_multiplex(pool, info, params, opts)
-  return pool.multiplexer:is_worthwhile(info) and (opts == nil or type(params) ~= "table")
+  return pool.multiplexer:is_worthwhile(info)
+    and (opts == nil or type(params) ~= "table" or sets_only_consistency(opts))
     and loops.can_wait(pool.loop)
 end
 

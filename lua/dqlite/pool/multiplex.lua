@@ -15,7 +15,7 @@ local loops = require "dqlite.loop"
 local examined = require "dqlite.client.statement_info".examined
 local request = require "dqlite.client.request"
 
-local math, pcall, select, setmetatable = math, pcall, select, setmetatable
+local math, pcall, select, setmetatable, type = math, pcall, select, setmetatable, type
 local unpack = table.unpack or rawget(_G, "unpack")
 
 local multiplex = {}
@@ -101,13 +101,25 @@ local function may_send(self, connection)
     and not eviction.is_stale(self.pool, conn.lease.slot)
 end
 
+-- Enqueues a read that has a parameter table and the option `consistency`.
+local function enqueue_with_consistency(conn, call)
+  conn.core:set_linearizable(call[2].consistency == "linearizable")
+  local in_doubt, err = request.enqueue(conn, call.name, call.text, call[1])
+  conn.core:set_linearizable(conn.configured.consistency == "linearizable")
+  return in_doubt, err
+end
+
 -- Sends queued reads, up to MAX_IN_FLIGHT.
 local function send(self, connection)
   while connection.sent - connection.received < MAX_IN_FLIGHT and may_send(self, connection) do
     local call = first_of(self)
     if not call then return end
-    local _, err = request.enqueue(connection.conn, call.name, call.text,
-      unpack(call, 1, call.n))
+    local n, _, err = call.n
+    if n == 2 and type(call[1]) == "table" and call[2] then
+      _, err = enqueue_with_consistency(connection.conn, call)
+    else
+      _, err = request.enqueue(connection.conn, call.name, call.text, unpack(call, 1, n))
+    end
     if err then
       wake(call, "again")
     else
@@ -318,7 +330,7 @@ end
 -- @tparam number deadline on the loop's clock
 -- @tparam number|false cutoff fail fast if an outage began before this time; false for never
 -- @tparam string text a read-only statement
--- @param ... its parameters
+-- @param ... its parameters; a table of them may be followed by the option `consistency`
 -- @treturn boolean true if the call is complete; false if it must be retried on its own connection
 -- @return the result
 -- @treturn table|nil the error; if the call must be retried, the connection error that caused that,

@@ -22,6 +22,7 @@ Dict.__name = "dqlite.dict"
 local dicts = {}
 
 local OPTIONS = { max_age = check.seconds, stale = check.seconds_or_none, idempotent = check.flag }
+local LEADER_READ = require "dqlite.config.options".LEADER_READ
 local NEVER, WEAK = math.huge, { __mode = "v" }
 
 -- The dictionary's name is part of the SQL text, because the pool's cache is faster for statements
@@ -124,7 +125,7 @@ end
 -- itself may be holding in a transaction.
 local function read_first(self, params)
   entries.create(self.pool, 0)
-  local row, err = self.pool:fetchone(self.select, params)
+  local row, err = self.pool:fetchone(self.select, params, self.read_options and LEADER_READ)
   return row, not entries.is_missing(err) and err or nil
 end
 

@@ -125,11 +125,13 @@ local function wait(self)
 end
 
 -- Returns the next result that differs from the last. The pool returns the same table as long as
--- its cached result is valid, which makes the comparison cheap.
+-- its cached result is valid, which makes the comparison cheap. On a linearizable pool, the first
+-- result is linearizable, and so bypasses the cache.
 local function next_rows(self)
   local pool = self.pool
   while self.max_age == FRESH_SECONDS or wait(self) do
     local opts = { max_age = self.max_age, idempotent = true }
+    if not self.rows then opts.consistency = pool.settings.consistency end
     local generation, began = pool.listener.generation, pool.loop.now()
     local rows, err = pool:fetch(self.text, self.params, opts)
     self.max_age, self.generation = self.interval / 2, rows and generation

@@ -22,7 +22,7 @@ local TRANSLATED = {
 
 local PASSED_THROUGH = {
   database = true, create = true, direct = true, pool = true, pool_size = true, backlog = true,
-  shared_dict = true, array_mt = true,
+  shared_dict = true, array_mt = true, consistency = true,
 }
 
 -- These lua-resty-mysql options are ignored: dqlite has no users, and text is always UTF-8.

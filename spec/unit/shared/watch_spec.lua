@@ -9,6 +9,7 @@ local function start(rows_at)
   local time = 0
   local loop = { now = function() return time end, sleep = function(s) time = time + s end }
   local pool = { loop = loop, bind = function() end, is_open = function() return true end }
+  pool.settings = {}
   pool.listener = { generation = 0, wait = function(_, _, deadline) time = deadline end }
   function pool.fetchval() end
   function pool.fetch() return rows_at(time), MISSING end

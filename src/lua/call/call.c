@@ -155,13 +155,21 @@ static int can_use_fast_path(lua_State *L, const struct dql_session *s)
   return s->transport.is_blocking ? dql_has_no_loop(L) : dql_can_yield(L);
 }
 
+/* On a node that cannot confirm its leadership, a no-op write precedes a
+ * linearizable read, or the transaction that contains it. */
+static int may_need_barrier(const struct dql_session *s, uint32_t flags)
+{
+  return s->options.is_linearizable && !s->server.confirms_leadership &&
+         !s->call.is_internal && (dql_is_read(flags) || flags & DQL_BEGINS);
+}
+
 /* True if dqlite.client.preflight must run before this statement is sent, for
  * example to reject SQL that would crash the server, or to verify that the
  * transaction is still open. */
 static int needs_preflight(const struct dql_session *s, uint32_t flags)
 {
   if (s->call.skips_preflight) return 0;
-  if (!(flags & DQL_PLAIN)) return 1;
+  if (!(flags & DQL_PLAIN) || may_need_barrier(s, flags)) return 1;
   if (s->transaction.scope == DQL_SCOPE_NONE) return 0;
   return s->transaction.state != DQL_TX_OPEN || flags & DQL_CONTROLS ||
          (s->transaction.is_read_only && flags & DQL_WRITES);

@@ -167,6 +167,12 @@ static uint32_t duration_flags(const struct dql_session *s,
   return st->params ? 0 : DQL_QUICK;
 }
 
+static int needs_confirmation(const struct dql_session *s, uint32_t flags)
+{
+  return s->options.is_linearizable && s->server.confirms_leadership &&
+         !s->call.is_internal && dql_is_read(flags);
+}
+
 static int
 enqueue_statement(struct dql_session *s, enum dql_call_kind call_kind,
                   const struct dql_statement *st, struct dqc_bytes text,
@@ -186,7 +192,8 @@ enqueue_statement(struct dql_session *s, enum dql_call_kind call_kind,
   } else {
     message.fields[1].bytes = text;
   }
-  message.extra = lock_wait;
+  message.extra =
+      needs_confirmation(s, st->flags) ? DQC_CONFIRM_READ : lock_wait;
   message.fields[2].values = params->values;
   message.fields[2].count = params->count;
   uint32_t in_doubt = in_doubt_flag(s, st->flags);

@@ -73,6 +73,8 @@ static int session_configure(lua_State *L)
   s->options.max_bytes =
       bytes < (lua_Number)SIZE_MAX ? (size_t)bytes : SIZE_MAX;
   s->options.row_types = (uint8_t)flag_field(L, "row_types");
+  s->options.is_linearizable =
+      (uint8_t)is_field(L, "consistency", "linearizable");
   keep_field(L, "null_by_name", DQL_NULL_BY_NAME);
   keep_field(L, "null_by_position", DQL_NULL_BY_POSITION);
   s->options.has_array_mt = (uint8_t)keep_field(L, "array_mt", DQL_ARRAY_MT);
@@ -90,9 +92,18 @@ static int session_set_max_deadline(lua_State *L)
   return 0;
 }
 
+/* set_linearizable(on): changes only that option. Unlike `configure`, it does
+ * not affect the responses that are still outstanding. */
+static int session_set_linearizable(lua_State *L)
+{
+  dql_session_of(L)->options.is_linearizable = (uint8_t)lua_toboolean(L, 2);
+  return 0;
+}
+
 const luaL_Reg dql_option_methods[] = {
     {"configure", session_configure},
     {"set_max_deadline", session_set_max_deadline},
+    {"set_linearizable", session_set_linearizable},
     {"lock_deadline", dql_lock_deadline},
     {NULL, NULL},
 };

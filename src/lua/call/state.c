@@ -307,6 +307,12 @@ static int session_node_features(lua_State *L)
   return 2;
 }
 
+/* confirms_leadership() -> true if the node has announced DQC_CONFIRMS */
+static int session_confirms_leadership(lua_State *L)
+{
+  return push_bool(L, dql_session_of(L)->server.confirms_leadership);
+}
+
 /* cursor_id() -> the id to pass to next_row | nothing if no result is being
  * streamed */
 static int session_cursor_id(lua_State *L)
@@ -442,6 +448,7 @@ const luaL_Reg dql_state_methods[] = {
     {"use_old_schema", session_use_old_schema},
     {"server_capabilities", session_server_capabilities},
     {"node_features", session_node_features},
+    {"confirms_leadership", session_confirms_leadership},
     {"cursor_id", session_cursor_id},
     {"transaction", session_transaction},
     {"set_transaction", session_set_transaction},

@@ -48,6 +48,11 @@ enum {
 };
 #define DQL_CONTROLS (DQL_BEGINS | DQL_ENDS | DQL_RELEASES)
 
+static inline int dql_is_read(uint32_t flags)
+{
+  return (flags & (DQL_YIELDS_ROWS | DQL_WRITES)) == DQL_YIELDS_ROWS;
+}
+
 enum dql_statement_state {
   DQL_UNPREPARED,
   DQL_PREPARE_SENT,

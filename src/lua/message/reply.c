@@ -67,11 +67,14 @@ static int session_leader(lua_State *L)
   return end_read(s, 2);
 }
 
-/* database() -> the number of the database in the current DB response */
+/* database() -> the number of the database in the current DB response. Also
+ * records whether the node has announced that it confirms its leadership. */
 static int session_database(lua_State *L)
 {
   struct dql_session *s = dql_session_of(L);
   struct dqc_message *m = begin_read(L, s, DQC_RESPONSE_DB);
+  s->server.confirms_leadership =
+      dqc_session_is_guarded(&s->core) && m->fields[1].word == DQC_CONFIRMS;
   lua_pushnumber(L, (lua_Number)m->fields[0].word);
   return end_read(s, 1);
 }

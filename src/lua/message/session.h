@@ -35,6 +35,7 @@ struct dql_options {
   size_t max_bytes;
   uint8_t has_array_mt; /* result lists get the user's array_mt metatable */
   uint8_t row_types; /* `query` reports the types of every row */
+  uint8_t is_linearizable; /* the option `consistency` */
   uint8_t no_fast_path; /* Lua code must check and begin every call */
 };
 
@@ -57,6 +58,7 @@ struct dql_server {
    * on this connection (call/enqueue.c). */
   uint8_t has_large_buffer; /* GROW_BUFFER_SQL */
   uint8_t has_spill_off; /* NO_SPILL_SQL */
+  uint8_t confirms_leadership; /* it sent DQC_CONFIRMS (message/reply.c) */
 };
 
 /* The server does not report whether a transaction is open, so the client
