@@ -12,7 +12,7 @@ local requests = require "dqlite.protocol.requests"
 local routes = require "dqlite.protocol.routes"
 local views = require "dqlite.cluster.node"
 
-local math, ipairs = math, ipairs
+local math, ipairs, tonumber = math, ipairs, tonumber
 
 local admin = {}
 
@@ -206,6 +206,33 @@ local function was_member(self, node, known)
   return false
 end
 
+-- Asks for the identity of a node's cluster (src/node/raft/identity.h). A node that has none
+-- responds with a small number.
+local ASK_IDENTITY, MIN_IDENTITY = { id = "4571828122562161763" }, 2 ^ 62
+
+local function read_identity(channel, deadline)
+  local welcome = requests.request(channel, "CLIENT", ASK_IDENTITY, deadline)
+  return welcome and tonumber(welcome.heartbeat) >= MIN_IDENTITY and welcome.heartbeat
+end
+
+local function has_other_voter(known, id)
+  for _, each in ipairs(known) do
+    if each.role == "voter" and each.id ~= id then return true end
+  end
+  return false
+end
+
+-- Recognizes a former member after all others that it knew have been replaced, as the nodes do
+-- (src/node/raft/dial.c). A sole voter commits writes alone, so it has become a separate cluster.
+local function shares_identity(self, node, known)
+  local itself = find(known, node.id)
+  if not (itself and itself.address == node.address and has_other_voter(known, node.id)) then
+    return false
+  end
+  local identity = ask_node(self, node, read_identity)
+  return identity and identity == read_identity(self.channel, self.deadline)
+end
+
 -- Checks that a node can join, by querying it. It must not belong to another cluster: it would
 -- crash, never replicate, or mix the data of both. Nor may it be an existing member under a new id,
 -- since it replicates only under its original one.
@@ -221,6 +248,7 @@ local function is_free(self, node)
       .. " remove it first", alias.id, errors.visible(alias.address))
   end
   if not members.is_cluster(known) or was_member(self, node, known) then return true end
+  if shares_identity(self, node, known) then return true end
   return refuse("value", node, "the node belongs to another cluster, which includes %s: start it"
     .. " with an empty directory and an id other than 1", errors.visible(known[1].address))
 end

@@ -17,9 +17,9 @@ local function write(nodes, sql)
   pool:close()
 end
 
-local function administer(nodes, method, id)
+local function administer(nodes, method, id, role)
   local object = assert(dqlite.cluster(nodes:addresses(), patient()))
-  eventually(method, function() return object[method](object, id) end)
+  eventually(method, function() return object[method](object, id, role) end)
   object:close()
 end
 
@@ -172,6 +172,39 @@ describe("the first node", function()
     assert.equal(3, #ask(first.address, "CLUSTER", { format = 1 }).servers)
   end)
 
+  -- Replaces the two other members while node `index` is a spare, and then makes it a voter.
+  local function returns_from_spare(index, first_id, meanwhile)
+    local nodes = cluster.start { ids = { first_id, "2", "3" } }
+    local spare, others = nodes.nodes[index], { nodes.nodes[2], nodes.nodes[4 - index] }
+    administer(nodes, "transfer", "2")
+    administer(nodes, "assign", spare.id, "spare")
+    local fourth, fifth = nodes:add_node "voter", nodes:add_node "voter"
+    administer(nodes, "transfer", fourth.id)
+    for _, old in ipairs(others) do
+      administer(nodes, "remove", old.id)
+      nodes:drop(old)
+    end
+    if meanwhile then meanwhile(nodes, spare) end
+    administer(nodes, "assign", spare.id, "voter")
+    fifth:kill()
+    write(nodes, "CREATE TABLE IF NOT EXISTS t (a)")
+  end
+
+  it("votes again after it was a spare while all others were replaced, like any node", function()
+    returns_from_spare(1, "1")
+    cluster.stop_all()
+    returns_from_spare(3, "1")
+  end)
+
+  it("votes again after it was also removed and restarted, with the id of an app", function()
+    returns_from_spare(1, "3297041220608546238", function(nodes, first)
+      administer(nodes, "remove", first.id)
+      first:kill()
+      first:restart()
+      administer(nodes, "add", { id = first.id, address = first.address, role = "standby" })
+    end)
+  end)
+
   local function stays_apart(change)
     local nodes = cluster.start { nodes = 1 }
     local first = nodes.nodes[1]
@@ -205,6 +238,23 @@ describe("the first node", function()
     stays_apart(function(first)
       os.execute(("rm -r %s && mv %s.backup %s"):format(first.dir, first.dir, first.dir))
     end)
+  end)
+
+  it("is not promoted after the restore of an early backup, despite its identity", function()
+    local nodes = cluster.start { nodes = 1 }
+    local first = nodes.nodes[1]
+    first:stop()
+    os.execute(("cp -r %s %s.backup"):format(first.dir, first.dir))
+    first:restart()
+    local second = nodes:add_node "voter"
+    administer(nodes, "transfer", second.id)
+    administer(nodes, "assign", first.id, "spare")
+    first:kill()
+    os.execute(("rm -r %s && mv %s.backup %s"):format(first.dir, first.dir, first.dir))
+    first:restart()
+    local former = assert(dqlite.cluster(second.address, patient()))
+    assert.matches("another cluster", select(2, former:assign(first.id, "voter")).message)
+    former:close()
   end)
 
   it("stays apart from its former cluster after a recovery", function()
