@@ -201,6 +201,7 @@ local function dial(pool, slot, deadline, cutoff)
   slot.is_passing = channel.stream.is_per_request or false
   slot.conn = connection.new(channel, pool.settings, pool.observer)
   pool.has_group_commit = server_features.group_commit(slot.conn)
+  pool.all_confirm = pool.all_confirm and channel.core:confirms_leadership()
   pool.observer:connected(channel, now - began)
   if pool.slots.closed then return nil, checkout.closed_error() end
   if not pool.options.init then return true end

@@ -49,6 +49,7 @@ function pools.new(cluster, settings, pool_options)
     observer = events.new(settings.on_event, settings.slow_query, counters),
     batch = false, -- the batch of writes that is waiting for a connection (dqlite.pool.batch)
     has_group_commit = false, -- whether the leader supported group commit at the last connect
+    all_confirm = true, -- every leader so far has confirmed writes that change nothing
     multiplexer = false, -- pipelines reads on a shared connection (dqlite.pool.multiplex)
     multiplex_from = math.huge, -- reads may be multiplexed once this many connections are in use
     outage = false, -- tracks periods without a leader (dqlite.pool.outage); set by `bind`

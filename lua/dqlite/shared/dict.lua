@@ -218,10 +218,10 @@ local LINEARIZABLE = { consistency = "linearizable" }
 
 -- Runs a DELETE. One that matches nothing commits without a quorum, so a partitioned leader could
 -- report success while missing newer entries. If no row matched, a linearizable read therefore
--- confirms the leadership, and the DELETE runs again.
+-- confirms the leadership, and the DELETE runs again. Nodes later than 1.1.0 confirm it themselves.
 local function remove(self, text, params)
   local count, err = entries.write(self.pool, text, params, self.write_options)
-  if count == 0 then
+  if count == 0 and not self.pool.all_confirm then
     count, err = self.pool:fetchval("SELECT 1", {}, LINEARIZABLE)
     if count then count, err = entries.write(self.pool, text, params, self.write_options) end
   end

@@ -39,6 +39,7 @@ local function new_node(kind, peer)
   local receive = node.receive
   node.answers.OPEN = { fake.frame("DB", { unused = kind.pad }) }
   node:roll_back_on(ROLLS_BACK, { fake.failure(19, "constraint failed") })
+  node:on("DELETE FROM dqlite_dict WHERE dict = ?", { fake.result(0, 0) })
   sign_responses(peer, kind.extra)
   function node.receive(_, _, bytes)
     if not node.sent[1] then return receive(node, peer, bytes) end
@@ -168,6 +169,10 @@ for name, kind in pairs(NODES) do
         read(pool, { max_age = 1, max_rows = 1 })
         assert.is_false((pcall(pool.execute, pool, WRITE, {}, LINEARIZABLE)))
       end)
+    end)
+
+    it("backs up a dictionary's DELETE of no rows, unless the node confirms that", function()
+      expect(kind.confirms and 0 or 1, nil, function(pool) assert(pool:dict "d":flush_all()) end)
     end)
 
     it("of a call in a transaction is honoured or refused", function()
