@@ -155,7 +155,9 @@ static uv_buf_t correct_body(struct dqn_client *client,
     if (client->has_padding) clear_blob_padding(dqn_frame_of(response).body);
     break;
   /* libdqlite leaves the unused fields of these uninitialized. */
-  case DQC_RESPONSE_DB: dqc_store32(body + 4, 0); break;
+  case DQC_RESPONSE_DB:
+    dqc_store32(body + 4, client->node->lease ? DQC_CONFIRMS : 0);
+    break;
   case DQC_RESPONSE_EMPTY: dqc_store64(body, 0); break;
   }
   return response;
