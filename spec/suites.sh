@@ -388,6 +388,10 @@ short_node() {
     "$(files faults/harmful requests) $(files live node_limits fast_failover)")"
 }
 
+leadership() {
+  live_files leadership confirmation drain
+}
+
 power_cuts() {
   with ROUNDS=3 suite live 'crash rounds' "$(with_network "$(files faults/crash rounds)")"
 }
@@ -416,6 +420,8 @@ gate() {
   lint
   with STRICT=1 FAULTS='quiet_isolate kill handover restart_leader quiet_isolate' histories short
   on_other_releases short_node
+  on_other_releases leadership
+  leadership
   pages
   on_other_releases power_cuts
   power_cuts
