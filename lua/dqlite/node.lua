@@ -288,7 +288,8 @@ function Node:start()
 end
 
 --- Stops the node, waits for its thread and unlocks the directory. Does nothing if the node is not
--- running. Clients lose their connections.
+-- running. A guarded node first answers the requests that it has received, for up to two seconds.
+-- Clients then lose their connections.
 -- @treturn true|nil
 -- @treturn dqlite.error|nil of kind "connect"; the node is stopped regardless
 function Node:stop()

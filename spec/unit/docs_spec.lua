@@ -16,6 +16,7 @@ end
 -- The pages that name files relative to a folder.
 local BASES = {
   ["docs/internals/architecture.md"] = "lua/dqlite/",
+  ["docs/internals/leadership.md"] = "src/node/",
   ["docs/internals/node.md"] = "src/node/",
 }
 

@@ -282,7 +282,8 @@ end
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error
 
---- Makes a voter the leader. Does nothing if the node is already the leader.
+--- Makes a voter the leader. Does nothing if the node is already the leader. A guarded leader
+-- first drains its writes, for up to two seconds (docs/consistency.md).
 -- @function Cluster:transfer
 -- @tparam NodeId id
 -- @treturn true|nil
