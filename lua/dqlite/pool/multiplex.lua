@@ -24,6 +24,8 @@ local Multiplexer = {}
 Multiplexer.__index = Multiplexer
 
 local MAX_IN_FLIGHT = 16 -- reads without a response on one connection
+-- The limit for linearizable reads, which share a round trip to the followers if sent together.
+local MAX_LINEARIZABLE_IN_FLIGHT = 64
 -- A connection that gets no response for this long counts as stalled. While other callers wait for
 -- a pooled connection, this is also how long the multiplexer may keep sending on the one it holds.
 local STALL_SECONDS = 0.02
@@ -102,21 +104,23 @@ local function may_send(self, connection)
 end
 
 -- Enqueues a read that has a parameter table and the option `consistency`.
-local function enqueue_with_consistency(conn, call)
-  conn.core:set_linearizable(call[2].consistency == "linearizable")
+local function enqueue_with_consistency(connection, call)
+  local conn, is_linearizable = connection.conn, call[2].consistency == "linearizable"
+  if is_linearizable then connection.window = MAX_LINEARIZABLE_IN_FLIGHT end
+  conn.core:set_linearizable(is_linearizable)
   local in_doubt, err = request.enqueue(conn, call.name, call.text, call[1])
   conn.core:set_linearizable(conn.configured.consistency == "linearizable")
   return in_doubt, err
 end
 
--- Sends queued reads, up to MAX_IN_FLIGHT.
+-- Sends queued reads, until the window is full.
 local function send(self, connection)
-  while connection.sent - connection.received < MAX_IN_FLIGHT and may_send(self, connection) do
+  while connection.sent - connection.received < connection.window and may_send(self, connection) do
     local call = first_of(self)
     if not call then return end
     local n, _, err = call.n
     if n == 2 and type(call[1]) == "table" and call[2] then
-      _, err = enqueue_with_consistency(connection.conn, call)
+      _, err = enqueue_with_consistency(connection, call)
     else
       _, err = request.enqueue(connection.conn, call.name, call.text, unpack(call, 1, n))
     end
@@ -170,6 +174,8 @@ end
 local function run_on(self, connection, text)
   local conn = connection.conn
   connection.sent, connection.received = 0, 0
+  connection.window = conn.settings.consistency == "linearizable" and MAX_LINEARIZABLE_IN_FLIGHT
+    or MAX_IN_FLIGHT
   if prefers_many(self, conn.core) then self.off_until = self.pool.loop.now() + EXCLUDE_SECONDS end
   if not lifecycle.begin(conn, text) then return false end
   local ok, failed = pcall(serve, self, connection)
@@ -229,6 +235,7 @@ local function start_connection(self)
     began = 0, -- when `conn` was checked out
     since = self.pool.loop.now(), -- time of the last response; during checkout, its deadline
     pending = {}, -- sequence number -> call in flight
+    window = MAX_IN_FLIGHT, -- how many calls may be in flight
     sent = 0,
     received = 0,
   }

@@ -147,7 +147,7 @@ for name, kind in pairs(NODES) do
     it("applies to each multiplexed read separately", function()
       expect(10, "linearizable", read_concurrently, LEADER)
       expect(20, nil, read_concurrently, LINEARIZABLE)
-      if kind.confirms then assert.is_true(seen.pipelined > 10) end
+      if kind.confirms then assert.is_true(seen.pipelined > 20) end
     end)
 
     it("applies after a failure has ended the transaction", function()
