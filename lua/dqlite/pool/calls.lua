@@ -281,15 +281,15 @@ function pool_calls.shortcuts.executemany(self, text, list, opts)
 end
 
 -- Runs a pipeline. To trigger a retry, it also returns a statement's error if the connection was
--- lost and either no statement was applied or the pipeline is idempotent.
+-- lost and either no write was applied or the pipeline is idempotent.
 local function pipeline(conn, list, opts)
   local results, err = Connection.pipeline(conn, list, opts)
   local may_repeat_all = is_idempotent(opts)
-  for _, result in ipairs(results or {}) do
+  for i, result in ipairs(results or {}) do
     local failed = result.error
     if retry.is_lost(failed) or may_repeat_all and retry.is_in_doubt(failed) then
       err = err or failed
-    elseif not may_repeat_all then
+    elseif not may_repeat_all and (failed or not examined[list[i][1]].is_read) then
       return results
     end
   end
