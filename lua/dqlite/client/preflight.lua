@@ -148,8 +148,8 @@ end
 local function refuse_barrier(conn)
   return errors.new {
     kind = "value",
-    message = "on this node, a linearizable read cannot run in a transaction unless `consistency`"
-      .. " is set for the whole connection",
+    message = "a linearizable read cannot run in a transaction, whose snapshot may be older: set"
+      .. " `consistency` for the whole connection or pool",
     address = conn.address,
     sql = conn.sql,
   }
@@ -196,13 +196,16 @@ end
 -- @treturn true|nil
 -- @treturn table|nil the error
 function preflight.ensure_consistency(conn, info)
-  if conn.configured.consistency ~= "linearizable" or conn.core:confirms_leadership()
+  if conn.configured.consistency ~= "linearizable"
     or not (info.is_read or opens_transaction(info)) then
     return true
   end
   local is_known, err = savepoints.find_open(conn)
   if not is_known then return nil, err end
-  if not conn.core:transaction() then return pass_barrier(conn) end
+  if not conn.core:transaction() then
+    if conn.core:confirms_leadership() then return true end
+    return pass_barrier(conn)
+  end
   if conn.settings.consistency == "linearizable" then return true end
   return nil, refuse_barrier(conn)
 end

@@ -132,7 +132,9 @@ handlers[wants.OPTIONS] = function(conn, retry, _, _, stmt, params, opts, ...)
   if not ok then return DONE, nil, { raised = settings } end
   conn:configure(settings)
   conn.core:set_deadline(lifecycle.cap_deadline(conn, conn.core:times() + settings.timeout))
-  if opts.consistency and not request.info(conn, stmt).is_read then return PREFLIGHT end
+  if opts.consistency and (conn.core:transaction() or not request.info(conn, stmt).is_read) then
+    return PREFLIGHT
+  end
   return retry(conn.core, stmt, params)
 end
 

@@ -175,11 +175,14 @@ for name, kind in pairs(NODES) do
       expect(kind.confirms and 0 or 1, nil, function(pool) assert(pool:dict "d":flush_all()) end)
     end)
 
-    it("of a call in a transaction is honoured or refused", function()
-      expect(kind.confirms and 1 or 0, nil, on_connection(function(conn)
+    it("of a call in a transaction is refused", function()
+      expect(0, nil, on_connection(function(conn)
         assert(conn:begin "read")
-        local value, err = conn:fetchval(READ, {}, LINEARIZABLE)
-        assert.equal(kind.confirms and 1 or "value", value or err.kind)
+        assert.equal("value", select(2, conn:fetchval(READ, {}, LINEARIZABLE)).kind)
+        assert.equal("value", select(2, conn:pipeline({ { READ } }, LINEARIZABLE)).kind)
+        assert.equal("value", select(2, pcall(function()
+          for _ in conn:rows(READ, {}, LINEARIZABLE) do error "a row" end
+        end)).kind)
       end))
     end)
   end)
