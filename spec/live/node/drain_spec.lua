@@ -7,7 +7,7 @@ local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local patient = require "spec.support.patient"
 
-local NOT_LEADER = 10250
+local ABORT, NOT_LEADER = 4, 10250
 local INSERT = "INSERT INTO t VALUES (1)"
 
 local nodes, leader, followers, conn
@@ -69,6 +69,16 @@ describe("a handover", function()
     core.sleep(0.1)
     followers[1]:thaw()
     assert.same({ "RESULT", "EMPTY" }, { response_of(write), response_of(transfer) })
+  end)
+
+  it_drains("does not report a request that was partly committed as not applied", function()
+    for _, node in ipairs(followers) do node:freeze() end
+    local write = leader:send("EXEC_SQL", { sql = INSERT .. ";" .. INSERT }, "default")
+    core.sleep(0.1)
+    local transfer = begin_transfer()
+    await_refusals()
+    for _, node in ipairs(followers) do node:thaw() end
+    assert.same({ ABORT, "EMPTY", 1 }, { response_of(write), response_of(transfer), count_rows() })
   end)
 
   it_drains("lets an open transaction commit", function()

@@ -14,6 +14,7 @@
 #include "node/raft/status.h"
 #include "node/server/notify.h"
 #include "node/server/rights.h"
+#include "node/sql/commit.h"
 #include "node/storage/disk.h"
 #include "node/storage/snapshot_policy.h"
 
@@ -64,7 +65,8 @@ static uv_buf_t correct_failure(struct dqn_client *client, uv_buf_t response,
       compat->on_failure(client, dqc_load64(body), body + DQC_WORD);
   }
   const char *drain_reason = dqn_drain_reason(client->node);
-  if (drain_reason && client->is_write && dqc_load64(body) == SQLITE_BUSY)
+  if (drain_reason && client->is_write && dqc_load64(body) == SQLITE_BUSY &&
+      client->db && !dqn_has_written_pages(client))
     dqn_refuse(client, DQN_NOT_LEADER, drain_reason);
   if (!client->refusal && client->access == DQN_WRITE_ACCESS &&
       strstr(body + DQC_WORD, " may not be modified") &&

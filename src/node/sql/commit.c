@@ -11,6 +11,17 @@
 #include "node/sql/size_guard.h"
 #include "node/storage/disk.h"
 
+/* Drivers repeat a request after "not leader", which they must not do if its
+ * earlier statements have been committed. */
+static int refuse_as_not_leader(struct dqn_client *client, const char *reason)
+{
+  if (!dqn_has_written_pages(client))
+    return dqn_refuse(client, DQN_NOT_LEADER, reason);
+  return dqn_refuse(client, SQLITE_ABORT,
+                    "the node is giving up leadership; only the earlier "
+                    "statements of this request were applied");
+}
+
 /* Once in the log, a transaction that the disk cannot store would block all
  * reads until the disk has recovered. */
 static int check_disk(struct dqn_client *client)
@@ -24,8 +35,8 @@ static int check_disk(struct dqn_client *client)
     error = ENOSPC;
   if (!error) return SQLITE_OK;
   if (!is_sole_voter && !dqn_is_set(&disk->has_no_successor))
-    return dqn_refuse(
-        client, DQN_NOT_LEADER,
+    return refuse_as_not_leader(
+        client,
         "the node cannot write to its disk and is handing over leadership");
   if (dqn_is_no_space(error))
     return dqn_refuse(client, SQLITE_FULL, "the leader's disk is full");
@@ -36,7 +47,7 @@ static int check_disk(struct dqn_client *client)
 static int check_drain(struct dqn_client *client)
 {
   const char *reason = dqn_drain_reason(client->node);
-  return reason ? dqn_refuse(client, DQN_NOT_LEADER, reason) : SQLITE_OK;
+  return reason ? refuse_as_not_leader(client, reason) : SQLITE_OK;
 }
 
 /* Returns true to roll the transaction back. */
