@@ -151,6 +151,17 @@ describe("a lease", function()
     for _ = 1, 3 do assert.equal("ROWS", raw:request("QUERY_SQL", { sql = READS[1] }).name) end
   end)
 
+  it("is granted in a cluster with hundreds of spares", function()
+    local nodes = cluster.start { latency = cluster.STEADY }
+    local leader, successor = nodes:leader(), nodes:followers()[1]
+    local raw = open(leader)
+    for id = 4, 260 do
+      assert.equal("EMPTY", raw:request("ADD", { id = id, address = "127.0.0.1:" .. id }).name)
+    end
+    assert.equal("EMPTY", raw:request("TRANSFER", { id = successor.id }).name)
+    assert.equal("ROWS", open(successor):request("QUERY_SQL", { sql = READS[1] }).name)
+  end)
+
   -- Sends a ping that asks for a lease (src/node/raft/message.h), in the leader's name.
   local function ask_for_lease(node, leader)
     local function word(low, high) return string.char(low, 0, 0, 0, 0, 0, 0, high or 0) end

@@ -275,30 +275,22 @@ void dqn_lease_note_leader(struct dqn_node *node, uint64_t id)
     lease->is_following = id != node->id;
 }
 
-static void set_voters(struct dqn_node *node,
-                       const struct dqn_members *members)
+void dqn_lease_note_voters(struct dqn_node *node, const uint64_t *ids,
+                           size_t n)
 {
+  struct dqn_lease *lease = node->lease;
   struct dqn_voter voters[DQN_MAX_MEMBERS];
-  size_t n = 0;
-  for (size_t i = 0; i < members->n; i++) {
-    uint64_t id = members->list[i].id;
-    if (members->list[i].role != DQN_VOTER) continue;
-    const struct dqn_voter *known = find_voter(node->lease, id);
-    int64_t ping = id == node->id ? ALWAYS : 0;
-    voters[n++] = known ? *known : (struct dqn_voter){id, ping, ping};
-  }
-  memcpy(node->lease->voters, voters, n * sizeof *voters);
-  node->lease->n_voters = n;
-}
-
-void dqn_lease_note_members(struct dqn_node *node,
-                            const struct dqn_members *members)
-{
   DQN_ASSERT_LOOP_THREAD(node);
-  if (!node->lease) return;
-  if (members) set_voters(node, members);
-  node->lease->knows_voters = 1;
-  count_answers(node->lease);
+  if (!lease) return;
+  for (size_t i = 0; i < n; i++) {
+    const struct dqn_voter *known = find_voter(lease, ids[i]);
+    int64_t ping = ids[i] == node->id ? ALWAYS : 0;
+    voters[i] = known ? *known : (struct dqn_voter){ids[i], ping, ping};
+  }
+  memcpy(lease->voters, voters, n * sizeof *voters);
+  lease->n_voters = n;
+  lease->knows_voters = 1;
+  count_answers(lease);
 }
 
 int dqn_lease_needs_members(const struct dqn_node *node)

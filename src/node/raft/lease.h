@@ -41,7 +41,7 @@ struct dqn_lease {
   int64_t transfer_ends_at; /* of dqn_now; until then, one may be pending */
   /* A flag that asks the disk watchdog to query this node's status. The
    * responses then pass through dqn_lease_note_leader and
-   * dqn_lease_note_members. */
+   * dqn_lease_note_voters. */
   int needs_refresh;
 
   int64_t last_ping;
@@ -94,13 +94,12 @@ void dqn_lease_release(struct dqn_node *node);
 
 /* ---- the leader and the members ---- */
 
-/* The node has told a client its leader, or its members. `members` is NULL if
- * the list is too long to parse. */
+/* The node has told a client its leader, or its members. */
 void dqn_lease_note_leader(struct dqn_node *node, uint64_t id);
-void dqn_lease_note_members(struct dqn_node *node,
-                            const struct dqn_members *members);
+void dqn_lease_note_voters(struct dqn_node *node, const uint64_t *ids,
+                           size_t n);
 
-/* True if nothing can be confirmed before dqn_lease_note_members. */
+/* True if nothing can be confirmed before dqn_lease_note_voters. */
 int dqn_lease_needs_members(const struct dqn_node *node);
 
 /* True if this id, or with 0 any id, is that of another voter. */

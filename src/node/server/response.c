@@ -190,13 +190,16 @@ uv_buf_t dqn_correct_response(struct dqn_client *client,
 
 static void note_members(struct dqn_node *node, struct dqc_bytes body)
 {
-  struct dqn_members members;
-  size_t voters = 0;
-  int is_parsed = dqn_parse_members(body, &members);
-  dqn_lease_note_members(node, is_parsed ? &members : NULL);
-  for (size_t i = 0; i < members.n; i++)
-    voters += members.list[i].role == DQN_VOTER;
-  if (is_parsed) dqn_set_flag(&node->has_other_voters, voters > 1);
+  uint64_t voters[DQN_MAX_MEMBERS];
+  size_t n_members = 0, n = 0;
+  struct dqc_server member;
+  dqc_take_count(&body, 2 * DQC_WORD, &n_members);
+  while (n_members-- > 0 && n < DQN_MAX_MEMBERS &&
+         !dqc_take_server(&body, 1, &member)) {
+    if (member.role == DQN_VOTER) voters[n++] = member.id;
+  }
+  dqn_set_flag(&node->has_other_voters, n > 1);
+  dqn_lease_note_voters(node, voters, n);
 }
 
 void dqn_note_cluster_state(struct dqn_node *node,
