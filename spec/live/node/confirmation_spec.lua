@@ -82,13 +82,15 @@ describe("a leader whose followers are silent", function()
       for i = 1, #list - 1 do raw:request("EXEC_SQL", { sql = list[i] }) end
     end
     for _ in ipairs(READS) do open(leader) end
-    local grouped = open(leader)
+    local grouped, preparing = open(leader), open(leader)
     assert.equal("ROWS", grouped:request("QUERY_SQL", { sql = READS[1] }).name)
     each(followers, "freeze")
     for i, list in ipairs(WRITES) do send(sessions[i], list[#list]) end
     send(grouped, NO_OP, NO_OP, NO_OP)
     core.sleep(LEASE_SECONDS)
     for i, sql in ipairs(READS) do send(sessions[#WRITES + i], sql) end
+    assert(preparing:send("PREPARE", { sql = READS[2] }))
+    assert_refused(preparing, "PREPARE")
     for i, list in ipairs(WRITES) do assert_refused(sessions[i], list[#list]) end
     for i, sql in ipairs(READS) do assert_refused(sessions[#WRITES + i], sql) end
     for _ = 1, 3 do assert_refused(grouped, "a group") end

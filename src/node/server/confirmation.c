@@ -35,9 +35,11 @@ static enum need need_of(const struct dqn_client *client,
                          const struct dqc_frame *request,
                          const struct dqc_frame *response, int position)
 {
-  if (!dqn_runs_statement(request->type) || !client->db ||
-      !depends_on_data(response))
-    return NOTHING;
+  if (!client->db || !depends_on_data(response)) return NOTHING;
+  if (request->type == DQC_REQUEST_PREPARE &&
+      response->type == DQC_RESPONSE_FAILURE)
+    return LEASE;
+  if (!dqn_runs_statement(request->type)) return NOTHING;
   if (position & DQN_LAST_FRAME && has_finished_write(client))
     return dqn_has_written_pages(client) && !client->has_temp_objects ? NOTHING
                                                                       : QUORUM;
@@ -69,12 +71,15 @@ int dqn_confirmation_begin(struct dqn_confirmation *confirmation,
 }
 
 /* When a leader steps down, libdqlite closes the databases of its clients, or
- * first interrupts their statements. */
+ * first interrupts their statements. Some versions let a follower prepare one. */
 enum dqn_confirmation_state
 dqn_confirmation_state(const struct dqn_confirmation *confirmation,
                        const struct dqn_client *client)
 {
   if (!client->db || dqn_is_set(&client->is_interrupted)) return DQN_DEPOSED;
+  if (client->request_type == DQC_REQUEST_PREPARE &&
+      dqn_lease_has_stepped_down(client->node))
+    return DQN_DEPOSED;
   return dqn_lease_is_confirmed(client->node, confirmation->waiter.after)
              ? DQN_CONFIRMED
              : DQN_UNCONFIRMED;

@@ -151,6 +151,7 @@ static int needs_members(const struct connection *connection, int request_type)
   return dqn_lease_needs_members(connection->client->node) &&
          !connection->injected &&
          (dqn_runs_statement(request_type) ||
+          request_type == DQC_REQUEST_PREPARE ||
           request_type == DQC_REQUEST_TRANSFER);
 }
 
