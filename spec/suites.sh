@@ -204,7 +204,7 @@ sanitized_node() {
     export ASAN_OPTIONS=detect_leaks=0:verify_asan_link_order=0:allocator_may_return_null=1
     export ASAN_OPTIONS+=:handle_sigill=2:log_path=$dir/report
     $(with_servers lua5.4 "$(files faults/harmful statements requests) \
-      $(files live node_tls pool_leader write_queue)")
+      $(files live node_tls pool_leader write_queue confirmation drain)")
     status=\$?
     ! cat $dir/report.* 2>/dev/null && exit \$status"
 }
@@ -472,7 +472,7 @@ long_histories() {
 long() {
   each valgrind 4 --run=unit
   with EVERYWHERE=1 other_luas
-  with EVERYWHERE=1 ROWS=1000000 QUERIES=200000 FAILOVERS=5 on_loops live
+  with EVERYWHERE=1 ROWS=1000000 QUERIES=200000 FAILOVERS=5 RESTARTS=50 on_loops live
   with ROUNDS=500 FLIPS=200 COPIES=200 crash
   on_other_releases node
   long_histories
