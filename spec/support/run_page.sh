@@ -5,6 +5,7 @@
 set -eu
 page=$(realpath "$1")
 cd "$(dirname "$0")/../.."
+unset "${!LUA_PATH@}" "${!LUA_CPATH@}" # as from `make env`
 [ "$(id -u)" -eq 0 ] || as_root=--map-root-user
 exec unshare ${as_root:-} --net --mount --pid --fork --kill-child --mount-proc bash -euc '
   for dir in /run /var/lib /var/backups /etc/cron.daily; do mount -t tmpfs none "$dir"; done
