@@ -164,6 +164,18 @@ describe("a lease", function()
     assert.equal("ROWS", open(successor):request("QUERY_SQL", { sql = READS[1] }).name)
   end)
 
+  it("is not requested from a former member", function()
+    local nodes = cluster.start { nodes = 4, cuttable = true }
+    local raw, former = open(nodes:leader()), nodes:followers()[1]
+    assert.equal("EMPTY", raw:request("REMOVE", { id = former.id }).name)
+    former:kill()
+    core.sleep(1.5) -- an election timeout
+    former.proxy:reset()
+    assert.equal("ROWS", raw:request("QUERY_SQL", { sql = READS[1] }).name)
+    core.sleep(LEASE_SECONDS)
+    assert.equal(0, former.proxy:count())
+  end)
+
   -- Sends a ping that asks for a lease (src/node/raft/message.h), in the leader's name.
   local function ask_for_lease(node, leader)
     local function word(low, high) return string.char(low, 0, 0, 0, 0, 0, 0, high or 0) end

@@ -27,6 +27,7 @@ struct dqn_link {
   struct dqn_node *node;
   uv_stream_t *handle;
   uint64_t id; /* of the follower; 0 until it has answered */
+  uint64_t used_at_ms; /* of uv_now; when raft last sent AppendEntries */
   int64_t last_ping;
   int is_answered;
 };
@@ -83,10 +84,19 @@ static int is_transferring(const struct dqn_lease *lease)
   return dqn_now() < lease->transfer_ends_at;
 }
 
+/* Raft keeps its connections to former members. */
+static int may_lead_to_voter(const struct dqn_link *link)
+{
+  struct dqn_node *node = link->node;
+  uint64_t idle_ms = uv_now(link->timer.loop) - link->used_at_ms;
+  return (int64_t)idle_ms < node->limits.election_timeout_ms &&
+         (!link->id || find_voter(node->lease, link->id));
+}
+
 static void send_ping(struct dqn_link *link)
 {
   struct dqn_lease *lease = link->node->lease;
-  if (link->id && !find_voter(lease, link->id)) return;
+  if (!may_lead_to_voter(link)) return;
   struct ping_write *write = malloc(sizeof *write);
   if (!write) return;
   int64_t now = dqn_boot_time_us();
@@ -209,12 +219,14 @@ static struct dqn_link **find_link(struct dqn_lease *lease, const void *handle)
   return place;
 }
 
-static void add_link(struct dqn_node *node, uv_stream_t *handle)
+static void note_link(struct dqn_node *node, uv_stream_t *handle)
 {
   struct dqn_link **place = find_link(node->lease, handle);
-  if (*place || !(*place = malloc(sizeof **place))) return;
-  **place = (struct dqn_link){.node = node, .handle = handle};
-  uv_timer_init(handle->loop, &(*place)->timer);
+  if (!*place && (*place = malloc(sizeof **place))) {
+    **place = (struct dqn_link){.node = node, .handle = handle};
+    uv_timer_init(handle->loop, &(*place)->timer);
+  }
+  if (*place) (*place)->used_at_ms = uv_now(handle->loop);
 }
 
 /* A change of the voters takes effect only after it has been sent. */
@@ -225,7 +237,7 @@ void dqn_lease_on_send(struct dqn_node *node, uv_stream_t *handle,
   if (!lease || message->term < lease->term) return;
   if (message->type == DQN_TIMEOUT_NOW) dqn_lease_release(node);
   if (message->type != DQN_APPEND_ENTRIES) return;
-  add_link(node, handle);
+  note_link(node, handle);
   lease->is_following = 0;
   if (message->term > lease->term) {
     lease->term = message->term;
@@ -234,6 +246,8 @@ void dqn_lease_on_send(struct dqn_node *node, uv_stream_t *handle,
   } else if (!message->changes_members) {
     return;
   }
+  for (struct dqn_link *link = lease->links; link; link = link->next)
+    link->id = 0;
   lease->knows_voters = 0;
   count_answers(lease);
   dqn_lease_refresh(node);
