@@ -75,7 +75,7 @@ local function serve(self, peer, request)
   if ahead then return peer.silent or peer:respond({ ahead }, true) end
   local list = self.answers[request.name]
   if request.sql and request.sql:find("pragma_table_list", 1, true) then
-    list = HAS_ROWIDS
+    list = self.answers.table_list or HAS_ROWIDS
   else
     self.sent[#self.sent + 1] = request
   end

@@ -54,7 +54,7 @@ end
 -- @tfield[opt] int rows_affected for INSERT, REPLACE, UPDATE and DELETE; with RETURNING, the number
 -- of rows returned
 -- @tfield[opt] int|string last_insert_id for INSERT and REPLACE without RETURNING, if a row was
--- assigned an id
+-- assigned an id. Without a pool, it can also be absent if the connection was lost right afterwards
 
 --- The result of `query`: a list of rows by position, with these fields.
 -- @table Result

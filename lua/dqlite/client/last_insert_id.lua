@@ -6,12 +6,15 @@
 local core = require "dqlite.core"
 local options = require "dqlite.config.options"
 
-local pairs = pairs
+local pairs, setmetatable = pairs, setmetatable
 
 local last_insert_id = {}
 
 local HAS_ROWID_SQL = "SELECT wr = 0 AND type <> 'view' FROM pragma_table_list"
   .. " WHERE name = ? COLLATE NOCASE AND schema = coalesce(?, schema) COLLATE NOCASE LIMIT 1"
+
+-- Results whose id was removed only because it could not be checked -> { id, insert }
+local unverified = setmetatable({}, { __mode = "k" })
 
 --- Removes `last_insert_id` from a result if the statement did not assign a rowid.
 -- @tparam table conn a connection with a call in progress
@@ -22,22 +25,31 @@ function last_insert_id.check_id(conn, request, stmt, result)
   local insert = core.scan_insert(request.info(conn, stmt).text)
   local sets_id = 0
   if insert.table and not insert.updates then
-    sets_id = request.run_internal(conn, "fetchval", HAS_ROWID_SQL, insert.table, insert.schema)
+    sets_id = conn.channel.stream
+      and request.run_internal(conn, "fetchval", HAS_ROWID_SQL, insert.table, insert.schema)
+  end
+  if not (sets_id or conn.channel.stream) then
+    unverified[result] = { id = result.last_insert_id, insert = insert }
   end
   if sets_id ~= 1 then result.last_insert_id = nil end
-  if sets_id and not insert.updates then conn.core:set_assigns_id(stmt, sets_id == 1) end
+  if sets_id and not insert.updates and conn.channel.stream then
+    conn.core:set_assigns_id(stmt, sets_id == 1)
+  end
 end
 
---- Removes `last_insert_id` from a result if the INSERT did not assign a rowid. Unlike check_id, it
--- looks the table up through a pool, because the INSERT's own connection was lost.
+--- Completes the check through a pool, if the INSERT's own connection was lost during check_id.
 -- @tparam table pool
--- @tparam string text of the statement
--- @tparam table result
-function last_insert_id.check_id_by(pool, text, result)
-  local insert = core.scan_insert(text)
-  local sets_id = insert.table and not insert.updates
-    and pool:fetchval(HAS_ROWID_SQL, { n = 2, insert.table, insert.schema }, options.LEADER_READ)
-  if sets_id ~= 1 then result.last_insert_id = nil end
+-- @param result of any call, whose connection is back in the pool
+-- @return the result
+function last_insert_id.restore(pool, result)
+  local lost = unverified[result]
+  if not lost then return result end
+  unverified[result] = nil
+  local names = { n = 2, lost.insert.table, lost.insert.schema }
+  if pool:fetchval(HAS_ROWID_SQL, names, options.LEADER_READ) == 1 then
+    result.last_insert_id = lost.id
+  end
+  return result
 end
 
 --- Postpones the `last_insert_id` checks until check_ids is called. A check queries the schema,
@@ -49,21 +61,12 @@ end
 --- Runs check_id on every result collected since defer_checks.
 -- @tparam table conn
 -- @tparam table request the module dqlite.client.request
--- @tparam[opt] boolean keep_if_lost if the connection is lost, keep the unverified ids instead of
--- removing them
--- @treturn table a table whose keys are the results that could not be checked
-function last_insert_id.check_ids(conn, request, keep_if_lost)
+function last_insert_id.check_ids(conn, request)
   local unchecked_ids = conn.unchecked_ids or {}
   conn:set_unchecked_ids(false)
   for result, stmt in pairs(unchecked_ids) do
-    if conn.channel.stream then
-      last_insert_id.check_id(conn, request, stmt, result)
-      unchecked_ids[result] = nil
-    elseif not keep_if_lost then
-      result.last_insert_id = nil
-    end
+    last_insert_id.check_id(conn, request, stmt, result)
   end
-  return unchecked_ids
 end
 
 return last_insert_id

@@ -88,7 +88,6 @@ end
 function Batch:finish_calls()
   for _, call in ipairs(self) do
     local err = call.err
-    call.has_unchecked_id = call.value and self.unchecked_ids and self.unchecked_ids[call.value]
     if call.is_sent and not call.has_response then err = lost_error(self.conn, call) end
     if not call.is_sent or err and self:may_retry(err) then
       finish(call, "again")
@@ -117,7 +116,7 @@ function Batch:exchange(text)
   conn:postpone_close(true)
   flow.run(conn, "a batch of writes", nil, self)
   conn:postpone_close(false)
-  self.unchecked_ids = inserts.check_ids(conn, request, true)
+  inserts.check_ids(conn, request)
   lifecycle.leave(conn, self.last_error)
 end
 
@@ -211,8 +210,7 @@ function batches.call(pool, name, deadline, cutoff, text, ...)
   local batch = pool.batch
   if batch and #batch < MAX_CALLS then batch[#batch + 1] = call else open(pool, call) end
   if wait(pool, call) then
-    if call.has_unchecked_id then inserts.check_id_by(pool, text, call.value) end
-    return call.state == "done", call.value, call.err
+    return call.state == "done", inserts.restore(pool, call.value), call.err
   end
   call.state = "left"
   if not call.is_sent then return true, nil, checkout.timeout_error(pool, deadline - call.began) end

@@ -15,6 +15,7 @@ local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.pool_options"
 local outages = require "dqlite.pool.outage"
+local restore_id = require "dqlite.client.last_insert_id".restore
 local retry = require "dqlite.client.retry"
 local examined = require "dqlite.client.statement_info".examined
 
@@ -133,7 +134,7 @@ local function run(pool, deadline, cutoff, err, may_repeat, once_more, method, .
     was_lost, result = was_lost or conn or refused, nil
     if conn then
       result, err = pool_calls.give_back(pool, conn, true, pcall(method, conn, ...))
-      if err == nil then return result end
+      if err == nil then return restore_id(pool, result) end
     elseif pool.outage:rejects(deadline, cutoff) then
       return nil, err
     end
@@ -249,6 +250,7 @@ for _, name in ipairs(calls.NAMES) do
         if want then ok, result, err = pcall(go_on, conn, name, want, result, err, text, ...) end
         if not ok or err then return recover(self, name, conn, ok, result, err, text, ...) end
         give_ready(self, conn)
+        if want and info.writes then return restore_id(self, result) end
         return result
       end
       checkout.give(self, conn, true)
@@ -297,7 +299,10 @@ local function pipeline(conn, list, opts)
 end
 
 function pool_calls.shortcuts.pipeline(self, list, opts)
-  return run_with(self, opts, true, pipeline, list, opts)
+  local results, err = run_with(self, opts, true, pipeline, list, opts)
+  if not results then return nil, err end
+  for _, result in ipairs(results) do restore_id(self, result) end
+  return results
 end
 
 -- A script must not leave a transaction open, because the pool would silently roll it back.
