@@ -142,6 +142,19 @@ describe("a leader", function()
     admin:close()
   end)
 
+  it("misses no table while it is slow to commit its first entry", function()
+    local nodes = cluster.start { faulty = true, latency = cluster.STEADY }
+    write(nodes, "CREATE TABLE t (a)")
+    for _, node in ipairs(nodes.nodes) do node:kill() end
+    for _, node in ipairs(nodes.nodes) do
+      node:set_fault("plan", "slow 0 2000 append *")
+      node:restart()
+    end
+    local pool = assert(dqlite.create_pool(nodes:addresses(), patient()))
+    assert.equal(0, pool:fetchval("SELECT count(*) FROM t", {}, { consistency = "linearizable" }))
+    pool:close()
+  end)
+
   it("that is the only voter answers queries while its standby is down", function()
     local nodes = cluster.start { nodes = 2, roles = { "voter", "standby" } }
     local conn = nodes:leader():connect()

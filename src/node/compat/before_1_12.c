@@ -21,7 +21,8 @@ static int refuse_many_parameters(struct dqn_client *client,
  *
  * So a new leader misses tables that exist. It tells clients that there is no
  * leader until it has applied the entries that it had at its election, which
- * takes one round trip to a follower. */
+ * takes one round trip to a follower. A client that gets through earlier is told
+ * "not leader" instead of such an error. */
 
 #define RAFT_LEADER 3
 #define MAX_CATCH_UP_MS 1000 /* in case no follower responds */
@@ -36,6 +37,7 @@ static raft_number (*raft_last_applied)(void *raft);
 static __thread struct {
   int64_t time; /* 0 unless this node leads */
   raft_number last_index;
+  void *raft;
 } election;
 
 /* libdqlite calls this in each iteration of its loop. */
@@ -47,16 +49,32 @@ static int note_state(void *raft)
     election.time = 0;
   } else if (!election.time) {
     election.time = dqn_now();
+    election.raft = raft;
     election.last_index = raft_last_index(raft);
   }
   return state;
+}
+
+static int is_catching_up(void)
+{
+  return election.time &&
+         raft_last_applied(election.raft) < election.last_index;
+}
+
+static void hide_stale_error(struct dqn_client *client, uint64_t code,
+                             const char *message)
+{
+  (void)message;
+  if (code == SQLITE_ERROR && client->db && is_catching_up())
+    dqn_refuse(client, DQN_NOT_LEADER,
+               "the new leader has not applied its log yet");
 }
 
 static void report_leader(void *raft, raft_number *id, const char **address)
 {
   raft_leader(raft, id, address);
   if (!dqn_loop_node || note_state(raft) != RAFT_LEADER) return;
-  if (raft_last_applied(raft) >= election.last_index) return;
+  if (!is_catching_up()) return;
   if (dqn_now() > election.time + MAX_CATCH_UP_MS) return;
   *id = 0;
   *address = NULL;
@@ -80,4 +98,5 @@ const struct dqn_compat dqn_before_1_12 = {
     .install = install,
     .lacks_ipv6 = 1, /* Hazard: "supports only IPv4" */
     .on_request = refuse_many_parameters,
+    .on_failure = hide_stale_error,
 };
