@@ -295,8 +295,9 @@ int fdatasync(int fd)
 }
 
 /* The log is written by io_submit. A write that is to fail is submitted without
- * data, and its result becomes EIO. */
-long syscall(long number, ...)
+ * data, and its result becomes EIO. Like glibc, this reads six arguments,
+ * however many were passed. */
+__attribute__((no_sanitize_address)) long syscall(long number, ...)
 {
   static long (*real)(long, ...); /* clock_gettime needs it often */
   long a[6];
