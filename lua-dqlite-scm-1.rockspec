@@ -73,6 +73,7 @@ build = {
     ["dqlite.cluster.node"] = "lua/dqlite/cluster/node.lua",
     ["dqlite.cluster.probe"] = "lua/dqlite/cluster/probe.lua",
     ["dqlite.cluster.restore"] = "lua/dqlite/cluster/restore.lua",
+    ["dqlite.cluster.restore_schema"] = "lua/dqlite/cluster/restore_schema.lua",
     ["dqlite.cluster.restore_source"] = "lua/dqlite/cluster/restore_source.lua",
     ["dqlite.cluster.state"] = "lua/dqlite/cluster/state.lua",
     ["dqlite.command"] = "lua/dqlite/command.lua",

@@ -23,8 +23,10 @@ local function insert_part(conn, name, rows, texts, first)
   for _, i in ipairs(texts) do
     if i >= first and i <= last then part_texts[#part_texts + 1] = i - first + 1 end
   end
-  conn:execute(("CREATE TEMP TABLE %s (%s)"):format(name, table.concat(columns, ", ")))
-  conn:executemany(statement("temp." .. name, #columns, part_texts), sets)
+  local done, err =
+    conn:execute(("CREATE TEMP TABLE %s (%s)"):format(name, table.concat(columns, ", ")))
+  if not done then return nil, err end
+  return conn:executemany(statement("temp." .. name, #columns, part_texts), sets)
 end
 
 -- Inserts rows wider than MAX_PARAMS by splitting them across temporary tables and joining those.
@@ -32,7 +34,8 @@ local function insert_wide(conn, target, rows, texts)
   local parts, conditions = {}, {}
   for first = 1, #rows[1], MAX_PARAMS do
     local name = "dqlite_part_" .. #parts
-    insert_part(conn, name, rows, texts, first)
+    local done, err = insert_part(conn, name, rows, texts, first)
+    if not done then return nil, err end
     parts[#parts + 1] = name
     conditions[#parts] = name .. ".rowid = dqlite_part_0.rowid"
   end

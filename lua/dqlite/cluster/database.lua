@@ -23,24 +23,48 @@ function database.measure(conn, err)
   return size, failed
 end
 
--- Finds the next object to drop. Virtual tables come first, since they drop their shadow tables.
-local NEXT = [[SELECT type || printf(' "%w"', name) FROM sqlite_schema
-WHERE type IN ('table', 'view')
-  AND (name NOT LIKE 'sqlite\_%' ESCAPE '\' OR name LIKE 'sqlite\_stat%' ESCAPE '\')
-ORDER BY rootpage LIMIT 1]]
+--- Runs a statement that writes to sqlite_schema, and reloads the schema.
+-- @tparam table conn must be in a transaction
+-- @tparam string text one of the statements that src/node/sql/schema.c accepts
+-- @return the result, or nil and the error
+function database.edit_schema(conn, text)
+  conn:execute "PRAGMA writable_schema = ON"
+  local done, err = conn:execute(text)
+  conn:execute "PRAGMA writable_schema = RESET"
+  return done, err
+end
+
+local DROP_VIRTUAL = [[SELECT printf('DROP TABLE main."%w"', name) FROM sqlite_schema
+WHERE type = 'table' AND rootpage = 0]]
+local DELETE_VIRTUAL = "DELETE FROM sqlite_schema WHERE type='table' AND rootpage=0"
+local DROP_OTHERS = [[SELECT CASE name WHEN 'sqlite_sequence' THEN 'DELETE FROM sqlite_sequence'
+  ELSE printf('DROP %s main."%w"', type, name) END
+FROM sqlite_schema WHERE type IN ('table', 'view')]]
+
+--- Runs a list of statements until one fails. Call it as `execute_all(conn, conn:fetchcol(...))` to
+-- run the results of a query: its error is passed through.
+-- @treturn true|nil
+-- @treturn dqlite.error|nil
+function database.execute_all(conn, statements, err)
+  if not statements then return nil, err end
+  for _, text in ipairs(statements) do
+    local done, failed = conn:execute(text)
+    if not done then return nil, failed end
+  end
+  return true
+end
 
 --- Drops all tables and views. Foreign keys must be off.
 -- @tparam table conn must be in a transaction
 -- @treturn true|nil
 -- @treturn dqlite.error|nil
 function database.clear(conn)
-  local object, err = conn:fetchval(NEXT)
-  while object and not err do
-    local dropped
-    dropped, err = conn:execute("DROP " .. object)
-    if dropped then object, err = conn:fetchval(NEXT) end
-  end
-  return not err, err
+  local done, err = conn:transaction(function()
+    return database.execute_all(conn, conn:fetchcol(DROP_VIRTUAL))
+  end)
+  -- SQLite cannot drop a virtual table whose module, content table or shadow tables are missing.
+  if not done and not database.edit_schema(conn, DELETE_VIRTUAL) then return nil, err end
+  return database.execute_all(conn, conn:fetchcol(DROP_OTHERS))
 end
 
 return database

@@ -238,11 +238,14 @@ end
 --
 -- The file is checked before anything is changed, and refused if it is corrupt or has values that
 -- would crash a node. The check takes a few seconds per 100 MB and blocks other coroutines.
+-- The schema is then rehearsed on the leader, and the rows of each table are counted at the end.
 -- Requires the lua-dqlite-node rock, which includes SQLite.
 -- @tparam string database
 -- @tparam string|table files the file name, or the result of `dump` without `to`
 -- @tparam[opt] RestoreOptions opts
 -- @tparam[opt=false] bool opts.replace drop the database's contents, in the first transaction
+-- @tparam[opt] function opts.save called before the first of several transactions drops the old
+-- contents, so that it can back them up. It returns true, or nil and an error that ends the restore
 -- @tparam[opt] number opts.timeout seconds for each statement; default: the cluster's
 -- @tparam[opt] fun(copied:int,size:int,longest:number) opts.progress called after each transaction
 -- with the bytes copied so far, the size of the file, and the seconds for which building the
@@ -251,7 +254,7 @@ end
 -- @treturn dqlite.error|nil the error
 function Cluster:restore(database, files, opts)
   self:bind(self.settings)
-  return restore(self, database, files, options.restore(opts))
+  return restore.run(self, database, files, options.restore(opts))
 end
 
 --- Adds a node that has not joined a cluster yet. A voter must be running and follow the leader

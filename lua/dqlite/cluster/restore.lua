@@ -1,23 +1,27 @@
 --- Restores an SQLite file into a database of a cluster, in steps: transactions of about 5 MB.
 -- Until the restore completes, a table `dqlite_restoring` in the database records its id and its
--- last step.
+-- last step. A restore of several steps is rehearsed first, in a transaction that is rolled back.
 -- @module dqlite.cluster.restore
 
 local contents = require "dqlite.cluster.database"
 local core = require "dqlite.core"
+local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local exactly_once = require "dqlite.pool.exactly_once"
 local insert = require "dqlite.cluster.bulk_insert"
 local loops = require "dqlite.loop"
+local schemas = require "dqlite.cluster.restore_schema"
 local source = require "dqlite.cluster.restore_source"
+local statement_info = require "dqlite.client.statement_info"
 
-local math, ipairs, setmetatable, type = math, ipairs, setmetatable, type
+local error, math, ipairs, setmetatable, type = error, math, ipairs, setmetatable, type
 local refuse = errors.refuse
 
 -- The size limits of a step (one transaction of the restore). If a step blocks other writers for
 -- longer than STEP_SECONDS, the next is smaller. Size alone does not predict the time: with a
--- UNIQUE constraint, every row may change a different page.
-local MAX_STEP_BYTES, MIN_STEP_BYTES, STEP_SECONDS = 5 * 1024 * 1024, 128 * 1024, 1
+-- UNIQUE constraint, every row may change a different page. Specs lower `max_step_bytes`.
+local restore = { max_step_bytes = 5 * 1024 * 1024 }
+local MIN_STEP_BYTES, STEP_SECONDS = 128 * 1024, 1
 local MAX_REQUEST_BYTES = 1024 * 1024 * 1024 -- a single value can be this large
 local TIMEOUT_FACTOR = 5 -- a step with all its retries may take this many timeouts
 
@@ -26,62 +30,22 @@ local TIMEOUT_FACTOR = 5 -- a step with all its retries may take this many timeo
 -- reads the data and replicates the index, at roughly these rates on busy machines. An index above
 -- MAX_INDEX_BYTES takes so long that the nodes elect another leader and the transaction is lost.
 local READ_BYTES_PER_SECOND, SEND_BYTES_PER_SECOND, MAX_INDEX_BYTES = 300e6, 25e6, 100e6
-local YIELD_SECONDS = 0.1 -- a pause that lets other writers run
+local YIELD_BYTES, YIELD_SECONDS = 5e6, 0.1 -- after an index of this size, let other writers run
 
--- ---- reading the source file's schema ----
+-- ---- the size of indexes ----
 
--- Lists the schema in creation order: virtual tables first, since they create their shadow tables,
--- and sqlite_sequence last, since the other tables change it. The last result column lists the
--- writable columns, with an alias for the rowid if there is one and the total stays within SQLite's
--- limit. All names are quoted.
-local SCHEMA = [[
-WITH named AS (
-  SELECT s.rowid AS place, s.type, s.name, s.sql, t.type AS kind,
-    CASE WHEN t.type IN ('table', 'shadow') AND NOT t.wr
-      AND (SELECT count(*) FROM pragma_table_xinfo(s.name) WHERE hidden = 0) < 2000 THEN
-      (SELECT column1 FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
-        WHERE column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(s.name)))
-    END AS rowid
-  FROM sqlite_schema AS s LEFT JOIN pragma_table_list AS t
-    ON t.schema = 'main' AND t.name = s.name AND s.type IN ('table', 'view')
-  WHERE s.sql IS NOT NULL AND (s.name NOT LIKE 'sqlite\_%' ESCAPE '\'
-    OR s.name IN ('sqlite_sequence', 'sqlite_stat1')))
-SELECT type, printf('"%w"', name), sql, kind,
-  CASE WHEN kind IN ('table', 'shadow') THEN
-    coalesce(rowid || ', ', '') || (SELECT group_concat(printf('"%w"', name), ', ')
-      FROM pragma_table_xinfo(named.name) WHERE hidden = 0)
-  END
-FROM named
-ORDER BY kind IS 'virtual' DESC, name = 'sqlite_sequence', place]]
-
-local NUMBERS = "SELECT user_version, application_id, page_count * page_size"
-  .. " FROM pragma_user_version, pragma_application_id, pragma_page_count, pragma_page_size"
-
--- Lists the size of each explicitly created index. Fails on builds of SQLite without dbstat.
+-- Lists the size of each explicitly created index. Fails on builds of SQLite without dbstat, which
+-- gets another name because a user's table can hide it.
+local DBSTAT = "CREATE VIRTUAL TABLE temp.dqlite_restoring USING dbstat(main)"
 local INDEXES = [[
-SELECT printf('"%w"', name), pgsize FROM dbstat WHERE aggregate = 1
+SELECT printf('"%w"', name), pgsize FROM temp.dqlite_restoring WHERE aggregate = 1
   AND name IN (SELECT name FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL)]]
-
--- Returns the schema, as a list of type, name, sql, kind, columns.
-local function read_schema(file)
-  local rows, err = file:select(SCHEMA)
-  if not rows then return nil, err end
-  local schema = {}
-  for i, row in ipairs(rows) do
-    local columns = row[5] ~= core.null and row[5]
-    schema[i] = { type = row[1], name = row[2], sql = row[3], kind = row[4], columns = columns }
-    if row[2] == '"dqlite_restoring"' then
-      return refuse "the file is a copy of a database whose own restore was unfinished"
-    end
-  end
-  return schema
-end
 
 -- Returns each index's size in bytes by name, and the seconds for which the largest will block
 -- other writers. Fails if the cluster cannot build that index.
 local function check_indexes(cluster, file, bytes)
   local sizes, largest = {}, nil
-  for _, row in ipairs(file:select(INDEXES) or {}) do
+  for _, row in ipairs(file:select(DBSTAT) and file:select(INDEXES) or {}) do
     sizes[row[1]] = row[2]
     if not largest or row[2] > sizes[largest] then largest = row[1] end
   end
@@ -101,9 +65,101 @@ local function check_indexes(cluster, file, bytes)
     size / 1e6, MAX_INDEX_BYTES / 1e6)
 end
 
+-- ---- statements ----
+
+-- Calls fn(context, entry) for each entry, until it returns an error as its second result.
+local function for_each(context, entries, fn)
+  for _, entry in ipairs(entries) do
+    local _, err = fn(context, entry)
+    if err then return nil, err end
+  end
+  return true
+end
+
+local function create_tables(conn, schema, id)
+  local done, err = contents.execute_all(conn, schema.before_rows)
+  if not done then return nil, err end
+  return contents.execute_all(conn, { "CREATE TABLE dqlite_restoring (id TEXT, step INTEGER)",
+    ("INSERT INTO dqlite_restoring VALUES ('%s', 0)"):format(id) })
+end
+
+local function insert_rows(conn, entry, rows, odd)
+  local target = ("main.%s (%s)"):format(entry.name, entry.columns)
+  if rows[1] then
+    local done, err = insert(conn, target, rows, {})
+    if not done then return nil, err end
+  end
+  return for_each(conn, odd, function(_, each)
+    return insert(conn, target, { each[1] }, each[2])
+  end)
+end
+
+-- SQLite may have added rows to one of its internal tables since the restore began.
+local function empty(conn, entry)
+  if not entry.is_internal then return true end
+  return conn:execute("DELETE FROM " .. entry.name)
+end
+
+local function create(conn, entry)
+  return conn:execute(entry.sql)
+end
+
+local function query_rows(file, entry)
+  return file:query(("SELECT %s FROM %s NOT INDEXED"):format(entry.columns, entry.name))
+end
+
+local COUNT = "SELECT count(*) FROM main."
+
+local function count_rows(conn, entry)
+  return conn:fetchval(COUNT .. entry.name)
+end
+
+local function lacks_extension(message)
+  return message:find "no such module" or message:find "no such tokenizer"
+    or message:find "unknown tokenizer"
+end
+
+-- A virtual table that fails for another reason than a missing extension is equally broken in the
+-- file, for example because its content table was dropped. It is restored as it is.
+local function create_virtual_table(conn, entry)
+  local name = errors.visible(entry.name)
+  local _, err = contents.edit_schema(conn, entry.sql)
+  if err and err.message:find "may not be modified" then
+    return refuse("restoring the virtual table %s requires a certificate with --admin", name)
+  end
+  if err then return nil, err end
+  _, err = conn:transaction(function()
+    return conn:fetchval(("SELECT 1 FROM main.%s LIMIT 0"):format(entry.name))
+  end)
+  if not err or err.kind ~= "sql" then return not err, err end
+  if not lacks_extension(err.message) then return true end
+  return refuse("the virtual table %s needs an SQLite extension that the nodes lack (%s)", name,
+    err.message)
+end
+
+-- Creates triggers last, so that none fires during the copy. The final DROP also changes the schema
+-- version, which makes other connections load the virtual tables.
+local function finish(conn, schema)
+  local done, err = for_each(conn, schema.virtual_tables, create_virtual_table)
+  if done then done, err = contents.execute_all(conn, schema.after_rows) end
+  if not done then return nil, err end
+  return conn:execute "DROP TABLE dqlite_restoring"
+end
+
+-- Restores everything but the rows into an empty database. Calls fill(conn, entry) for each table.
+local function rehearse(conn, schema, fill)
+  local done, err = create_tables(conn, schema, "")
+  if done then done, err = for_each(conn, schema.tables, fill) end
+  if done then done, err = for_each(conn, schema.tables, count_rows) end
+  if done then done, err = for_each(conn, schema.indexes, create) end
+  if not done then return nil, err end
+  return finish(conn, schema)
+end
+
 -- ---- transactions ----
 
-local MARKED = "SELECT count(*) FROM sqlite_schema WHERE name = 'dqlite_restoring'"
+local MARKED = [[SELECT count(*) FROM sqlite_schema
+WHERE type = 'table' AND name = 'dqlite_restoring' AND sql GLOB '*(id*, step*)']]
 local FIND = "SELECT id, step FROM dqlite_restoring"
 
 -- Returns the `id` and `step` of the restore in progress, or nil if there is none.
@@ -120,32 +176,40 @@ end
 local Restore = {}
 Restore.__index = Restore
 
--- Runs action(conn, mark) in a transaction that is applied exactly once. The action need not check
--- its statements: if one fails, the transaction returns that error.
-function Restore:step(action)
-  local number = self.steps + 1
-  self.steps = number
+-- Runs action(conn, mark) in a transaction, and repeats it until its outcome is known.
+function Restore:transact(action)
   return exactly_once.until_known(self.pool, function(conn)
     local mark, err = find_mark(conn)
     if err then return nil, err end
-    local is_ours = mark and mark.id == self.id
-    if is_ours and mark.step == number or not mark and self.is_ending then return true end
-    if not is_ours and number > 1 then
-      return refuse "another restore of this database has started in the meantime"
-    end
-    local done, refused = action(conn, mark)
-    if refused then return nil, refused end
-    if not self.is_ending then conn:execute("UPDATE dqlite_restoring SET step = ?", number) end
-    return done or true
+    return action(conn, mark)
   end, TIMEOUT_FACTOR * self.pool.settings.timeout, is_lost)
 end
 
+-- Runs functions of (conn, mark) in a transaction that is applied exactly once. The exception is a
+-- restore of a single step: it leaves no mark, and replaces the contents again if it is in doubt.
+function Restore:step(actions, is_last)
+  local number, has_run = self.steps + 1, false
+  self.steps = number
+  return self:transact(function(conn, mark)
+    local is_ours = mark and mark.id == self.id
+    if is_ours and mark.step == number then return true end
+    if not is_ours and number > 1 then
+      if is_last and has_run and not mark then return true end
+      return refuse "another restore of this database has started in the meantime"
+    end
+    for _, action in ipairs(actions) do
+      local _, refused = action(conn, mark)
+      if refused then return nil, refused end
+    end
+    has_run = true
+    return is_last or conn:execute("UPDATE dqlite_restoring SET step = ?", number)
+  end)
+end
+
 function Restore:adapt(seconds)
-  if seconds > STEP_SECONDS then
-    self.step_bytes = math.max(self.step_bytes / 2, MIN_STEP_BYTES)
-  elseif seconds < STEP_SECONDS / 2 then
-    self.step_bytes = math.min(self.step_bytes * 2, MAX_STEP_BYTES)
-  end
+  local factor = seconds > STEP_SECONDS and 0.5 or seconds < STEP_SECONDS / 2 and 2 or 1
+  self.step_bytes =
+    math.min(math.max(self.step_bytes * factor, MIN_STEP_BYTES), restore.max_step_bytes)
 end
 
 function Restore:report_progress(bytes)
@@ -156,15 +220,10 @@ function Restore:report_progress(bytes)
 end
 
 -- Runs the pending actions in one transaction.
-function Restore:commit()
+function Restore:commit(is_last)
   local actions, bytes, begun = self.actions, self.bytes, core.now()
   self.actions, self.bytes = {}, 0
-  local done, err = self:step(function(conn, mark)
-    for _, action in ipairs(actions) do
-      local _, refused = action(conn, mark)
-      if refused then return nil, refused end
-    end
-  end)
+  local done, err = self:step(actions, is_last)
   if not done then return nil, err end
   self:adapt(core.now() - begun)
   self:report_progress(bytes)
@@ -184,59 +243,46 @@ end
 
 -- ---- the steps ----
 
--- Creates the schema objects of the given types. Returns the first error.
-function Restore:create(conn, types)
-  for _, entry in ipairs(self.schema) do
-    if types[entry.type] then
-      local _, err = conn:execute(entry.sql)
-      if err then return err end
-    end
-  end
-end
-
--- Drops the old contents and creates the tables.
-function Restore:create_tables(conn, mark)
-  if not mark and not self.replace and conn:fetchval("SELECT " .. contents.EXISTS) == 1 then
+-- Drops the old contents. What an unfinished restore has left is not worth protecting.
+function Restore:clear(conn, mark)
+  self.has_old_data = not mark and conn:fetchval("SELECT " .. contents.EXISTS) == 1
+  if self.has_old_data and not self.replace then
     return refuse("the database has tables or views: restore into a new one, or use the option"
       .. " `replace` (--replace)")
   end
-  local cleared, err = contents.clear(conn)
-  if not cleared then return nil, err end
-  conn:execute "CREATE TABLE dqlite_restoring (id TEXT, step INTEGER)"
-  conn:execute("INSERT INTO dqlite_restoring VALUES (?, 0)", self.id)
-  for _, entry in ipairs(self.schema) do
-    local text = entry.name == '"sqlite_stat1"' and "ANALYZE sqlite_schema" or entry.sql
-    if entry.name ~= '"sqlite_sequence"' and (entry.kind == "table" or entry.kind == "virtual") then
-      conn:execute(text)
-    end
-  end
+  return contents.clear(conn)
 end
 
--- Creates indexes, views and triggers, then rolls them back. If the server rejects one, the restore
--- thus fails before the old contents are lost.
-function Restore:dry_run(conn)
-  local is_undone = {}
-  local _, err = conn:transaction(function()
-    return nil, self:create(conn, { index = true, view = true, trigger = true }) or is_undone
+-- Runs the whole restore with one row of each table, and rolls it back. Whatever the nodes refuse,
+-- or the caller has no right to do, thus fails before the old contents are lost.
+function Restore:rehearse()
+  local passed = {}
+  local function copy_one_row(conn, entry)
+    local done, err = empty(conn, entry)
+    if done then done, err = query_rows(self.file, entry) end
+    if not done then return nil, err end
+    local rows, odd = self.file:rows(1)
+    if not rows then return nil, odd end
+    return insert_rows(conn, entry, rows, odd)
+  end
+  local _, err = self:transact(function(conn, mark)
+    local done, failed = self:clear(conn, mark)
+    if done then done, failed = rehearse(conn, self.schema, copy_one_row) end
+    return nil, done and passed or failed
   end)
-  if err ~= is_undone then return nil, err end
+  if err == passed then return true end
+  return nil, err
 end
 
--- Copies the rows of a table. It is emptied first, since some tables are created with rows.
-function Restore:copy(name, columns)
-  local target = ("%s (%s)"):format(name, columns)
-  local done, err = self.file:query(("SELECT %s FROM %s"):format(columns, name))
-  if done then
-    done, err = self:add(0, function(conn) conn:execute("DELETE FROM " .. name) end)
-  end
+-- Copies the rows of a table.
+function Restore:copy(entry)
+  local done, err = query_rows(self.file, entry)
+  if done then done, err = self:add(0, function(conn) return empty(conn, entry) end) end
   while done do
-    local wanted = math.min(self.step_bytes - self.bytes, MAX_STEP_BYTES)
+    local wanted = math.min(self.step_bytes - self.bytes, restore.max_step_bytes)
     local rows, odd, size = self.file:rows(wanted)
     if not rows then return nil, odd end
-    done, err = self:add(size, function(conn)
-      if rows[1] then insert(conn, target, rows, {}) end
-      for _, each in ipairs(odd) do insert(conn, target, { each[1] }, each[2]) end
-    end)
+    done, err = self:add(size, function(conn) return insert_rows(conn, entry, rows, odd) end)
     if size < wanted then break end
   end
   return done, err
@@ -247,30 +293,44 @@ end
 function Restore:create_index(entry)
   local size = self.indexes[entry.name] or self.size
   return self:add(size, function(conn)
-    conn:execute(entry.sql)
-    if size > MAX_STEP_BYTES then loops.pause(self.loop, YIELD_SECONDS) end
+    local done, err = create(conn, entry)
+    if size > YIELD_BYTES then loops.pause(self.loop, YIELD_SECONDS) end
+    return done, err
   end)
 end
 
--- Creates views and triggers last, so that no trigger fires during the copy.
-function Restore:finish(conn)
-  self:create(conn, { view = true, trigger = true })
-  conn:execute("PRAGMA application_id = " .. self.application_id)
-  conn:execute("PRAGMA user_version = " .. self.user_version)
+-- Counts the rows in the file now, and queues the comparison with the database.
+function Restore:compare_count(entry)
+  local rows, err = self.file:select(COUNT .. entry.name)
+  if not rows then return nil, err end
+  return self:add(0, function(conn)
+    local wanted, found, failed = rows[1][1], count_rows(conn, entry)
+    if not found or found == wanted then return found, failed end
+    return refuse("the table %s has %.0f rows, but %.0f in the file. Stop all programs that write"
+      .. " to the database, and restore it again", errors.visible(entry.name), found, wanted)
+  end)
+end
+
+function Restore:write()
+  local schema = self.schema
+  self:add(0, function(conn, mark) return self:clear(conn, mark) end)
+  self:add(0, function(conn) return create_tables(conn, schema, self.id) end)
+  local done, err = for_each(self, schema.tables, self.copy)
+  if done then done, err = for_each(self, schema.indexes, self.create_index) end
+  if done and not self.is_atomic and self.actions[1] then done, err = self:commit() end
+  if done then done, err = for_each(self, schema.tables, self.compare_count) end
+  if not done then return nil, err end
+  self:add(0, function(conn) return finish(conn, schema) end)
+  return self:commit(true)
 end
 
 function Restore:run()
-  self:add(0, function(conn, mark) return self:create_tables(conn, mark) end)
-  local done, err = self:add(0, function(conn) return self:dry_run(conn) end)
-  for _, entry in ipairs(self.schema) do
-    if done and entry.columns then done, err = self:copy(entry.name, entry.columns) end
-    if done and entry.type == "index" then done, err = self:create_index(entry) end
-  end
-  if done then done, err = self:add(0, function(conn) return self:finish(conn) end) end
-  if done then done, err = self:commit() end
-  if not done then return nil, err end
-  self.is_ending = true
-  return self:step(function(conn) conn:execute "DROP TABLE dqlite_restoring" end)
+  if self.is_atomic then return self:write() end
+  local done, err = self:rehearse()
+  if done and self.has_old_data and self.save then done, err = self.save() end
+  if done then return self:write() end
+  if err then return nil, err end
+  return refuse "the function `save` must return true once it has saved the database"
 end
 
 -- ---- the whole restore ----
@@ -285,13 +345,12 @@ end
 
 -- Checks the file, and returns a Restore that is ready to run.
 local function prepare(cluster, file, settings)
-  local numbers, err = file:select(NUMBERS)
-  if not numbers then return nil, err end
-  local user_version, application_id, size = numbers[1][1], numbers[1][2], numbers[1][3]
+  local size = file.header.page_count * file.header.page_size
   if size == 0 then return refuse "the file is empty" end
-  local schema, indexes, sound, longest
-  schema, err = read_schema(file)
-  if schema then sound, err = file:check(function() return is_guarded(cluster) end) end
+  local is_atomic = settings.replace and size <= restore.max_step_bytes
+  local indexes, sound, longest
+  local schema, err = schemas.read(file)
+  if schema then sound, err = file:check(is_guarded(cluster)) end
   if sound then indexes, longest = check_indexes(cluster, file, size) end
   if not indexes then return nil, err or longest end
   return setmetatable({
@@ -301,28 +360,29 @@ local function prepare(cluster, file, settings)
     schema = schema,
     indexes = indexes, -- index name -> bytes
     size = size, -- the size of the file in bytes
-    user_version = user_version,
-    application_id = application_id,
     replace = settings.replace, -- the database may already have tables
+    is_atomic = is_atomic, -- a small file replaces the old contents in one transaction
+    has_old_data = false,
+    save = settings.save,
     progress = settings.progress,
     longest = longest, -- seconds for which the largest index will block other writers
     id = ("%.0f"):format(core.random() * 2 ^ 53), -- identifies this restore
     steps = 0, -- the number of transactions begun
-    is_ending = false, -- true during the last transaction, which drops dqlite_restoring
     actions = {}, -- functions queued for the next transaction
     bytes = 0, -- how much the pending actions write
-    -- Pending actions are committed once they write this many bytes. With `replace`, a small file
-    -- has no limit, so that it replaces the old contents in one transaction.
-    step_bytes = settings.replace and size <= MAX_STEP_BYTES and math.huge or MAX_STEP_BYTES,
+    -- Pending actions are committed once they write this many bytes.
+    step_bytes = is_atomic and math.huge or restore.max_step_bytes,
     copied = 0, -- bytes
   }, Restore)
 end
 
--- Adds advice to an error if a retry may help. `has_begun` is true if any step was committed.
+-- Adds advice to an error. `has_begun` is true if any step was committed.
 local function advise(err, has_begun)
   if not errors.is_error(err) or err.kind == "value" then return err end
-  if not (has_begun or err.fatal or err.retryable or err.ambiguous) then return err end
-  return errors.with(err, { message = err.message .. ". Restore it again; it starts over" })
+  local advice = (err.fatal or err.retryable or err.ambiguous)
+    and "Restore it again; it starts over"
+    or has_begun and "The database is incomplete: fix the cause, then restore it again"
+  return advice and errors.with(err, { message = err.message .. ". " .. advice }) or err
 end
 
 local function run(cluster, database, file, settings)
@@ -341,14 +401,15 @@ local function run(cluster, database, file, settings)
     end,
   }
   if not self.pool then return nil, advise(err) end
-  local done, failed = self:run()
+  local ok, done, failed = coroutines.pcall(self.run, self)
   self.pool:close()
+  if not ok then error(done, 0) end
   if done then return true end
   return nil, advise(failed, self.steps > 1)
 end
 
 --- See Cluster:restore.
-return function(cluster, database, files, settings)
+function restore.run(cluster, database, files, settings)
   if type(files) ~= "string" and type(files) ~= "table" then
     errors.misuse("restore takes a file name or the result of dump, not a "
       .. type(files))
@@ -359,3 +420,37 @@ return function(cluster, database, files, settings)
   file:close()
   return done, failed
 end
+
+-- ---- the local rehearsal ----
+
+-- Returns the calls of a connection that `rehearse` needs, for a local database. They refuse what
+-- the client would not send, and return no rows.
+local function local_connection(database)
+  local function execute(_, text)
+    local reason = statement_info.examine(text).reason
+    if reason then return refuse("%s", reason) end
+    local rows, err = database:select(text)
+    if rows then return true end
+    return nil, errors.new { kind = "sql", message = err.message:gsub("^.-: ", ""), sql = text }
+  end
+  return { execute = execute, fetchval = execute, transaction = function(_, fn) return fn() end }
+end
+
+--- Restores the schema of a file into a database in memory, to find out if the file is restorable.
+-- @tparam string|int path a file name or a descriptor
+-- @treturn true|nil
+-- @treturn dqlite.error|nil why a restore would fail
+function restore.rehearse(path)
+  local file, err = source.open(path)
+  if not file then return nil, err end
+  local schema, target, done
+  schema, err = schemas.read(file)
+  file:close()
+  if schema then target, err = source.open ":memory:" end
+  if not target then return nil, err end
+  done, err = rehearse(local_connection(target), schema, function() end)
+  target:close()
+  return done, err
+end
+
+return restore

@@ -18,17 +18,24 @@ Source.__index = Source
 
 local refuse = errors.refuse
 
---- Opens a file in a read transaction, so that later changes to it are not seen.
+local HEADER = { "application_id", "user_version", "page_count", "page_size" }
+
+--- Opens a file in a read transaction, so that later changes to it are not seen. Its field `header`
+-- has the values of the PRAGMAs in HEADER.
 -- @tparam string|int path a file name or a descriptor
 -- @treturn table|nil
 -- @treturn dqlite.error|nil
 function source.open(path)
   local file, reason = native.load "dqlite.node_core".sqlite_file(path)
   if not file then return refuse("%s: %s", path, reason) end
-  local self = setmetatable({ file = file }, Source)
+  local self = setmetatable({ file = file, header = {} }, Source)
   local begun, err = self:select "BEGIN"
   -- BEGIN is deferred: the snapshot starts only with the first read.
   if begun then begun, err = self:select "SELECT count(*) FROM sqlite_schema" end
+  for _, name in ipairs(HEADER) do
+    if begun then begun, err = self:select("PRAGMA " .. name) end
+    if begun then self.header[name] = begun[1][1] end
+  end
   if begun then return self end
   self:close()
   return nil, err
@@ -194,8 +201,12 @@ end
 
 -- ---- integrity ----
 
--- Returns "ok" or the first problem. Rows that violate a CHECK are ignored.
+-- Returns "ok" or the first problem. Rows that violate a CHECK are ignored. So are virtual tables,
+-- which SQLite checks since 3.44: ordinary SQL can leave a full-text index inconsistent, and a
+-- restore copies it as it is. Virtual tables cannot be read afterwards.
 local function check_integrity(self)
+  self.file:drop_modules()
+  self:select "PRAGMA writable_schema = RESET"
   self:select "PRAGMA ignore_check_constraints = ON"
   local rows, err = self:select "PRAGMA integrity_check(1)"
   if not rows then return nil, err end
@@ -244,13 +255,7 @@ local function check_whole(self)
     errors.visible(found))
 end
 
---- Refuses a file that is corrupt, or whose values would crash a node.
--- @tparam function is_guarded returns true if all nodes can read any value safely
--- @treturn true|nil
--- @treturn dqlite.error|nil
-function Source:check(is_guarded)
-  local whole, err = check_whole(self)
-  if not whole then return nil, err end
+local function check_values(self)
   local columns, failed = self:examine()
   if not columns then return nil, failed end
   local wrong, searches = {}, {}
@@ -260,10 +265,21 @@ function Source:check(is_guarded)
       searches[#searches + 1] = each.search
     end
   end
-  if not wrong[1] or is_guarded() then return true end
+  if not wrong[1] then return true end
   return refuse("invalid values in %s would crash a node that reads them. To list them in sqlite3:"
     .. " %s What to do: %s", errors.visible(table.concat(wrong, ", ")),
     errors.visible(table.concat(searches, " ")), source.ADVICE)
+end
+
+--- Refuses a file that is corrupt, or whose values would crash a node.
+-- @tparam boolean is_guarded true if all nodes can read any value safely
+-- @treturn true|nil
+-- @treturn dqlite.error|nil
+function Source:check(is_guarded)
+  local is_safe, unsafe = true, nil
+  if not is_guarded then is_safe, unsafe = check_values(self) end
+  local is_whole, damaged = check_whole(self)
+  return is_whole and is_safe, damaged or unsafe
 end
 
 return source

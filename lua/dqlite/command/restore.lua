@@ -2,50 +2,83 @@
 -- @module dqlite.command.restore
 
 local backup_set = require "dqlite.command.backup_set"
+local copy = require "dqlite.command.copy"
+local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local output = require "dqlite.command.output"
 
-local ipairs, table = ipairs, table
+local ipairs, os, table = ipairs, os, table
 
 local restore = { summary = "Restore databases from an SQLite file or a backup set." }
 
 function restore.define(command)
   command:usage [[
-Usage: luadqlite restore [--replace] DATABASE FILE
-       luadqlite restore [--replace] --all DIRECTORY]]
+Usage: luadqlite restore [--replace] [--no-save] DATABASE FILE
+       luadqlite restore [--replace] [--no-save] --all DIRECTORY]]
   command:argument("database", "The name of a new database or, with --replace, an existing one.")
   command:argument("file", "A file from `luadqlite backup`, or any other SQLite file."):args "?"
   command:flag("--all", "Restore all databases in a set (the newest, if sets are dated).")
   command:flag("--replace", "Replace the contents of an existing database.")
+  command:flag("--no-save", "With --replace: do not save the old contents first.")
   command:epilog [[
 Examples:
    luadqlite restore old-shop /var/backups/shop.db
    luadqlite restore --replace shop /var/backups/shop.db
    luadqlite restore --all /var/backups/dqlite
 
-The file is checked first. Nothing is changed if it is damaged or contains dates or booleans that
-one of the nodes cannot read (see `luadqlite check --help`).
+The file is checked and the restore is rehearsed first. Nothing is changed if either fails.
 
 With --replace and a file under 5 MB, applications see the old contents until the new contents are
-complete. A larger file is restored in many steps: the old contents are removed immediately, and the
-new contents appear table by table. Stop any applications that write, and take a backup first.
+complete. A larger file is restored in many steps. The old contents are saved to a new file in the
+current directory and removed, and the new contents appear table by table. Stop any applications
+that write: later writes are not in the saved file.
 
 The cluster stays available, but writes wait for several seconds while a large index is built. An
 index larger than 100 MB requires a single-node cluster: see "Rebuild a cluster" in docs/backups.md.
 If the command is interrupted, run it again; it starts over.]]
 end
 
+-- Returns a new file name in the current directory. It does not end in ".db", so that `--all` never
+-- takes the file for part of a set.
+local function new_saved_path(database)
+  local path = ("%s.saved-%s-%06.0f.sqlite"):format(backup_set.path(".", database):sub(1, -4),
+    os.date "!%Y-%m-%dT%H%M%SZ", core.random() * 1e6)
+  return copy.exists(path) and new_saved_path(database) or path
+end
+
+-- Saves the current contents of a database. Returns the file's name, or nil and an error.
+local function save(context, database)
+  local path = new_saved_path(database)
+  local size, err = copy.from_cluster(context, database, path, true)
+  context:progress()
+  if not size then
+    return errors.refuse("nothing was changed, because the old contents cannot be saved in the"
+      .. " current directory: %s. If you have a copy or no longer need them, add --no-save",
+      errors.describe(err))
+  end
+  output.write(errors.visible(database), ": the old contents are saved in ", path, "\n")
+  output.flush()
+  return path
+end
+
 local function restore_file(context, database, path)
-  local name = errors.visible(database)
+  local name, saved, unsaved = errors.visible(database), nil, nil
   context:progress("verifying " .. path)
   local done, err = context:cluster():restore(database, path, {
     replace = context.args.replace,
+    save = not context.args.no_save and function()
+      saved, unsaved = save(context, database)
+      return saved, unsaved
+    end or nil,
     progress = function(copied, size, longest)
       context:progress(longest < 1 and "restoring " .. name
         or ("%s (an index stalls writes for %.0f s)"):format(name, longest), copied, size)
     end,
   })
   context:progress()
+  if not done and saved then
+    err = errors.with(err, { message = err.message .. ". The old contents are in " .. saved })
+  end
   if not done then return nil, err end
   output.write(name, ": restored\n")
   output.flush()

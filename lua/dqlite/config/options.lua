@@ -91,7 +91,8 @@ options.TRANSACTION = {
   on_error = check.one_of("rollback", "commit"),
 }
 
-local RESTORE = { timeout = check.seconds, progress = check.fn, replace = check.flag }
+local RESTORE =
+  { timeout = check.seconds, progress = check.fn, replace = check.flag, save = check.fn }
 
 local RETRY = { timeout = check.seconds, retries = check.count_or_none, loop = check.loop }
 
@@ -208,7 +209,7 @@ function options.over(given, settings)
 end
 
 --- Validates the options of `cluster:restore`.
--- @tparam[opt] table given `timeout`, `progress`, `replace`
+-- @tparam[opt] table given `timeout`, `progress`, `replace`, `save`
 -- @treturn table
 function options.restore(given)
   return check.options(given, RESTORE)

@@ -12,6 +12,7 @@
 #include "lua/compat.h"
 #include "node/lua/module.h"
 #include "node/lua/values.h"
+#include "node/sql/functions.h"
 
 static const char FILE_TYPE[] = "dqlite.sqlite_file";
 
@@ -221,6 +222,14 @@ static int file_columns(lua_State *L)
   return 2;
 }
 
+/* drop_modules(). Removes all modules for virtual tables but dbstat. */
+static int file_drop_modules(lua_State *L)
+{
+  const char *kept[] = {"dbstat", NULL};
+  sqlite3_drop_modules(check_open(L)->db, kept);
+  return 0;
+}
+
 /* ---- functions ---- */
 
 /* SQLite cannot open a file that has no name, so it gets a mapping of it.
@@ -253,17 +262,17 @@ static int core_sqlite_file(lua_State *L)
   int rc = sqlite3_open_v2(path, &file->db, SQLITE_OPEN_READWRITE, "unix");
   if (!file->db) return luaL_error(L, "not enough memory");
   if (rc) return failed(L, file);
+  dqn_define_functions(file->db); /* a schema may use them */
   int error = is_descriptor ? map(file, (int)lua_tointeger(L, 1)) : 0;
   return error ? dqn_push_os_error(L, "cannot map the file", error) : 1;
 }
 
 static const luaL_Reg metamethods[] = {{"__gc", file_close}, {NULL, NULL}};
 
-static const luaL_Reg methods[] = {{"query", file_query},
-                                   {"columns", file_columns},
-                                   {"rows", file_rows},
-                                   {"close", file_close},
-                                   {NULL, NULL}};
+static const luaL_Reg methods[] = {
+    {"query", file_query}, {"columns", file_columns},
+    {"rows", file_rows},   {"drop_modules", file_drop_modules},
+    {"close", file_close}, {NULL, NULL}};
 
 static const luaL_Reg functions[] = {{"sqlite_file", core_sqlite_file},
                                      {NULL, NULL}};

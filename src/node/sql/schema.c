@@ -107,11 +107,8 @@ static int is_dumped_table(sqlite3 *db, const char *sql)
   return 0;
 }
 
-/* Newer dumps create this table themselves, although its name is reserved. */
-static int is_dumped_sequence(const char *sql)
+static int is_statement(const char *sql, const char *form)
 {
-  static const char form[] =
-      "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)";
   if (strncmp(sql, form, strlen(form)) != 0) return 0;
   struct dqc_bytes rest = bytes_of(sql + strlen(form));
   struct dqc_token last = next_token(&rest);
@@ -120,9 +117,18 @@ static int is_dumped_sequence(const char *sql)
 
 /* ---- permission ---- */
 
+/* Newer dumps create this table themselves, although its name is reserved. */
+#define CREATE_SEQUENCE "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)"
+
+/* The only way to remove a broken virtual table. Nothing else in the schema
+ * depends on these rows, and they own no pages. */
+#define DELETE_VIRTUAL                                                        \
+  "DELETE FROM sqlite_schema WHERE type='table' AND rootpage=0"
+
 int dqn_schema_begin(sqlite3 *db, const char *sql)
 {
-  return (is_dumped_table(db, sql) || is_dumped_sequence(sql)) &&
+  return (is_dumped_table(db, sql) || is_statement(sql, CREATE_SEQUENCE) ||
+          is_statement(sql, DELETE_VIRTUAL)) &&
          sqlite3_db_config(db, SQLITE_DBCONFIG_WRITABLE_SCHEMA, 1, NULL) == 0;
 }
 

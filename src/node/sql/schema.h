@@ -1,7 +1,7 @@
 /* The table of the schema, sqlite_schema. A wrong row there makes the database
  * unreadable for everybody, so PRAGMA writable_schema does nothing, and only
- * what a dump needs may be written: virtual tables, and sqlite_sequence. These
- * functions are for the thread of the statement. */
+ * what a dump or a restore needs may be written: virtual tables, and
+ * sqlite_sequence. These functions are for the thread of the statement. */
 #ifndef DQN_SCHEMA_H
 #define DQN_SCHEMA_H
 
