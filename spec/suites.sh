@@ -392,6 +392,10 @@ leadership() {
   live_files leadership confirmation drain
 }
 
+round_trips() {
+  suite live 'backup round trips' "$(specs lua5.4 "$(files live round_trip)")"
+}
+
 power_cuts() {
   with ROUNDS=3 suite live 'crash rounds' "$(with_network "$(files faults/crash rounds)")"
 }
@@ -404,6 +408,7 @@ quick() {
   short_node
   suite live 'harmful statements' "$(specs lua5.4 "$(files faults/harmful statements)")"
   live_files 'restore, migrations' restore migrate
+  round_trips
   live_files 'files, leader changes' node_files pool_leader
   with DQLITE_LOOP=luv live_files 'live, luv' values transaction rows pool shared cached_reads
   with ONLY_SERVER=ours suite live nginx "$(specs lua5.4 "$(files nginx pool resty calls)")"
@@ -475,6 +480,8 @@ long() {
   with EVERYWHERE=1 ROWS=1000000 QUERIES=200000 FAILOVERS=5 RESTARTS=50 on_loops live
   with ROUNDS=500 FLIPS=200 COPIES=200 crash
   on_other_releases node
+  with DATABASES=1000 round_trips
+  with DATABASES=1000 on_other_releases round_trips
   long_histories
   on_other_releases long_histories
   with APPS=1 HISTORY_S=60 histories apps
