@@ -1,4 +1,5 @@
 -- cluster:restore. Needs no DQLITE_SERVERS.
+-- spec/live/command/round_trip_spec.lua covers the schemas and values that it must preserve.
 
 local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
@@ -24,64 +25,6 @@ local function run(path, ...)
   file:close()
   return rows
 end
-
--- Returns statements that make a table of so many columns, with a row.
-local function wide(count, rest)
-  local columns, values = {}, {}
-  for i = 1, count do
-    columns[i] = ("c%d NOT NULL CHECK (c%d <> 'wrong')"):format(i, i)
-    values[i] = ({ i, i / 10, "'a' || char(0)", "x'00'" })[i % 4 + 1]
-  end
-  return ("CREATE TABLE w%d (%s%s"):format(count, table.concat(columns, ", "), rest),
-    ("INSERT INTO w%d VALUES (%s)"):format(count, table.concat(values, ", "))
-end
-
-local wide_table, its_row = wide(300, ", PRIMARY KEY (c1)) WITHOUT ROWID")
-local widest_table, other_row = wide(2000, ")")
-
--- Each is a database of its own: statements, and queries whose results must be the same afterwards.
-local DATABASES = {
-  ["rows of every type, with their rowids"] = {
-    { "CREATE TABLE t (a, b)", [[INSERT INTO t (rowid, a, b) VALUES (-5, 1, 2.0), (7, 1.5, 'x'),
-      (8, 9223372036854775807, -9007199254740993), (9, 9e999, 1e300), (10, NULL, ''),
-      (11, x'', x'00ff'), (12, 'a' || char(0) || 'b', 'ä'), (9223372036854775807, '7', '7.0')]] },
-    { "SELECT rowid, typeof(a), hex(a), quote(a), typeof(b), hex(b), quote(b) FROM t" },
-  },
-  ["odd names, generated columns and tables without rowids"] = {
-    { [[CREATE TABLE "a ""b" (rowid, _rowid_, oid, "x, ?" INT AS (oid + 1) STORED, y AS (oid))]],
-      [[INSERT INTO "a ""b" VALUES (1, 2, 3)]],
-      "CREATE TABLE w (k TEXT PRIMARY KEY, v) WITHOUT ROWID",
-      "INSERT INTO w VALUES ('a', 1), ('b', 2)", "CREATE TABLE s (n ANY) STRICT",
-      "INSERT INTO s VALUES ('1'), (1)" },
-    { [[SELECT * FROM "a ""b"]], "SELECT * FROM w", "SELECT n, typeof(n) FROM s" },
-  },
-  ["counters, versions and statistics"] = {
-    { "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT)", "INSERT INTO t VALUES (1), (500)",
-      "DELETE FROM t WHERE id = 500", "CREATE INDEX i ON t (id)", "ANALYZE",
-      "PRAGMA user_version = 77", "PRAGMA application_id = -9" },
-    { "SELECT * FROM t", "SELECT * FROM sqlite_sequence", "SELECT * FROM sqlite_stat1",
-      "PRAGMA user_version", "PRAGMA application_id" },
-  },
-  ["rows that break a foreign key, and triggers that do not fire"] = {
-    { "CREATE TABLE child (p REFERENCES parent (id))", "INSERT INTO child VALUES (2), (3)",
-      "CREATE TABLE parent (id INTEGER PRIMARY KEY)", "INSERT INTO parent VALUES (2)",
-      "CREATE VIEW v AS SELECT * FROM child",
-      "CREATE TRIGGER r AFTER INSERT ON child BEGIN INSERT INTO parent VALUES (new.p); END" },
-    { "SELECT * FROM v", "SELECT * FROM parent" },
-  },
-  ["more columns than a statement may have parameters"] = {
-    { wide_table, its_row, widest_table, other_row },
-    { "SELECT c1, hex(c2), typeof(c2), c3, hex(c254), typeof(c254), c255, c256, c300 FROM w300",
-      "SELECT c1, c255, c256, hex(c510), typeof(c510), c511, hex(c1998), c2000 FROM w2000" },
-  },
-  ["virtual tables"] = {
-    { "CREATE VIRTUAL TABLE f USING fts5(a, b)",
-      "INSERT INTO f VALUES ('one two', 'three'), ('four', 'two five')",
-      "CREATE VIRTUAL TABLE r USING rtree(id, low, high)", "INSERT INTO r VALUES (1, 2, 3)" },
-    { "SELECT rowid, a FROM f('two')", "SELECT * FROM r WHERE low < 3",
-      "SELECT quote(block) FROM f_data" },
-  },
-}
 
 describe("cluster:restore", function()
   local three, object, place
@@ -115,23 +58,12 @@ describe("cluster:restore", function()
 
   local SCHEMA = "SELECT type, name, tbl_name, sql FROM sqlite_schema ORDER BY type, name"
 
-  for title, case in pairs(DATABASES) do
-    it("keeps " .. title, function()
-      local path = new_file((table.unpack or unpack)(case[1]))
-      local first, second = new_name(), new_name()
-      assert.is_true(object:restore(first, path))
-      assert.is_true(object:restore(second, assert(object:dump(first))))
-      for _, copy in ipairs { copy_of(first), copy_of(second) } do
-        assert.same({ { "ok" } }, run(copy, "PRAGMA integrity_check"))
-        assert.same(run(path, SCHEMA), run(copy, SCHEMA))
-        for _, text in ipairs(case[2]) do
-          local wanted = run(path, text)
-          assert.is_not_nil(wanted[1])
-          assert.same(wanted, run(copy, text), text)
-        end
-      end
-    end)
-  end
+  it("accepts the result of dump", function()
+    local first, second = new_name(), new_name()
+    assert.is_true(object:restore(first, new_file "CREATE TABLE t AS SELECT 7"))
+    assert.is_true(object:restore(second, assert(object:dump(first))))
+    assert.same({ { 7 } }, run(copy_of(second), "SELECT * FROM t"))
+  end)
 
   it("refuses a database that has tables, and what is no database", function()
     local database, path = new_name(), new_file("CREATE TABLE t (a)", "CREATE VIEW v AS SELECT 1")

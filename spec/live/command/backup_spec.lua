@@ -277,14 +277,6 @@ describe("a backup set", function()
     assert.matches("shop", shell(subprocess.lua_command("bin/luadqlite", "--cluster",
       (node.address:gsub("^[%d.]+", "localhost")), "databases")))
   end)
-
-  it("can be restored if rows violate a CHECK", function()
-    assert.equal("", run("sql", "shop", [[CREATE TABLE c (n CHECK (n > 0));
-      PRAGMA ignore_check_constraints = ON; INSERT INTO c VALUES (-1)]]))
-    backup_all()
-    assert.equal("copy: restored\n", run("restore", "copy", place .. "/shop.db"))
-    assert.equal("n\n-1\n", run("sql", "copy", "SELECT n FROM c"))
-  end)
 end)
 
 describe("luadqlite", function()
