@@ -50,7 +50,8 @@ Server.__index = Server
 
 -- Answers whether a table has rowids. The client asks when an INSERT returns the same id as the
 -- previous one, which often happens with answers written by hand.
-local HAS_ROWIDS = { fake.rows { columns = { "wr" }, { 1 } } }
+local HAS_ROWIDS = { fake.rows { columns = { "schema", "name", "type", "ncol", "wr" },
+  { "main", "t", "table", 1, 0 } } }
 
 -- The client sends these once per connection, before other statements (src/lua/call/enqueue.c).
 local ROOM = "SELECT zeroblob(4096)"
@@ -74,7 +75,7 @@ local function serve(self, peer, request)
   local ahead = fake.ahead(request)
   if ahead then return peer.silent or peer:respond({ ahead }, true) end
   local list = self.answers[request.name]
-  if request.sql and request.sql:find("pragma_table_list", 1, true) then
+  if request.sql and request.sql:find("PRAGMA table_list", 1, true) then
     list = self.answers.table_list or HAS_ROWIDS
   else
     self.sent[#self.sent + 1] = request

@@ -28,7 +28,8 @@ local executemany = {}
 --   parent that is inserted later;
 -- * for the same reason, a key in another table would accept a parent that is replaced and then
 --   restored (?2 is true if the statement replaces or updates rows).
--- To be safe, any trigger disables the rewrite, as does a temporary table of the same name.
+-- To be safe, any trigger disables the rewrite, as does a temporary table of the same name, or a
+-- table that hides the function pragma_foreign_key_list. The latter may also make the query fail.
 local multi_row_hazards_sql = window.about_schema [[
 SELECT 1 WHERE (
   SELECT count(*) <> 1 OR max(lower(sql) GLOB '*changes*'
@@ -36,7 +37,7 @@ SELECT 1 WHERE (
     OR lower(sql) GLOB '*conflict*'
     OR lower(sql) GLOB 'create virtual*')
   FROM %s
-  WHERE tbl_name = ?1 COLLATE NOCASE AND type <> 'index')
+  WHERE tbl_name COLLATE NOCASE IN (?1, 'pragma_foreign_key_list') AND type <> 'index')
 OR EXISTS (SELECT 1 FROM pragma_foreign_key_list(?1) WHERE "table" = ?1 COLLATE NOCASE)
 OR ?2 AND EXISTS (SELECT 1 FROM sqlite_schema AS s, pragma_foreign_key_list(s.name) AS f
   WHERE f."table" = ?1 COLLATE NOCASE)]]
@@ -230,8 +231,8 @@ local function parse_multi_row_insert(conn, info)
   local changes_rows = insert.replaces or insert.updates
   local found, err = request.run_internal(conn, "fetchall", multi_row_hazards_sql(conn),
     insert.table, changes_rows)
-  if err then return nil, err end
-  return not found[1] and insert or nil
+  if err and err.name ~= "SQLITE_ERROR" then return nil, err end
+  return found and not found[1] and insert or nil
 end
 
 -- ---- entry point ----

@@ -6,12 +6,24 @@
 local core = require "dqlite.core"
 local options = require "dqlite.config.options"
 
-local pairs, setmetatable = pairs, setmetatable
+local ipairs, pairs, setmetatable = ipairs, pairs, setmetatable
 
 local last_insert_id = {}
 
-local HAS_ROWID_SQL = "SELECT wr = 0 AND type <> 'view' FROM pragma_table_list"
-  .. " WHERE name = ? COLLATE NOCASE AND schema = coalesce(?, schema) COLLATE NOCASE LIMIT 1"
+-- Not the function pragma_table_list, which a table of that name would hide.
+local function table_list_sql(insert)
+  return "PRAGMA table_list('" .. insert.table:gsub("'", "''") .. "')"
+end
+
+-- Takes the rows of table_list_sql, if any. Returns nil if they lack the target of the INSERT.
+local function has_rowid(insert, rows)
+  for _, row in ipairs(rows or {}) do
+    local schema, kind, without_rowid = row[1], row[3], row[5]
+    if not insert.schema or insert.schema:lower() == schema then
+      return without_rowid == 0 and kind ~= "view"
+    end
+  end
+end
 
 -- Results whose id was removed only because it could not be checked -> { id, insert }
 local unverified = setmetatable({}, { __mode = "k" })
@@ -23,17 +35,17 @@ local unverified = setmetatable({}, { __mode = "k" })
 -- @tparam table result the INSERT's result, which is modified in place
 function last_insert_id.check_id(conn, request, stmt, result)
   local insert = core.scan_insert(request.info(conn, stmt).text)
-  local sets_id = 0
+  local sets_id = false
   if insert.table and not insert.updates then
-    sets_id = conn.channel.stream
-      and request.run_internal(conn, "fetchval", HAS_ROWID_SQL, insert.table, insert.schema)
+    sets_id = has_rowid(insert,
+      conn.channel.stream and request.run_internal(conn, "fetchall", table_list_sql(insert)))
   end
-  if not (sets_id or conn.channel.stream) then
+  if sets_id == nil and not conn.channel.stream then
     unverified[result] = { id = result.last_insert_id, insert = insert }
   end
-  if sets_id ~= 1 then result.last_insert_id = nil end
-  if sets_id and not insert.updates and conn.channel.stream then
-    conn.core:set_assigns_id(stmt, sets_id == 1)
+  if not sets_id then result.last_insert_id = nil end
+  if sets_id ~= nil and not insert.updates and conn.channel.stream then
+    conn.core:set_assigns_id(stmt, sets_id)
   end
 end
 
@@ -45,8 +57,7 @@ function last_insert_id.restore(pool, result)
   local lost = unverified[result]
   if not lost then return result end
   unverified[result] = nil
-  local names = { n = 2, lost.insert.table, lost.insert.schema }
-  if pool:fetchval(HAS_ROWID_SQL, names, options.LEADER_READ) == 1 then
+  if has_rowid(lost.insert, pool:query(table_list_sql(lost.insert), {}, options.LEADER_READ)) then
     result.last_insert_id = lost.id
   end
   return result

@@ -9,8 +9,17 @@ local database = {}
 --- An SQL expression that is true if the database is not empty.
 database.EXISTS = "EXISTS (" .. handshake.EXISTS .. ")"
 
---- A query for the size of the database in bytes.
-database.SIZE = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size"
+--- Returns the size of a database in bytes. Uses PRAGMA statements, because a table can hide a
+-- table-valued function of the same name, such as pragma_page_count.
+-- @tparam table conn
+-- @treturn number|nil
+-- @treturn dqlite.error|nil
+function database.size(conn)
+  local count, err = conn:fetchval "PRAGMA page_count"
+  if not count then return nil, err end
+  local bytes, failed = conn:fetchval "PRAGMA page_size"
+  return bytes and count * bytes, failed
+end
 
 --- Returns the size of a database in bytes (0 if it has no tables), and closes the connection. Call
 -- it as `measure(connect(...))`: a connection error is passed through.
@@ -18,7 +27,8 @@ database.SIZE = "SELECT page_count * page_size FROM pragma_page_count, pragma_pa
 -- @treturn table|nil the error
 function database.measure(conn, err)
   if not conn then return nil, err end
-  local size, failed = conn:fetchval(("SELECT %s * (%s)"):format(database.EXISTS, database.SIZE))
+  local size, failed = conn:fetchval("SELECT " .. database.EXISTS)
+  if size == 1 then size, failed = database.size(conn) end
   conn:close()
   return size, failed
 end

@@ -29,7 +29,7 @@ function copy.check_size(cluster, database)
   local conn, err = cluster:connect { database = database, create = false }
   local size
   if conn then
-    size, err = conn:fetchval(contents.SIZE)
+    size, err = contents.size(conn)
     conn:close()
   end
   if err and (err.kind == "closed" or err.name == "SQLITE_CORRUPT") then return 0 end

@@ -59,7 +59,8 @@ end
 -- Returns the declared types of the columns that the file names.
 local function read_types(conn, name, columns)
   local known, kinds = {}, {}
-  for _, each in ipairs(assert(conn:fetch("SELECT name, type FROM pragma_table_info(?)", name))) do
+  local query = ("PRAGMA table_info(%s)"):format(dqlite.quote_name(name))
+  for _, each in ipairs(assert(conn:fetch(query))) do
     known[each.name:lower()] = each.type
   end
   if not next(known) then error(("there is no table %s"):format(errors.visible(name)), 0) end

@@ -38,7 +38,7 @@ function drop.run(args, context)
   local conn, err = context:cluster():connect { database = args.database, create = false }
   if not conn then return nil, err end
   local size, done
-  size, err = conn:fetchval(contents.SIZE)
+  size, err = contents.size(conn)
   if not size then return nil, err end
   context:progress "removing the tables"
   done, err = conn:script "PRAGMA foreign_keys = OFF; PRAGMA secure_delete = OFF"

@@ -93,14 +93,22 @@ local function size_of(first_page)
   return pages.number_at(first_page, PAGE_COUNT, 4) * pages.BYTES
 end
 
--- True if a database's first page, the root of its schema, lists anything other than a lone
--- internal table such as sqlite_sequence, which can remain after all tables are dropped. Equivalent
--- to dqlite.cluster.database.EXISTS.
-local function has_tables(first_page)
-  local count = pages.number_at(first_page, CELL_COUNT, 2)
-  if first_page:byte(PAGE_TYPE + 1) ~= LEAF_PAGE or count > 1 then return true end
-  local cell = first_page:sub(pages.number_at(first_page, FIRST_CELL, 2) + 1):sub(1, 32)
-  return count == 1 and not cell:find("tablesqlite_", 1, true)
+-- True if the schema row at this offset of a page describes an internal table. A cell has two
+-- varints, a record header that starts with its own size, and the values: the type, then the name.
+local function is_internal(page, offset)
+  local header = page:match("^[\128-\255]*.[\128-\255]*.().", offset + 1)
+  return header ~= nil and page:find("^tablesqlite_", header + page:byte(header)) ~= nil
+end
+
+-- True if a database's first page, the root of its schema, lists anything other than internal
+-- tables such as sqlite_sequence, which can remain after all tables are dropped. Equivalent to
+-- dqlite.cluster.database.EXISTS.
+local function has_tables(page)
+  if page:byte(PAGE_TYPE + 1) ~= LEAF_PAGE then return true end
+  for i = 0, pages.number_at(page, CELL_COUNT, 2) - 1 do
+    if not is_internal(page, pages.number_at(page, FIRST_CELL + 2 * i, 2)) then return true end
+  end
+  return false
 end
 
 local function note_marker(markers, database, number, page)

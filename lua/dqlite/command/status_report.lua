@@ -130,10 +130,7 @@ end
 -- ---- the databases ----
 
 -- The table `dqlite_restoring` exists while dqlite.cluster.restore is unfinished.
-local DATABASE = [[
-SELECT page_count * page_size,
-  EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'dqlite_restoring')
-FROM pragma_page_count, pragma_page_size]]
+local IS_RESTORING = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'dqlite_restoring'"
 
 -- Returns the report on a database that cannot be opened. The leader closes the connection if it
 -- cannot read the database.
@@ -158,9 +155,10 @@ local function read_database(leader, options, name, skipped)
     return { name = name, exists = true }
   end
   if not conn then return unopened(name, err) end
-  local found, failed = conn:query(DATABASE)
-  local row, _ = found and found[1] or {}, nil
-  if found then _, failed = conn:transaction(rewrite_header) end
+  local restoring, failed = conn:fetchval(IS_RESTORING)
+  local bytes, _
+  if restoring then bytes, failed = contents.size(conn) end
+  if bytes then _, failed = conn:transaction(rewrite_header) end
   conn:close()
   if failed and failed.message:find "lacks the right" then
     skipped[#skipped + 1] = ("writes to %s: the certificate grants read-only access"):format(name)
@@ -168,9 +166,9 @@ local function read_database(leader, options, name, skipped)
   end
   return {
     name = name,
-    bytes = row[1],
+    bytes = bytes,
     exists = true,
-    restoring = row[2] == 1,
+    restoring = restoring == 1,
     damaged = failed ~= nil and failed.name == "SQLITE_CORRUPT",
     error = failed,
   }

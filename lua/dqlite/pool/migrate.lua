@@ -17,8 +17,8 @@ local migrations = {}
 local refuse = errors.refuse
 
 -- The table `dqlite_restoring` marks an unfinished restore; see dqlite.cluster.restore.
-local READ = "SELECT user_version, EXISTS (SELECT 1 FROM sqlite_schema"
-  .. " WHERE name = 'dqlite_restoring') AS is_unfinished FROM pragma_user_version"
+local IS_UNFINISHED = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'dqlite_restoring'"
+local VERSION = "PRAGMA user_version"
 
 -- ---- reading migrations from a directory ----
 
@@ -91,9 +91,10 @@ local NEEDS_NO_KEYS = errors.new {
 }
 
 local TURN_OFF = "PRAGMA foreign_keys = OFF"
+-- The prefix "temp." keeps a table of the same name from hiding the function.
 local ORPHANS = [[SELECT printf('rows of %s would refer to missing rows of %s', "table", parent)]]
   .. " AS what, count(*) AS count, ifnull(', the first with rowid ' || min(rowid), '') AS first"
-  .. " FROM pragma_foreign_key_check GROUP BY 1"
+  .. " FROM temp.pragma_foreign_key_check GROUP BY 1"
 
 -- Turns foreign keys off, which must happen before the transaction. Returns the counts of existing
 -- violations. The pool closes the altered connection when it comes back.
@@ -173,11 +174,13 @@ end
 
 -- Runs inside the transaction: applies the next migration, if any, and returns the new version.
 function Step:advance(conn)
-  local row, err = conn:fetchone(READ)
-  if not row then return nil, err end
-  self.is_unfinished = row.is_unfinished == 1
+  local found, err = conn:fetchval(IS_UNFINISHED)
+  if not found then return nil, err end
+  self.is_unfinished = found == 1
   if self.is_unfinished then return nil, UNFINISHED end
-  local version, latest = row.user_version, #self.list
+  local version, unread = conn:fetchval(VERSION)
+  if not version then return nil, unread end
+  local latest = #self.list
   if version > latest then
     return refuse("the database is at version %d, but this program knows only %d migrations: use a"
       .. " newer version of the program", version, latest)
@@ -193,7 +196,8 @@ end
 -- This module's own statements are safe to retry after a lost response, however long they took.
 local function is_repeatable(problem)
   local text = problem.sql
-  return problem.fatal and (text == READ or text == TURN_OFF or text == ORPHANS)
+  return problem.fatal
+    and (text == IS_UNFINISHED or text == VERSION or text == TURN_OFF or text == ORPHANS)
 end
 
 -- Applies the next migration. Returns the version of the database.

@@ -1,8 +1,10 @@
 -- `luadqlite backup --dir`, `--all` and `--keep`, `databases`, and the restore of a set.
 local cluster = require "spec.support.cluster"
 local damage = require "spec.support.damage"
+local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local files = require "dqlite.node.files"
+local patient = require "spec.support.patient"
 local scratch = require "spec.support.scratch"
 local source = require "dqlite.cluster.restore_source"
 local subprocess = require "spec.support.subprocess"
@@ -282,6 +284,33 @@ end)
 describe("luadqlite", function()
   before_each(function() start() end)
   after_each(cluster.stop_all)
+
+  it("is not confused by tables that are named like SQLite's own", function()
+    local pool = assert(dqlite.create_pool({ node.address }, patient { database = "shop" }))
+    finally(function() pool:close() end)
+    for name in ([[page_count page_size user_version table_info table_list foreign_key_list
+      foreign_key_check]]):gmatch "%S+" do
+      assert(pool:execute(("CREATE TABLE pragma_%s (a)"):format(name)))
+    end
+    local migrations = { [[CREATE TABLE p (id INTEGER PRIMARY KEY); CREATE TABLE c (p REFERENCES p);
+      INSERT INTO p VALUES (1)]], "DROP TABLE p" }
+    assert(dqlite.migrate(pool, { migrations[1] }))
+    assert.equal(1, assert(pool:execute "INSERT INTO c VALUES (1)").last_insert_id)
+    assert(pool:transaction(function(conn)
+      return conn:executemany("INSERT INTO c VALUES (?)", { { 1 }, { 1 } })
+    end))
+    assert.matches("missing rows of p %(3,", select(2, dqlite.migrate(pool, migrations)).message)
+    scratch.write(place .. "/csv", "v\nimported\n")
+    assert.not_matches("status", run("sql", "shop", "--insert-into", "t", place .. "/csv"))
+    assert.matches("shop[^\n]*MB", run("status", "shop"))
+    run("sql", "lone", "CREATE TABLE tablesqlite_x (a)")
+    run("sql", "none",
+      "CREATE TABLE t (a INTEGER PRIMARY KEY AUTOINCREMENT); ANALYZE; DROP TABLE t")
+    assert.matches("SIZE\nlone +0.0 MB\nshop +0.0 MB\n$", run "databases")
+    assert.equal(run "databases", run("databases", "--dir", node.dir))
+    assert.matches("shop.db: 0.0 MB\n$", run("backup", "--all", place))
+    assert.matches("shop: dropped", run("drop", "shop"))
+  end)
 
   it("imports a dump with sqlite_stat4 and Inf", function()
     scratch.write(place .. "/dump", [[BEGIN TRANSACTION;
