@@ -57,7 +57,10 @@ local function print_age(result)
   local text = result.is_current and "Up to date: includes all writes acknowledged before %s"
     or "Possibly out of date: the node is not running and has stored nothing since %s"
   output.write(text:format(os.date("!%Y-%m-%d %H:%M:%S UTC", result.time)),
-    (" (log entry %.0f).\n"):format(result.index))
+    (" (term %.0f, log entry %.0f).\n"):format(result.term, result.index))
+  if result.is_current then return end
+  output.write("Of several nodes, use the one with the highest term or, if the terms are equal,",
+    " the highest entry.\n")
 end
 
 -- ---- one database ----

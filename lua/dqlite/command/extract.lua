@@ -181,7 +181,7 @@ local function write_copies(context, log, staging, wanted)
       copies[#copies + 1] = { database = each.database, path = path, size = each.size }
     end
   end
-  return { copies = copies, markers = markers, index = log.last_index }
+  return { copies = copies, markers = markers, index = log.last_index, term = log.last_term }
 end
 
 local function last_written(log)
@@ -230,8 +230,8 @@ local function copy(context, dir, staging, wanted)
     time = last_written(log)
     return write_copies(context, log, staging, wanted)
   end) or copy_current(context, dir, staging, wanted, log_of_running)
-  return { copies = result.copies, index = result.index, is_current = log_of_running ~= nil,
-    time = time }
+  return { copies = result.copies, index = result.index, term = result.term,
+    is_current = log_of_running ~= nil, time = time }
 end
 
 -- Takes the results of pcall, and returns the value or raises the error. Errors in writing a copy
@@ -259,9 +259,9 @@ end
 -- @tparam string dir
 -- @tparam string staging an empty directory for the copies
 -- @tparam[opt] string wanted the name of one database; default: all
--- @treturn table `copies`, a list with `database`, `path` and `size`; `index` of the last entry;
--- `is_current`, false if the node is not running; `time` in seconds since 1970: current copies have
--- all writes that were confirmed before it, and others have none from after it
+-- @treturn table `copies`, a list with `database`, `path` and `size`; `term` and `index` of the
+-- last entry; `is_current`, false if the node is not running; `time` in seconds since 1970: current
+-- copies have all writes that were confirmed before it, and others have none from after it
 function extract.copy(context, dir, staging, wanted)
   return check_result(dir, pcall(copy, context, dir, staging, wanted))
 end

@@ -362,13 +362,14 @@ end
 --- Verifies the snapshot and the log, but not the term and the vote. Changes nothing.
 -- @tparam table list from files.list; its open segments may have their `runs` already
 -- @treturn table|nil the `snapshot`, if any; the `segments` in order, each with `name`, `path`,
--- `bytes`, and its `first` and `last` index; `last_index`; `members` as from files.members
+-- `bytes`, and its `first` and `last` index; `last_index` and `last_term` of the last entry;
+-- `members` as from files.members
 -- @treturn string|nil what is damaged
 function integrity.find_log(list)
   local state, damage = inspect_log(list, true)
   if not state then return nil, damage end
   return { snapshot = state.snapshot, segments = state.segments, last_index = state.last_index,
-    members = files.members(find_configuration(state) or "") }
+    last_term = state.last_term, members = files.members(find_configuration(state) or "") }
 end
 
 return integrity

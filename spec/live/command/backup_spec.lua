@@ -105,11 +105,12 @@ describe("luadqlite backup --dir", function()
   it("copies a snapshot and the log, from a running node and from a stopped one", function()
     start()
     outgrow_log()
-    assert.matches("^./running.db: 0.0 MB\nUp to date: .* UTC %(log entry %d+%).\n$",
+    assert.matches("^./running.db: 0.0 MB\nUp to date: .* UTC %(term 1, log entry %d+%).\n$",
       backup "running.db")
     node:kill()
     local before = damage.fingerprint(node.dir)
-    assert.matches("\nPossibly out of date: the node is not running", backup "stopped.db")
+    assert.matches("\nPossibly out of date: the node is not running.*%(term 1, .*highest term",
+      backup "stopped.db")
     assert.equal(before, damage.fingerprint(node.dir))
     assert.same({ "key 10", "later" }, values_in "running.db")
     assert.same({ "key 10", "later" }, values_in "stopped.db")
