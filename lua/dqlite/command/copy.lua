@@ -2,6 +2,7 @@
 -- @module dqlite.command.copy
 
 local contents = require "dqlite.cluster.database"
+local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local requests = require "dqlite.protocol.requests"
@@ -39,28 +40,46 @@ function copy.check_size(cluster, database)
     .. " --dir` has no such limit"):format(size / 1e6)
 end
 
--- Waits for a node to apply all earlier commits, and returns false on timeout. `number` is the
--- counter value that write_probe.write has just committed. If it is nil, nothing can be checked, so
--- this sleeps for one heartbeat and assumes that the node has caught up.
-local function is_current(cluster, address, number)
-  local deadline = core.now() + HEARTBEAT_SECONDS
-  if number then return write_probe.await(cluster, address, number, deadline) end
-  core.sleep(HEARTBEAT_SECONDS)
-  return true
-end
-
--- Returns the address of an up-to-date node to dump. Prefers a follower, since dumping the leader
--- blocks writes. The follower must be a voter, as only voters report their leader, and must store a
--- test write, as a node with a full disk still follows the leader but has stale data.
-local function find_node(cluster, health, options)
-  local number = health.leader and write_probe.write(health.leader, options, health.nodes)
+-- Returns the address of a node that has applied a new test write, or nil. Prefers a follower,
+-- since dumping the leader blocks writes. Only voters report which leader they follow.
+local function find_by_write(cluster, health, options)
+  local number = write_probe.write(health.leader, options, health.nodes)
+  if not number then return nil end
+  local function has_applied(address)
+    return write_probe.await(cluster, address, number, core.now() + HEARTBEAT_SECONDS)
+  end
   for _, node in ipairs(health.nodes) do
     local follows = node.role == "voter" and node.answers and node.leader == health.leader
-    if follows and node.address ~= health.leader and is_current(cluster, node.address, number) then
+    if follows and node.address ~= health.leader and has_applied(node.address) then
       return node.address
     end
   end
-  return health.leader
+  return has_applied(health.leader) and health.leader or nil
+end
+
+-- Returns the address of the node that answers a linearizable read, or nil and the error.
+local function find_by_read(cluster, database)
+  local conn, err = cluster:connect { database = database, create = false }
+  if not conn then return nil, err end
+  local address = classes.state_of(conn).channel.name
+  local done, failed = conn:fetchval("SELECT 1", {}, { consistency = "linearizable" })
+  conn:close()
+  return done and address, failed
+end
+
+-- Returns the address of a node that has provably applied every acknowledged write, or nil and the
+-- reason. A dump proves nothing: a deposed leader or a node with a full disk sends one, too.
+local function find_current_node(context, health, database)
+  if not health.leader then return nil, "there is no leader" end
+  local address, err = find_by_write(context:cluster(), health, context:options()), nil
+  if not address then address, err = find_by_read(context:cluster(), database) end
+  return address, err and ("the leader cannot be confirmed (%s)"):format(errors.describe(err))
+end
+
+local function find_any_voter(health)
+  for _, node in ipairs(health.nodes) do
+    if node.role == "voter" and node.answers then return node.address end
+  end
 end
 
 --- Dumps one node's copy of a database into a file.
@@ -114,24 +133,28 @@ function copy.find_fault(file, origin, database)
     .. " and must be repeated" or nil
 end
 
--- Decides whether to copy a node although there is no leader, so that its data may be stale. If so,
--- prints a warning and returns 0 (size unknown). Otherwise returns nil and the reason.
-local function accept_stale(context, path, must_be_current)
-  if must_be_current then return nil, "there is no leader: see `luadqlite status`" end
+-- Returns the address of the node to copy, or nil and the reason. A node that may be stale is used
+-- only for a new file, and with a warning.
+local function choose_node(context, health, database, path, must_be_current)
+  local address, reason = find_current_node(context, health, database)
+  if address then return address end
+  address = health.leader or find_any_voter(health)
+  if not address then return nil, "no node is responding: see `luadqlite status`" end
+  if must_be_current then return nil, reason .. ": see `luadqlite status`" end
   if copy.exists(path) then
-    return nil, ("there is no leader, so the copy may be older than %s. Give the copy a new name")
-      :format(path)
+    return nil, ("%s, so the copy may be older than %s. Give the copy a new name")
+      :format(reason, path)
   end
   context:progress()
-  io.stderr:write "luadqlite: warning: there is no leader, so the copy may be out of date\n"
-  return 0
+  io.stderr:write("luadqlite: warning: ", reason, ", so the copy may be out of date\n")
+  return address
 end
 
 --- Writes a verified copy from a node that is up to date.
 -- @tparam table context of the command
 -- @tparam string database
 -- @tparam string path of the file, which is replaced
--- @tparam[opt] boolean must_be_current fail if there is no leader, even if `path` is a new file
+-- @tparam[opt] boolean must_be_current fail if the copy may be stale, even if `path` is a new file
 -- @treturn number|nil its size in bytes
 -- @return the error
 function copy.from_cluster(context, database, path, must_be_current)
@@ -139,15 +162,11 @@ function copy.from_cluster(context, database, path, must_be_current)
   context:progress "querying the nodes"
   local health, err = cluster:health()
   if not health then return nil, err end
-  local address = find_node(cluster, health, context:options())
-  if not address then return nil, "no node is responding: see `luadqlite status`" end
-  local size
-  if health.leader then
-    size, err = copy.check_size(cluster, database)
-  else
-    size, err = accept_stale(context, path, must_be_current)
-  end
+  local size = 0
+  if health.leader then size, err = copy.check_size(cluster, database) end
   if not size then return nil, err end
+  local address, reason = choose_node(context, health, database, path, must_be_current)
+  if not address then return nil, reason end
   return copy.from_node(cluster, address, database, path, {
     progress = copy.progress_hook(context, address ~= health.leader and "copying " .. database
       or "copying (blocks writes)", size),

@@ -1,5 +1,6 @@
 -- `luadqlite backup --dir`, `--all` and `--keep`, `databases`, and the restore of a set.
 local cluster = require "spec.support.cluster"
+local copy = require "dqlite.command.copy"
 local damage = require "spec.support.damage"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
@@ -9,6 +10,7 @@ local scratch = require "spec.support.scratch"
 local source = require "dqlite.cluster.restore_source"
 local subprocess = require "spec.support.subprocess"
 local watchdog = require "spec.support.watchdog"
+local write_probe = require "dqlite.command.write_probe"
 
 local nodes, node, place
 
@@ -192,6 +194,55 @@ describe("luadqlite backup --dir", function()
     assert.matches("its node is running, but may be out of date.*status 1",
       backup("shop.db", "--timeout", "1"))
     assert.equal(before, damage.fingerprint(place))
+  end)
+end)
+
+describe("a backup that cannot make a test write", function()
+  local object, path, context
+
+  before_each(function()
+    start { nodes = 3, cuttable = true, latency = 0.5 }
+    local function translate(address) return nodes:node(address).inner end
+    object = assert(dqlite.cluster(nodes:addresses(),
+      patient { loop = "blocking", translate = translate }))
+    path = place .. "/shop.db"
+    context = { options = function() return {} end, progress = function() end }
+    stub(write_probe, "write")
+  end)
+
+  after_each(function()
+    write_probe.write:revert()
+    object:close()
+    cluster.stop_all()
+  end)
+
+  it("does not trust a node that only claims to follow or to lead", function()
+    local behind, health = nodes:followers()[1], assert(object:health())
+    behind.proxy:refuse()
+    behind.proxy:cut()
+    assert.equal("", run("sql", "shop", "UPDATE t SET v = 'new'"))
+    context.cluster = function()
+      return { settings = object.settings, loop = object.loop,
+        health = function() return health end,
+        connect = function(_, options) return object:connect(options) end }
+    end
+    for _, leader in ipairs { node, behind } do
+      health.leader = leader.address
+      assert(copy.from_cluster(context, "shop", path, true))
+      assert.same({ "new" }, values_in "shop.db")
+    end
+  end)
+
+  it("replaces nothing if the leader has lost its quorum", function()
+    context.cluster = function() return object end
+    write_probe.write.invokes(function()
+      for _, follower in ipairs(nodes:followers()) do follower:kill() end
+      object:close()
+      object = assert(dqlite.cluster(node.address, { loop = "blocking", timeout = 1 }))
+    end)
+    scratch.write(path, "precious")
+    assert.matches("cannot be confirmed", select(2, copy.from_cluster(context, "shop", path)))
+    assert.equal("precious", scratch.read(path))
   end)
 end)
 
