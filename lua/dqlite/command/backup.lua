@@ -11,7 +11,7 @@ local extract = require "dqlite.command.extract"
 local handshake = require "dqlite.protocol.handshake"
 local output = require "dqlite.command.output"
 
-local io, ipairs, os, table, tonumber = io, ipairs, os, table, tonumber
+local io, ipairs, os, pcall, table, tonumber = io, ipairs, os, pcall, table, tonumber
 
 local NOT_RUNNING = "the node is not running, so its data may be older than "
 local NO_SQLITE = "this installation lacks SQLite, which comes with lua-dqlite-node"
@@ -65,9 +65,9 @@ end
 
 -- ---- one database ----
 
-local function find_fault(context, each)
+local function verify(context, each, path)
   context:progress("verifying " .. each.database)
-  return copy.find_fault(each.path, context.args.dir, each.database)
+  return copy.verify(each.path, context.args.dir, each.database, path)
 end
 
 local function extract_one(context, database, path, staging)
@@ -77,7 +77,7 @@ local function extract_one(context, database, path, staging)
   if not result.is_current and copy.exists(path) then
     return nil, ("%s%s. Give the copy a new name"):format(NOT_RUNNING, path)
   end
-  local fault = find_fault(context, only)
+  local fault = verify(context, only, path)
   if fault then return nil, ("'%s' was not written: %s"):format(path, fault) end
   backup_set.install(only.path, path)
   return only.size, result
@@ -97,24 +97,26 @@ end
 -- ---- all databases ----
 
 -- extract_all and dump_all both copy every database into `staging`. They return a table whose
--- `copies` lists the files, and a table that maps each failed database to the reason.
+-- `copies` is a list with `database`, `path`, `size`, and `fault` if the copy failed.
 local function extract_all(context, staging)
-  local result, faults = extract.copy(context, context.args.dir, staging), {}
-  for _, each in ipairs(result.copies) do faults[each.database] = find_fault(context, each) end
-  return result, faults
+  local result = extract.copy(context, context.args.dir, staging)
+  for _, each in ipairs(result.copies) do each.fault = verify(context, each, each.path) end
+  return result
+end
+
+local function dump_one(context, staging, database)
+  local ok, path = pcall(backup_set.path, staging, database) -- a long name needs lua-dqlite-node
+  if not ok then return { database = database, fault = path } end
+  local size, err = copy.from_cluster(context, database, path, true)
+  return { database = database, path = path, size = size, fault = err and errors.describe(err) }
 end
 
 local function dump_all(context, staging)
   local list, err = databases.list(context)
   if not list then return nil, err end
-  local copies, faults = {}, {}
-  for i, each in ipairs(list) do
-    local path = backup_set.path(staging, each.database)
-    local size, failed = copy.from_cluster(context, each.database, path, true)
-    copies[i] = { database = each.database, path = path, size = size }
-    faults[each.database] = not size and errors.describe(failed) or nil
-  end
-  return { copies = copies, is_current = true }, faults
+  local copies = {}
+  for i, each in ipairs(list) do copies[i] = dump_one(context, staging, each.database) end
+  return { copies = copies, is_current = true }
 end
 
 -- Returns why the new copies must not be stored in `dir`, or nil. Copies from a stopped node may be
@@ -128,38 +130,47 @@ local function find_objection(result, dir, keep)
   end
 end
 
--- Returns the list of good copies, and a text with one line per failed copy (nil if none failed).
-local function separate(copies, faults)
-  local intact, lines = {}, {}
+local function has_new_data(copies)
   for _, each in ipairs(copies) do
-    if faults[each.database] then
-      lines[#lines + 1] = ("  %s: %s"):format(errors.visible(each.database), faults[each.database])
-    else
-      intact[#intact + 1] = each
+    if not each.fault or each.path and backup_set.exists(each.path .. backup_set.UNRESTORABLE) then
+      return true
     end
   end
-  return intact, lines[1] and table.concat(lines, "\n")
+  return false
 end
 
--- Backs up all databases, continuing past any that fail. If some fail, the good copies go to the
--- subdirectory "partial", so that they do not overwrite the last complete backup.
-local function copy_all(context, dir, keep, staging)
-  local result, found = (context.args.dir and extract_all or dump_all)(context, staging)
-  if not result then return nil, found end
-  local objection = find_objection(result, dir, keep)
-  if objection then return nil, objection end
-  local intact, faults = separate(result.copies, found)
-  local set = faults and backup_set.partial_path(dir) or keep and backup_set.dated_path(dir) or dir
-  if intact[1] then backup_set.update(set, intact, function(...) context:progress(...) end) end
+-- Prints the good copies. Returns true if there are no others, or else nil and their faults.
+local function report(context, copies, staging, set)
+  local lines = { "some databases were not backed up; their last good copies, if any, are kept:" }
   context:progress()
-  for _, each in ipairs(intact) do print_copy(backup_set.path(set, each.database), each.size) end
+  for _, each in ipairs(copies) do
+    if each.fault then
+      local fault = each.fault:gsub(staging:gsub("%p", "%%%0"), function() return set end)
+      lines[#lines + 1] = ("  %s: %s"):format(errors.visible(each.database), fault)
+    else
+      print_copy(backup_set.path(set, each.database), each.size)
+    end
+  end
+  if lines[2] then return nil, table.concat(lines, "\n") end
+  return true
+end
+
+-- Backs up all databases, continuing past any that fail.
+local function copy_all(context, dir, keep, staging)
+  local result, err = (context.args.dir and extract_all or dump_all)(context, staging)
+  err = err or find_objection(result, dir, keep)
+  if err then return nil, err end
+  local copies, set = result.copies, keep and backup_set.dated_path(dir) or dir
+  if not has_new_data(copies) then return report(context, copies, staging, set) end
+  local protected =
+    backup_set.write(dir, set, copies, staging, function(...) context:progress(...) end)
+  local is_complete, faults = report(context, copies, staging, set)
   print_age(result)
-  if faults then return nil, "some databases were not copied:\n" .. faults end
-  backup_set.remove_partial(dir, staging)
-  for _, path in ipairs(keep and backup_set.prune(dir, keep, set, staging) or {}) do
+  if is_complete then backup_set.remove_partial(dir, staging) end
+  for _, path in ipairs(keep and backup_set.prune(dir, keep, set, staging, protected) or {}) do
     output.write(path, ": removed\n")
   end
-  return true
+  return is_complete, faults
 end
 
 -- ---- unverified backups, for installations without SQLite ----
@@ -174,27 +185,24 @@ local function shell(command, path)
 end
 
 local function fill_directory(context, dir, staging)
-  local result, found = dump_all(context, staging)
-  if not result then return nil, found end
-  local _, faults = separate(result.copies, found)
-  local objection = find_objection(result, dir) or faults and "nothing was written:\n" .. faults
-  if objection then return nil, objection end
-  local done, reason = os.rename(staging, dir) -- fails if `dir` exists and is not empty
-  if not done then return nil, reason end
-  context:progress()
-  for _, each in ipairs(result.copies) do
-    print_copy(backup_set.path(dir, each.database), each.size)
+  local result, err = dump_all(context, staging)
+  err = err or find_objection(result, dir)
+  if err then return nil, err end
+  if has_new_data(result.copies) then
+    backup_set.record_missing(staging, result.copies)
+    local done, reason = os.rename(staging, dir) -- fails if `dir` exists and is not empty
+    if not done then return nil, reason end
   end
-  return true
+  return report(context, result.copies, staging, dir)
 end
 
--- Backs up all databases into a temporary directory, and renames it to `dir` on success. No
--- manifest is written here, so an incomplete backup would otherwise look like a complete one.
+-- Backs up all databases into a temporary directory, and then renames it to `dir`. No manifest is
+-- written here, so an interrupted backup would otherwise look like a complete one.
 local function copy_all_unverified(context, dir)
   local staging = ("%s.incomplete-%09.0f"):format(dir, core.random() * 1e9)
   if not shell("mkdir -m 700", staging) then return nil, ("'%s' was not written"):format(dir) end
   local done, err = fill_directory(context, dir, staging)
-  if not done then shell("rm -r", staging) end
+  if not done then shell("rm -rf", staging) end
   return done, err
 end
 

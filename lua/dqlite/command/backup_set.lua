@@ -1,5 +1,12 @@
 --- A backup set is a directory with one SQLite file for each database, and a manifest with their
--- checksums. New copies are written to a staging directory, and moved once they have been verified.
+-- checksums. A new set is built in a staging directory, and committed with a single rename.
+--
+-- Between its header and "end", a manifest has these lines:
+--
+--     date DATE             when the set was written
+--     SIZE CHECKSUM NAME    the file of a database
+--     older NAME DATE       the database could not be copied, so its file is from an earlier set
+--     missing NAME          the database could not be copied, and has no file
 --
 -- The functions raise a message if a file cannot be read or written.
 -- @module dqlite.command.backup_set
@@ -7,17 +14,22 @@
 local core = require "dqlite.core"
 local database_files = require "dqlite.util.database_files"
 local native = require "dqlite.util.native"
+local restore = require "dqlite.cluster.restore"
 
 local error, io, ipairs, os, pcall, string, table, tonumber =
   error, io, ipairs, os, pcall, string, table, tonumber
 
-local backup_set = {}
+local backup_set = {
+  UNRESTORABLE = ".unrestorable", -- the suffix of a copy that is intact, but cannot be restored
+}
 
 local MANIFEST, STAGING = "MANIFEST", ".dqlite-incomplete"
 local HEADER = "lua-dqlite backup 1"
 local LOCK = "lua-dqlite.lock" -- the file that handle:lock creates
 local DATED_NAME, DATE_FORMAT = "^%d%d%d%d%-%d%d%-%d%dT%d%d%d%d%d%dZ$", "!%Y-%m-%dT%H%M%SZ"
-local PARTIAL = "partial" -- subdirectory for a backup in which some databases failed
+local PARTIAL = "partial" -- where 1.1.0 put a backup in which some databases failed
+local PENDING = ".dqlite-pending" -- a committed set whose files are being moved to its parent
+local MISSING = "MISSING" -- holds the "missing" lines of a set without a manifest
 local MAX_NAME_BYTES, MAX_MANIFEST_BYTES, CHUNK_BYTES = 200, 2 ^ 26, 65536
 
 local function expect(result, message)
@@ -64,10 +76,25 @@ function backup_set.is_directory(path)
   return core.list_files(path) ~= nil
 end
 
-local function read_manifest(dir)
-  local path = dir .. "/" .. MANIFEST
+--- Returns true if there is a file with this name.
+function backup_set.exists(path)
+  local _, kind = core.read_file(path, 0)
+  return kind ~= "missing"
+end
+
+-- Returns the current location of a set's file, which an interrupted backup may not have moved yet.
+local function locate(path)
+  local pending = path:gsub("[^/]+$", PENDING .. "/%0")
+  return backup_set.exists(pending) and pending or path
+end
+
+local function read_text(path)
   local text, kind, reason = core.read_file(path, MAX_MANIFEST_BYTES, true)
   return kind ~= "missing" and expect(text, reason and path .. ": " .. reason) or nil
+end
+
+local function read_manifest(dir)
+  return read_text(locate(dir .. "/" .. MANIFEST))
 end
 
 -- Returns the names of the timestamped subdirectories that have a manifest, oldest first.
@@ -93,21 +120,28 @@ local function describe(path, database, progress)
     progress("checksumming " .. database, done, size)
   end
   file:close()
+  expect(done == size, path .. " cannot be read")
   return ("%.0f %.0f %s"):format(done, sum, escape(database))
 end
 
-local function parse_manifest(dir, text, progress)
+local function add_missing(entries, lines)
+  for name in lines:gmatch "missing (%S*)\n" do
+    entries[#entries + 1] = { database = unescape(name) }
+  end
+  return entries
+end
+
+local function parse_manifest(dir, text)
   local entries, lines = {}, text:match("^" .. HEADER:gsub("%p", "%%%0") .. "\n(.*)end\n$")
   expect(lines, ("%s/%s is damaged or was written by a newer version of lua-dqlite. You can still"
     .. " restore the files one by one"):format(dir, MANIFEST))
+  local dates = {}
+  for name, date in lines:gmatch "older (%S*) (%S+)\n" do dates[name] = date end
   for line, name in lines:gmatch "(%d+ %d+ (%S*))\n" do
-    local entry = { database = unescape(name), path = backup_set.path(dir, unescape(name)) }
-    local ok, found = pcall(describe, entry.path, entry.database, progress)
-    expect(found == line, (ok and entry.path .. " is incomplete or damaged" or found)
-      .. ". Copy the set again, specify an older one, or restore the other files one by one")
-    entries[#entries + 1] = entry
+    entries[#entries + 1] = { database = unescape(name), line = line, date = dates[name],
+      path = locate(backup_set.path(dir, unescape(name))) }
   end
-  return entries
+  return add_missing(entries, lines)
 end
 
 -- Returns the timestamp in the manifest of `dir`, in DATE_FORMAT, or "" if there is none.
@@ -134,13 +168,13 @@ function backup_set.choose(dir)
   return set, newer
 end
 
---- Lists the databases of a set, and verifies the checksums of their files.
+--- Lists the databases of a set. Check each with `find_fault` before using its file.
 -- @tparam string dir a set, or a directory with any files `NAME.db`
--- @tparam function progress as Context:progress
--- @treturn table a list with `database` and `path`
-function backup_set.read(dir, progress)
+-- @treturn table a list with `database`, `path` (nil if there is no copy), and `date` if the copy
+-- is older than the set
+function backup_set.read(dir)
   local manifest, entries = read_manifest(dir), {}
-  if manifest then return parse_manifest(dir, manifest, progress) end
+  if manifest then return parse_manifest(dir, manifest) end
   expect(not dir:match "([^/]*)/*$":find(DATED_NAME), ("%s is incomplete: it has no %s. Copy the"
     .. " set again, specify an older one, or restore its files one by one"):format(dir, MANIFEST))
   for _, name in ipairs(list(dir)) do
@@ -149,7 +183,19 @@ function backup_set.read(dir, progress)
       and { database = unescape(database), path = dir .. "/" .. name }
   end
   expect(entries[1], dir .. " contains no backup: it has no " .. MANIFEST .. " and no *.db files")
-  return entries
+  return add_missing(entries, read_text(dir .. "/" .. MISSING) or "")
+end
+
+--- Compares the file of a database with the manifest.
+-- @tparam table entry from `read`
+-- @tparam function progress as Context:progress
+-- @treturn string|nil why the file cannot be used
+function backup_set.find_fault(entry, progress)
+  if not entry.path then return "its backup failed, so this set has no restorable copy" end
+  if not entry.line then return nil end
+  local ok, found = pcall(describe, entry.path, entry.database, progress)
+  return found ~= entry.line and (ok and entry.path .. " is incomplete or damaged" or found)
+    .. ". Copy the file again, or restore it from an older set" or nil
 end
 
 --- Returns true if a directory has copies of databases.
@@ -157,7 +203,7 @@ function backup_set.has_copies(dir)
   for _, name in ipairs(list(dir)) do
     if name:find "%.db$" or name == PARTIAL then return true end
   end
-  return false
+  return read_manifest(dir) ~= nil
 end
 
 -- ---- writing ----
@@ -214,20 +260,143 @@ function backup_set.install(from, to)
   expect(storage().rename(from, to))
 end
 
---- Moves verified copies into the backup directory `dir`, and writes its manifest. Other files
--- there, such as copies of databases that have since been dropped, are left alone.
--- @tparam string dir
--- @tparam table copies a list with `database` and `path`
--- @tparam function progress as Context:progress
-function backup_set.update(dir, copies, progress)
-  local lines, manifest = { HEADER, "date " .. os.date(DATE_FORMAT) }, dir .. "/" .. MANIFEST
-  for i, copy in ipairs(copies) do lines[i + 2] = describe(copy.path, copy.database, progress) end
-  expect(storage().make_directory(dir))
-  for _, copy in ipairs(copies) do
-    backup_set.install(copy.path, backup_set.path(dir, copy.database))
+local function write_all(source, target, path)
+  repeat
+    local chunk, failed = source:read(CHUNK_BYTES)
+    local done, _, reason = target:write(chunk or "")
+    if failed or not done then return nil, failed or reason end
+  until not chunk
+  local done, reason = database_files.make_room(path)
+  if not done then return nil, reason end
+  local is_finished, _, failed = target:finish()
+  return is_finished, failed
+end
+
+--- Copies a database file, atomically and durably.
+-- @tparam string from
+-- @tparam string to
+-- @treturn true|nil
+-- @treturn string|nil the error message
+function backup_set.copy_file(from, to)
+  local source, failed = io.open(from, "rb")
+  if not source then return nil, failed end
+  local target, _, reason = core.new_file(to)
+  local done
+  if target then
+    done, reason = write_all(source, target, to)
+    target:discard()
   end
-  local done, _, reason = core.replace_file(manifest, table.concat(lines, "\n") .. "\nend\n")
-  expect(done, reason and manifest .. ": " .. reason)
+  source:close()
+  return done, reason and to .. ": " .. reason
+end
+
+local function write_lines(path, lines)
+  local done, _, reason = core.replace_file(path, table.concat(lines, "\n") .. "\n")
+  expect(done, reason and path .. ": " .. reason)
+end
+
+--- Records which databases are missing from a set that gets no manifest.
+-- @tparam string dir
+-- @tparam table copies as for `write`
+function backup_set.record_missing(dir, copies)
+  local lines = {}
+  for _, copy in ipairs(copies) do
+    lines[#lines + 1] = copy.fault and "missing " .. escape(copy.database) or nil
+  end
+  if lines[1] then write_lines(dir .. "/" .. MISSING, lines) end
+end
+
+-- Returns the `path` and `date` of each set in `dir`: newest first, but any in the future last.
+local function list_sets(dir)
+  local sets = {}
+  for i, name in ipairs(list_dated(dir)) do sets[i] = { path = dir .. "/" .. name, date = name } end
+  for _, path in ipairs { dir, dir .. "/" .. PARTIAL } do
+    sets[#sets + 1] = { path = path, date = date_of(path) }
+  end
+  local now = os.date(DATE_FORMAT)
+  table.sort(sets, function(a, b)
+    if (a.date > now) ~= (b.date > now) then return b.date > now end
+    return a.date > b.date
+  end)
+  return sets
+end
+
+-- Returns the entry of a database in a set, if its file is intact and restorable.
+local function find_good_entry(set, database, progress)
+  local ok, entries = pcall(backup_set.read, set)
+  for _, entry in ipairs(ok and entries or {}) do
+    if entry.database == database then
+      return not backup_set.find_fault(entry, progress) and restore.rehearse(entry.path) and entry
+    end
+  end
+end
+
+-- Copies the last good copy of a database from the sets in `dir` to `path`, and returns its date.
+-- A newer unrestorable copy comes along. Sets whose copy is passed over are added to `protected`.
+local function carry_over(dir, database, path, protected, progress)
+  local has_unrestorable = backup_set.exists(path .. backup_set.UNRESTORABLE)
+  for _, set in ipairs(list_sets(dir)) do
+    local old = backup_set.path(set.path, database)
+    local entry = find_good_entry(set.path, database, progress)
+    if not has_unrestorable and backup_set.exists(old .. backup_set.UNRESTORABLE) then
+      has_unrestorable = expect(backup_set.copy_file(old .. backup_set.UNRESTORABLE,
+        path .. backup_set.UNRESTORABLE))
+    end
+    if entry then
+      expect(backup_set.copy_file(entry.path, path))
+      return entry.date or set.date:match ".+" or "unknown"
+    end
+    protected[set.path] = protected[set.path] or backup_set.exists(old)
+  end
+end
+
+-- Moves the files of one database into the set `new`, and returns its lines of the manifest.
+local function add_database(dir, new, copy, protected, progress)
+  local path, name = backup_set.path(new, copy.database), escape(copy.database)
+  if not copy.fault then
+    backup_set.install(copy.path, path)
+    return describe(path, copy.database, progress)
+  end
+  if backup_set.exists(copy.path .. backup_set.UNRESTORABLE) then
+    backup_set.install(copy.path .. backup_set.UNRESTORABLE, path .. backup_set.UNRESTORABLE)
+  end
+  local date = carry_over(dir, copy.database, path, protected, progress)
+  if not date then return "missing " .. name end
+  return ("%s\nolder %s %s"):format(describe(path, copy.database, progress), name, date)
+end
+
+-- Moves the files of a committed set into `dir`. Other files there, such as copies of databases
+-- that have since been dropped, are left alone.
+local function finish_pending(dir)
+  local pending = dir .. "/" .. PENDING
+  if not backup_set.exists(pending) then return end
+  expect(storage().make_directory(pending, true)) -- refuses a link, or another user's directory
+  for _, name in ipairs(list(pending)) do
+    backup_set.install(pending .. "/" .. name, dir .. "/" .. name)
+  end
+  remove_tree(pending)
+end
+
+--- Writes a set. A database that could not be copied is represented by its last good copy, so that
+-- each set can be restored on its own. An interruption leaves either the old set or the new one.
+-- @tparam string dir the backup directory
+-- @tparam string set `dir` itself, or a path from `dated_path`
+-- @tparam table copies a list with `database`, `path`, and `fault` if the copy failed
+-- @tparam string staging
+-- @tparam function progress as Context:progress
+-- @treturn {[string]=boolean} true for the paths of older sets that must not be pruned
+function backup_set.write(dir, set, copies, staging, progress)
+  local new, lines, protected = staging .. "/new", { HEADER, "date " .. os.date(DATE_FORMAT) }, {}
+  finish_pending(dir)
+  expect(storage().make_directory(new))
+  for i, copy in ipairs(copies) do
+    lines[i + 2] = add_database(dir, new, copy, protected, progress)
+  end
+  lines[#lines + 1] = "end"
+  write_lines(new .. "/" .. MANIFEST, lines)
+  expect(storage().rename(new, set == dir and dir .. "/" .. PENDING or set))
+  finish_pending(dir)
+  return protected
 end
 
 -- Renames the set before deleting it, so that an interruption leaves no half-deleted set behind.
@@ -236,14 +405,9 @@ local function remove_set(path, staging)
   remove_tree(staging .. "/obsolete")
 end
 
---- Returns the subdirectory of `dir` that receives a backup in which some databases failed.
-function backup_set.partial_path(dir)
-  return dir .. "/" .. PARTIAL
-end
-
---- Removes the incomplete backup that an earlier run left in the subdirectory "partial", if any.
+--- Removes the incomplete backup that version 1.1.0 left in the subdirectory "partial", if any.
 function backup_set.remove_partial(dir, staging)
-  local path = backup_set.partial_path(dir)
+  local path = dir .. "/" .. PARTIAL
   local manifest = backup_set.is_directory(path) and read_manifest(path)
   if manifest and manifest:find(HEADER, 1, true) == 1 then remove_set(path, staging) end
 end
@@ -263,18 +427,21 @@ end
 -- @tparam number count how many sets to keep
 -- @tparam string newest the path of the set that was just written
 -- @tparam string staging
+-- @tparam table protected from `write`; these sets are kept in addition to `count`
 -- @treturn {string,...} the paths of the removed sets
-function backup_set.prune(dir, count, newest, staging)
+function backup_set.prune(dir, count, newest, staging, protected)
   local names, removed = list_dated(dir), {}
+  local excess = #names - count
   for _, wants_future in ipairs { true, false } do
     for _, name in ipairs(names) do
       local path = dir .. "/" .. name
-      if #names - #removed > count and path ~= newest and (path > newest) == wants_future then
-        remove_set(path, staging)
-        removed[#removed + 1] = path
+      if excess > 0 and path ~= newest and (path > newest) == wants_future then
+        excess = excess - 1
+        removed[#removed + 1] = not protected[path] and path or nil
       end
     end
   end
+  for _, path in ipairs(removed) do remove_set(path, staging) end
   return removed
 end
 

@@ -1,16 +1,18 @@
 --- Copies a database of a cluster into one SQLite file.
 -- @module dqlite.command.copy
 
+local backup_set = require "dqlite.command.backup_set"
 local contents = require "dqlite.cluster.database"
 local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local requests = require "dqlite.protocol.requests"
+local restore = require "dqlite.cluster.restore"
 local source = require "dqlite.cluster.restore_source"
 local write_probe = require "dqlite.command.write_probe"
 local views = require "dqlite.cluster.node"
 
-local io, math, ipairs, pcall, require = io, math, ipairs, pcall, require
+local io, math, ipairs, pcall, require, type = io, math, ipairs, pcall, require, type
 
 local copy = {}
 
@@ -105,10 +107,9 @@ function copy.progress_hook(context, label, size)
   return function(bytes) context:progress(label, bytes, size ~= 0 and size or nil) end
 end
 
---- Returns true if there is a file with this name.
+--- Returns true if there is a file with this name, or an unrestorable copy in its place.
 function copy.exists(path)
-  local _, kind = core.read_file(path, 0)
-  return kind ~= "missing"
+  return backup_set.exists(path) or backup_set.exists(path .. backup_set.UNRESTORABLE)
 end
 
 --- Returns true if copies can be verified. That requires SQLite, which only dqlite.node_core links.
@@ -116,12 +117,23 @@ function copy.can_verify()
   return (pcall(require, "dqlite.node_core"))
 end
 
---- Verifies a copy. Returns why it is unusable (corrupt, unreadable, or taken during an unfinished
--- restore), or nil. Also returns nil if SQLite is not installed.
+local function keep_unrestorable(file, path, err)
+  local kept = path .. backup_set.UNRESTORABLE
+  local done, reason =
+    backup_set.copy_file(type(file) == "number" and "/proc/self/fd/" .. file or file, kept)
+  return ("the copy is intact, but cannot be restored (%s). %s"):format(errors.describe(err),
+    done and "It was kept as " .. kept or "It could not be kept: " .. reason)
+end
+
+--- Verifies a copy, if SQLite is installed. A copy that is intact but cannot be restored is saved
+-- next to `path`, so that it does not replace one that can.
 -- @tparam string|int file its name, or a descriptor
 -- @tparam string origin the address or the directory of the node
 -- @tparam string database
-function copy.find_fault(file, origin, database)
+-- @tparam string path where the caller stores a good copy
+-- @treturn string|nil why the copy is bad: it is corrupt, unreadable or unrestorable, or was taken
+-- during an unfinished restore
+function copy.verify(file, origin, database, path)
   if not copy.can_verify() then return nil end
   local damage, err = source.find_damage(file)
   if err then return "it cannot be verified: " .. errors.describe(err) end
@@ -129,8 +141,11 @@ function copy.find_fault(file, origin, database)
     return ("the copy from %s is corrupt (%s). Run `luadqlite check %s`"):format(origin, damage,
       errors.visible(database))
   end
-  return source.is_unfinished(file) and "a restore of this database is running, or was interrupted"
-    .. " and must be repeated" or nil
+  if source.is_unfinished(file) then
+    return "a restore of this database is running, or was interrupted and must be repeated"
+  end
+  local is_restorable, failed = restore.rehearse(file)
+  return not is_restorable and keep_unrestorable(file, path, failed) or nil
 end
 
 -- Returns the address of the node to copy, or nil and the reason. A node that may be stale is used
@@ -172,7 +187,7 @@ function copy.from_cluster(context, database, path, must_be_current)
       or "copying (blocks writes)", size),
     verify = function(descriptor)
       context:progress("verifying " .. database)
-      return copy.find_fault(descriptor, address, database)
+      return copy.verify(descriptor, address, database, path)
     end,
   })
 end

@@ -2,6 +2,7 @@
 -- @module dqlite.command.databases
 
 local contents = require "dqlite.cluster.database"
+local errors = require "dqlite.error"
 local extract = require "dqlite.command.extract"
 local write_probe = require "dqlite.command.write_probe"
 local server_version = require "dqlite.command.server_version"
@@ -35,7 +36,7 @@ end
 --- Lists the databases that have tables, by querying the leader.
 -- @tparam table context of the command
 -- @treturn table|nil a list with `database` and `size` in bytes, in the order of their names. A
--- database that is corrupt on the leader has no size
+-- database that the leader cannot read has an `error` instead of a size
 -- @return the error
 local function list(context)
   context:progress "querying the leader"
@@ -45,8 +46,7 @@ local function list(context)
   for _, row in ipairs(names) do
     local size, failed =
       contents.measure(context:cluster():connect { database = row.name, create = true })
-    if failed and failed.name ~= "SQLITE_CORRUPT" then return nil, failed end
-    if size ~= 0 then found[#found + 1] = { database = row.name, size = size } end
+    if size ~= 0 then found[#found + 1] = { database = row.name, size = size, error = failed } end
   end
   return found
 end
@@ -74,7 +74,13 @@ function databases.run(args, context)
   if not found then found, err = list(context) end
   if not found then return nil, err end
   show(context, found)
-  return true
+  for _, each in ipairs(found) do
+    if each.error and each.error.name ~= "SQLITE_CORRUPT" then
+      err = ("%s\n  %s: %s"):format(err or "some databases cannot be read:",
+        errors.visible(each.database), errors.describe(each.error))
+    end
+  end
+  return not err or nil, err
 end
 
 return { databases = databases, list = list, show = show }

@@ -85,19 +85,28 @@ local function restore_file(context, database, path)
   return true
 end
 
--- Restores every database of a backup set. An invalid file is skipped and reported at the end; any
--- other error stops the restore.
+local function restore_entry(context, entry)
+  local fault = backup_set.find_fault(entry, function(...) context:progress(...) end)
+  context:progress()
+  if fault then return nil, fault end
+  if entry.date then
+    output.write(("Note: the backup of %s failed, so its copy is older than the set (date: %s)\n")
+      :format(errors.visible(entry.database), entry.date))
+  end
+  return restore_file(context, entry.database, entry.path)
+end
+
+-- Restores every database of a backup set, and reports those that failed at the end.
 local function restore_set(context, dir)
   local failures, set, newer = {}, backup_set.choose(dir)
   if set ~= dir then output.write("Restoring the newest complete set, ", set, "\n") end
   for _, path in ipairs(newer) do output.write("Note: ", path, " is newer, but incomplete\n") end
   output.flush()
-  local entries = backup_set.read(set, function(...) context:progress(...) end)
-  for _, entry in ipairs(entries) do
-    local done, err = restore_file(context, entry.database, entry.path)
-    if not done and err.kind ~= "value" then return nil, err end
+  for _, entry in ipairs(backup_set.read(set)) do
+    local done, err = restore_entry(context, entry)
     if not done then
-      failures[#failures + 1] = ("  %s: %s"):format(errors.visible(entry.database), err.message)
+      failures[#failures + 1] =
+        ("  %s: %s"):format(errors.visible(entry.database), errors.describe(err))
     end
   end
   if not failures[1] then return true end

@@ -1,4 +1,5 @@
 -- `luadqlite backup --dir`, `--all` and `--keep`, `databases`, and the restore of a set.
+local backup_set = require "dqlite.command.backup_set"
 local cluster = require "spec.support.cluster"
 local copy = require "dqlite.command.copy"
 local damage = require "spec.support.damage"
@@ -86,6 +87,13 @@ describe("luadqlite backup without the node's module", function()
     run("sql", "shop", "DELETE FROM t")
     assert.match("new name\nstatus 1\n$", run_alone("backup", "shop", place .. "/a.db"))
     assert.same({ "key 10" }, values_in "a.db")
+  end)
+
+  it("continues past a database that fails, and records that it is missing", function()
+    start()
+    run("sql", ("é"):rep(100), "CREATE TABLE t (v)")
+    assert.match("shop.db: 0.0 MB.*not backed up.*status 1", run_alone("backup", "--all", place))
+    assert.match("shop: restored.*its backup failed.*status 1", run("restore", "--replace", place))
   end)
 
   it("writes all databases into a new directory only, which can be restored", function()
@@ -300,32 +308,122 @@ describe("a backup set", function()
       run("restore", "--replace", "--all", place))
   end)
 
-  it("is kept if a database is corrupt or partly restored, or if all are gone", function()
+  it("has the last good copy of a database that is corrupt or partly restored", function()
     backup_all("--keep", "1")
-    local set = list()
+    local first = list():match "%S+"
     run("sql", "wiki", "CREATE TABLE t (v)")
     run("sql", "half", "CREATE TABLE dqlite_restoring (id, step)")
     node:stop()
     local path, offset = damage.find(node.dir, "key 10")
     damage.forge(path, offset + 5, "1")
     node:restart()
-    assert.matches("partial/wiki.db.*half: a restore.*shop: the copy from .* is corrupt.*status 1",
-      backup_all("--keep", "1"))
-    assert.equal(set .. "partial ", list())
+    for _ = 1, 2 do
+      assert.matches("Z/wiki.db.*half: a restore.*shop: the copy from .* is corrupt.*status 1",
+        backup_all("--keep", "1"))
+    end
     nodes = cluster.start { nodes = 1, latency = cluster.NO_ELECTIONS }
     node = nodes:leader()
     assert.matches("there are no databases.*status 1", backup_all("--keep", "1"))
-    assert.equal(set .. "partial ", list())
-    shell(("sed -i 's/^date 2/date 3/' %s/partial/MANIFEST"):format(place))
-    assert.matches("partial is newer.*shop: restored\n$", run("restore", place))
-    shell(("cd %s; sed -i 's/^date 3/date 1/' partial/MANIFEST; mkdir 2999-01-01T000000Z")
-      :format(place))
-    assert.matches("Z\nNote: %S+000Z is newer, but incomplete\nshop: restored\n$",
+    assert.matches("^%S+Z $", list())
+    local said = run("restore", place)
+    assert.equal(first, said:match "backup of shop failed.-date: (%S+Z)")
+    assert.matches("shop: restored\nwiki: restored\n.*half: its backup failed.*status 1", said)
+    assert.equal("v\nkey 10\n", run("sql", "shop", "SELECT v FROM t"))
+  end)
+
+  it("is not pruned if it has the only copy of a failing database, however damaged", function()
+    run("sql", "wiki", "CREATE TABLE t (v)")
+    backup_all("--keep", "1")
+    shell(("cd %s; mv *Z 2000-01-01T000000Z"):format(place))
+    damage.flip(place .. "/2000-01-01T000000Z/shop.db", 5000, 0)
+    assert.matches("wiki: restored.*shop.db is incomplete.*status 1",
       run("restore", "--replace", place))
-    os.remove(place .. "/2999-01-01T000000Z")
+    run("sql", "shop", "CREATE TABLE dqlite_restoring (id, step)")
+    assert.matches("status 1", backup_all("--keep", "1"))
+    assert.matches("^2000%S+ %S+Z $", list())
+  end)
+
+  it("takes copies from the partial set of 1.1.0, and removes it once all succeed", function()
+    run("sql", "wiki", "CREATE TABLE t (v)")
+    backup_all("--keep", "1")
+    shell(("cd %s; mv *Z 2000-01-01T000000Z"):format(place))
+    run("sql", "shop", "UPDATE t SET v = 'partial'")
+    run("backup", "--all", place .. "/partial")
+    assert.matches("partial is newer.*wiki: restored\n$", run("restore", "--replace", place))
+    run("sql", "shop", "CREATE TABLE dqlite_restoring (id, step)")
+    backup_all("--keep", "1")
+    assert.same({ "partial" }, values_in(list():match "^(%S+Z) partial $" .. "/shop.db"))
+    run("drop", "shop")
     backup_all("--keep", "1")
     assert.matches("^%S+Z $", list())
   end)
+
+  it("keeps a copy that cannot be restored, and the last one that can", function()
+    local function back_up_in_every_way(pattern)
+      for name, from in pairs { sent = "--timeout=60", read = "--dir=" .. node.dir } do
+        local path = place .. "/" .. name
+        assert.matches(pattern, run("backup", from, "shop", path .. ".db"))
+        assert.matches(pattern, run("backup", from, "--all", path))
+        assert.matches(pattern, run("backup", from, "--all", "--keep", "1", path .. "-dated"))
+      end
+    end
+    back_up_in_every_way "db: 0.0 MB"
+    assert.equal("", run("sql", "shop", "UPDATE t SET v = 'new'; PRAGMA writable_schema = ON;"
+      .. "INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)"
+      .. "VALUES('table','v','v',0,'CREATE VIRTUAL TABLE v USING unknown (a)')"))
+    back_up_in_every_way "cannot be restored.*kept as %./[^.]+%.db%.unrestorable\nstatus 1"
+    local _, count = shell("find " .. place .. " -name '*.db'"):gsub("%S+", function(name)
+      assert.same({ "key 10" }, values_in(name))
+      assert.same({ "new" }, values_in(name .. ".unrestorable"))
+    end)
+    assert.equal(6, count)
+    shell(("cd %s; mv read.db.unrestorable bad.db"):format(place))
+    assert.matches("read: restored\nsent: restored\n.*bad: .*status 1", run("restore", place))
+  end)
+
+  -- FILE_CALLS="rename mkdir rmdir unlink link fsync write" tries more system calls.
+  for kind, option in pairs { undated = "--all", dated = "--all --keep 1" } do
+    it("is the old or the new one after a kill or an error at any point: " .. kind, function()
+      local set = place .. "/set"
+      local line = command("backup", "--dir", node.dir, set) .. " " .. option
+      local function contents()
+        local values = {}
+        for i, entry in ipairs(backup_set.read((backup_set.choose(set)))) do
+          assert.is_nil(backup_set.find_fault(entry, function() end))
+          values[i] = values_in(entry.path:sub(#place + 2))[1]
+        end
+        return table.concat(values, ", ")
+      end
+      run("sql", "half", "CREATE TABLE t AS SELECT 'good' AS v")
+      shell(line)
+      shell(("(cd %s; mv set/*Z set/2000-01-01T000000Z; mv set old)"):format(place))
+      run("sql", "half", "CREATE TABLE dqlite_restoring (id, step)")
+      run("sql", "shop", "UPDATE t SET v = 'new'")
+      run("sql", "wiki", "CREATE TABLE t AS SELECT 'added' AS v")
+      local function inject(call, fault, n)
+        shell(("cd %s; rm -rf set; cp -a old set"):format(place))
+        local trace = shell(("(strace -e trace=/^%s -e inject=/^%s:%s:when=%d %s; :)")
+          :format(call, call, fault, n, line))
+        local found = contents()
+        if found ~= "good, key 10" then assert.equal("good, new, added", found) end
+        if kind == "undated" then
+          shell(line)
+          assert.equal("good, new, added", contents())
+          assert.equal("MANIFEST half.db shop.db wiki.db ", list "set")
+        end
+        return trace:find "INJECTED" or trace:find "killed by SIGKILL"
+      end
+      local count = 0
+      for call in (os.getenv "FILE_CALLS" or "rename"):gmatch "%S+" do
+        for n = 1, math.huge do
+          if not inject(call, "signal=KILL", n) then break end
+          assert(inject(call, "error=EIO", n))
+          count = count + 1
+        end
+      end
+      assert.is_true(count > 0)
+    end)
+  end
 
   it("can be made through another name of the node", function()
     assert.matches("shop", shell(subprocess.lua_command("bin/luadqlite", "--cluster",
