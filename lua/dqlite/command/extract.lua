@@ -170,6 +170,7 @@ end
 local function write_copies(context, log, staging, wanted)
   local writer, copies = new_writer(staging), {}
   local ok, list, markers = pcall(read_databases, context, log, function(database, number, page)
+    if database == write_probe.DATABASE then return end
     if database == (wanted or database) then writer.write(database, number, page) end
   end)
   writer.close()
