@@ -291,6 +291,16 @@ describe("certificates with rights", function()
     assert.equal(0, connect("web", "a b%/ü"):fetchval "SELECT count(*) FROM posts")
   end)
 
+  it("refuse a writer's restore of a virtual table before anything is deleted", function()
+    local copy, conn = place:fresh "copy", connect("web", "a b%/ü")
+    assert(conn:script [[CREATE TABLE photos AS SELECT zeroblob(6e6);
+      CREATE VIRTUAL TABLE search USING fts5 (body); CREATE TABLE last AS SELECT 7]])
+    assert.matches("status 0\n$", run_as("web", "backup", "a b%/ü", copy))
+    assert.matches('"search" requires a certificate with %-%-admin\nstatus 1\n$',
+      run_as("web", "restore", "--replace", "a b%/ü", copy))
+    assert.equal(7, conn:fetchval "SELECT * FROM last")
+  end)
+
   it("make status say which checks it has skipped", function()
     attempts.until_undisturbed(function() -- a node that responds slowly is not healthy
       local output = run_as("reader", "status", "shop", "vault", "--strict")

@@ -132,9 +132,10 @@ int dqn_schema_begin(sqlite3 *db, const char *sql)
          sqlite3_db_config(db, SQLITE_DBCONFIG_WRITABLE_SCHEMA, 1, NULL) == 0;
 }
 
-void dqn_schema_end(sqlite3 *db, int is_writable)
+void dqn_schema_end(sqlite3 *db, int has_written)
 {
-  /* This also makes SQLite read the schema again. */
-  if (is_writable)
+  sqlite3_db_config(db, SQLITE_DBCONFIG_WRITABLE_SCHEMA, 0, NULL);
+  /* Reloads the schema. After a failure, this would erase the message. */
+  if (has_written)
     sqlite3_exec(db, "PRAGMA writable_schema = RESET", NULL, NULL, NULL);
 }

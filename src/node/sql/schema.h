@@ -13,9 +13,10 @@
 int dqn_begins_with(const char *sql, const char *word);
 
 /* Before and after a statement of a client is prepared, or begins to run. The
- * first returns whether it may write to sqlite_schema, for the second. */
+ * first returns whether it may write to sqlite_schema; only then call the
+ * second. */
 int dqn_schema_begin(sqlite3 *db, const char *sql);
-void dqn_schema_end(sqlite3 *db, int is_writable);
+void dqn_schema_end(sqlite3 *db, int has_written);
 
 #pragma GCC visibility pop
 

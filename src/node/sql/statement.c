@@ -59,7 +59,7 @@ static int prepare_v2(sqlite3 *db, const char *sql, int length,
   int rc = client->access == DQN_READ_ACCESS
                ? prepare_for_reader(client, sql, length, stmt, rest)
                : sqlite3_prepare_v2(db, sql, length, stmt, rest);
-  dqn_schema_end(db, is_writable);
+  if (is_writable) dqn_schema_end(db, 0);
   if (rc || !*stmt) return rc;
   dqn_note_text(client, sqlite3_sql(*stmt));
   rc = dqn_check_column_names(client, *stmt);
@@ -83,7 +83,7 @@ static int first_step(struct dqn_client *client, sqlite3_stmt *stmt)
   dqn_limit_growth(client);
   int is_writable = dqn_schema_begin(client->db, sqlite3_sql(stmt));
   int rc = sqlite3_step(stmt);
-  dqn_schema_end(client->db, is_writable);
+  if (is_writable) dqn_schema_end(client->db, rc == SQLITE_DONE);
   return rc;
 }
 
