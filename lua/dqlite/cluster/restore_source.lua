@@ -201,16 +201,26 @@ end
 
 -- ---- integrity ----
 
--- Returns "ok" or the first problem. Rows that violate a CHECK are ignored. So are virtual tables,
--- which SQLite checks since 3.44: ordinary SQL can leave a full-text index inconsistent, and a
--- restore copies it as it is. Virtual tables cannot be read afterwards.
+-- Runs SQLite's integrity check, and returns the first `damage` and the first `type_violation` in a
+-- STRICT table. What ordinary SQL can cause is not damage: a violated CHECK, a value of the wrong
+-- type from ADD COLUMN, or an inconsistent virtual table. Virtual tables cannot be read afterwards.
 local function check_integrity(self)
   self.file:drop_modules()
   self:select "PRAGMA writable_schema = RESET"
   self:select "PRAGMA ignore_check_constraints = ON"
-  local rows, err = self:select "PRAGMA integrity_check(1)"
-  if not rows then return nil, err end
-  return (rows[1][1]:gsub("^%*%*%*.-\n", "")) -- strips the heading
+  local found, rows, err = {}, self:query "PRAGMA integrity_check(2000000000)"
+  repeat
+    if rows then rows, err = self:rows(1) end
+    if not rows then return nil, err end
+    local text = rows[1] and rows[1][1] or "ok"
+    if text:find "^non%-%u+ value in " then
+      found.type_violation = found.type_violation or ("%s, which its STRICT table does not allow:"
+        .. " update or drop that column"):format(errors.visible(text))
+    elseif not (text == "ok" or text:find "^NUMERIC value in " or text:find "^TEXT value in ") then
+      found.damage = errors.visible(text:gsub("^%*%*%*.-\n", ""):match "[^\n]*") -- no heading
+    end
+  until text == "ok" or found.damage
+  return found
 end
 
 -- Matches SQLite's messages for SQLITE_CORRUPT and SQLITE_NOTADB.
@@ -222,6 +232,7 @@ end
 -- @tparam string|int file its name, or a descriptor
 -- @treturn string|nil the first problem found
 -- @treturn dqlite.error|nil the error if the check could not be run
+-- @treturn string|nil why the rows cannot be restored, although the file is intact
 function source.find_damage(file)
   local self, err = source.open(file)
   local found
@@ -229,7 +240,7 @@ function source.find_damage(file)
     found, err = check_integrity(self)
     self:close()
   end
-  if found then return found ~= "ok" and errors.visible(found) or nil end
+  if found then return found.damage, nil, found.type_violation end
   if is_corruption(err) then return (err.message:gsub("^.-: ", "")) end
   return nil, err
 end
@@ -250,9 +261,10 @@ end
 local function check_whole(self)
   local found, err = check_integrity(self)
   if not found then return nil, err end
-  if found == "ok" then return true end
+  if not (found.damage or found.type_violation) then return true end
+  if not found.damage then return refuse("the file has a %s", found.type_violation) end
   return refuse("the file is damaged: %s. Try to repair it with `REINDEX` or `.recover` in sqlite3",
-    errors.visible(found))
+    found.damage)
 end
 
 local function check_values(self)

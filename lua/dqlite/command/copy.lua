@@ -135,15 +135,17 @@ end
 -- during an unfinished restore
 function copy.verify(file, origin, database, path)
   if not copy.can_verify() then return nil end
-  local damage, err = source.find_damage(file)
+  local damage, err, violation = source.find_damage(file)
   if err then return "it cannot be verified: " .. errors.describe(err) end
   if damage then
     return ("the copy from %s is corrupt (%s). Run `luadqlite check %s`"):format(origin, damage,
       errors.visible(database))
   end
   if source.is_unfinished(file) then
-    return "a restore of this database is running, or was interrupted and must be repeated"
+    return "a restore of this database is running, or was interrupted and must be repeated (it has"
+      .. " the table dqlite_restoring, whose name is reserved)"
   end
+  if violation then return keep_unrestorable(file, path, violation) end
   local is_restorable, failed = restore.rehearse(file)
   return not is_restorable and keep_unrestorable(file, path, failed) or nil
 end

@@ -244,6 +244,25 @@ describe("cluster:restore", function()
     if in_loop.is_concurrent then dqlite.sleep(1) end
   end)
 
+  it("fails if a table does not have the rows of the file in the end", function()
+    local database = new_name()
+    local conn = assert(object:connect { database = database })
+    local err = live.fails("value", object:restore(database, large_file(6000), {
+      progress = function() assert(conn:execute "DELETE FROM t WHERE id = 1") end,
+    }))
+    conn:close()
+    assert.matches('"t" has 5999 rows, but 6000 in the file', err.message, 1, true)
+  end)
+
+  it("keeps rows whose type was never converted, and tables of 2000 columns", function()
+    local columns, database = {}, new_name()
+    for i = 1, 1999 do columns[i] = ("c%d DEFAULT %d"):format(i, i) end
+    assert(object:restore(database, new_file(
+      "CREATE TABLE t (" .. table.concat(columns, ",") .. ")",
+      "INSERT INTO t DEFAULT VALUES", "ALTER TABLE t ADD last TEXT DEFAULT false")))
+    assert.same({ { 1, 1999, "0" } }, run(copy_of(database), "SELECT c1, c1999, last FROM t"))
+  end)
+
   it("ends if another one has begun anew", function()
     local path, database = large_file(), new_name()
     local other

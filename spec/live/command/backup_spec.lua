@@ -495,3 +495,42 @@ describe("luadqlite", function()
     end
   end)
 end)
+
+describe("luadqlite restore --replace in several transactions", function()
+  local COMMAND = subprocess.output_of "pwd":gsub("\n", "") .. "/bin/luadqlite"
+  local SAVED = "shop%.saved%-%S+%.sqlite"
+
+  local function replace(dir, ...)
+    return shell(("cd %s && %s"):format(dir, subprocess.lua_command(COMMAND, "--cluster",
+      node.address, "restore", "--replace", "shop", place .. "/a.db", ...)))
+  end
+
+  before_each(function()
+    start()
+    run("sql", "shop", "CREATE TABLE photos AS SELECT zeroblob(6e6) AS v")
+    run("backup", "shop", place .. "/a.db")
+    run("sql", "shop", "UPDATE t SET v = 'newer'")
+  end)
+  after_each(cluster.stop_all)
+
+  it("saves the old contents in a new file each time", function()
+    local first, second = replace(place):match(SAVED), replace(place):match(SAVED)
+    assert.same({ "newer" }, values_in(first))
+    assert.same({ "key 10" }, values_in(second))
+  end)
+
+  it("changes nothing if it cannot save them, unless it is told to", function()
+    assert.match("nothing was changed.*%-%-no%-save\nstatus 1\n$", replace "/proc")
+    assert.match("newer", run("sql", "shop", "SELECT v FROM t"))
+    assert.equal("shop: restored\n", replace("/proc", "--no-save"))
+  end)
+
+  it("saves nothing of an unfinished restore", function()
+    local object = assert(dqlite.cluster(node.address, patient()))
+    assert.has_error(function()
+      object:restore("shop", place .. "/a.db", { replace = true, progress = error })
+    end)
+    assert.equal("shop: restored\n", replace(place))
+    assert.equal("a.db ", list())
+  end)
+end)

@@ -8,7 +8,7 @@ local grammar = {}
 grammar.awkward_name = {
   "pragma_page_count", "pragma_page_size", "pragma_table_list", "pragma_table_xinfo",
   "pragma_table_info", "pragma_user_version", "pragma_application_id", "pragma_index_list",
-  "dbstat", "json_each", "tablesqlite_x", "sqlitex", "dqlite_part_0", "dqlite_restoring", "",
+  "dbstat", "json_each", "tablesqlite_x", "sqlitex", "dqlite_part_0", "",
   'a "b', "it's", "two\nlines", "x; --", "%s ?1", "[é]`", "select", "main", "temp.t", "named",
   "t_content", "T_DATA", "t_stat", "t_docsize", "t_node", "\255",
 }

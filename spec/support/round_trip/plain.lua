@@ -43,6 +43,17 @@ function Plain:list(sql, column)
   return list
 end
 
+--- Returns true if ADD COLUMN has left values in a STRICT table that no INSERT could store.
+function plain.violates_types(path)
+  local self, findings = plain.open(path), ""
+  for _, name in ipairs(self:list "SELECT name FROM sqlite_schema WHERE sql GLOB '*STRICT*'") do
+    local check = ("PRAGMA quick_check(%s)"):format(plain.quote(name))
+    findings = findings .. table.concat(self:list(check))
+  end
+  self:close()
+  return findings:find "non%-%u+ value in" ~= nil
+end
+
 -- ---- describing a database ----
 
 local function format_row(row)
@@ -54,14 +65,14 @@ local function format_row(row)
   return table.concat(row, ", ")
 end
 
-local function format_result(self, sql, is_ordered)
+local function format_result(self, sql)
   local rows, odd = self:run(sql)
   if not rows then return "an error" end
   for i, row in ipairs(rows) do rows[i] = format_row(row) end
   for _, each in ipairs(odd) do
     rows[#rows + 1] = format_row(each[1]) .. " with text at " .. table.concat(each[2], " ")
   end
-  if not is_ordered then table.sort(rows) end
+  table.sort(rows)
   return table.concat(rows, "\n")
 end
 
@@ -73,8 +84,7 @@ local DATABASE_QUERIES = { SCHEMA, "PRAGMA user_version", "PRAGMA application_id
 
 -- The queries for the tables and views whose SQL matches a pattern. @ stands for the name.
 local QUERIES = {
-  ["^CREATE TABLE"] = { is_ordered = true, "SELECT * FROM @ NOT INDEXED",
-    "SELECT rowid, oid, _rowid_ FROM @ NOT INDEXED" },
+  ["^CREATE TABLE"] = { "SELECT * FROM @", "SELECT rowid, oid, _rowid_, * FROM @" },
   ["^CREATE VI"] = { "SELECT * FROM @" },
   ["USING fts"] = { "SELECT rowid FROM @ WHERE @ MATCH 'red'",
     "SELECT rowid, * FROM @ WHERE @ MATCH 'gr* OR running'",
@@ -88,7 +98,7 @@ local function describe_table(self, results, name, definition)
   for pattern, queries in pairs(QUERIES) do
     for _, query in ipairs(definition:find(pattern) and queries or {}) do
       local sql = query:gsub("@", { ["@"] = plain.quote(name) })
-      results[sql] = format_result(self, sql, queries.is_ordered)
+      results[sql] = format_result(self, sql)
     end
   end
 end

@@ -101,6 +101,12 @@ local function round_trip(self, target)
   compare_database(self, "writes after the " .. stage, database, self.later)
 end
 
+local function expect_unrestorable(self)
+  local _, problem = pcall(back_up, self, "backup")
+  check("backup", not problem:find "STRICT table does not allow" and problem)
+  compare_file("backup", self.dir .. "/backup.unrestorable", self.original)
+end
+
 --- Backs up in both ways, and restores into a new database and over an old one.
 -- @tparam table plan
 -- @tparam table node of spec.support.cluster
@@ -111,8 +117,10 @@ return function(plan, node, dir)
   subprocess.output_of("mkdir " .. subprocess.quote(dir))
   scratch.write(dir .. "/plain", "")
   self.original = run_on_sqlite(dir .. "/plain", plan.history)
+  local violates_types = plain.violates_types(dir .. "/plain")
   self.later = run_on_sqlite(dir .. "/plain", plan.later)
   run_on_node(self, "history", self.name .. "source", self.original)
+  if violates_types then return expect_unrestorable(self) end
   round_trip(self, "new")
   run_on_node(self, "old history", self.name .. "old", { statements = plan.old })
   round_trip(self, "old")
