@@ -2,15 +2,26 @@
 -- parameters.
 -- @module dqlite.cluster.bulk_insert
 
-local math, table, unpack, ipairs = math, table, table.unpack or unpack, ipairs
+local math, table, unpack, ipairs, tostring = math, table, table.unpack or unpack, ipairs, tostring
 
 local MAX_PARAMS = 255 -- per statement, in libdqlite before 1.12
 
--- Returns an INSERT statement. `texts` lists the positions of text values that are sent as blobs.
+-- The protocol cannot carry a NUL in a text, so it is escaped. A CAST from a blob would depend on
+-- the encoding of the database.
+local ESCAPES = { ["\0"] = "\1\3", ["\1"] = "\1\2" }
+local UNESCAPE = "replace(replace(?, char(1, 3), char(0)), char(1, 2), char(1))"
+
+local function escape(row, texts)
+  local escaped = { unpack(row) }
+  for _, i in ipairs(texts) do escaped[i] = tostring(row[i]):gsub("%c", ESCAPES) end
+  return escaped
+end
+
+-- Returns an INSERT statement. `texts` lists the positions of escaped texts.
 local function statement(target, width, texts)
   local values = {}
   for i = 1, width do values[i] = "?" end
-  for _, i in ipairs(texts) do values[i] = "CAST(? AS TEXT)" end
+  for _, i in ipairs(texts) do values[i] = UNESCAPE end
   return ("INSERT INTO %s VALUES (%s)"):format(target, table.concat(values, ", "))
 end
 
@@ -39,7 +50,7 @@ local function insert_wide(conn, target, rows, texts)
     parts[#parts + 1] = name
     conditions[#parts] = name .. ".rowid = dqlite_part_0.rowid"
   end
-  local done, err = conn:execute(("INSERT INTO %s SELECT * FROM %s WHERE %s"):format(target,
+  local done, err = conn:execute(("INSERT INTO main.%s SELECT * FROM %s WHERE %s"):format(target,
     table.concat(parts, ", "), table.concat(conditions, " AND ")))
   for _, name in ipairs(parts) do conn:execute("DROP TABLE temp." .. name) end
   return done, err
@@ -49,8 +60,9 @@ end
 -- @tparam table conn must be in a transaction, which fails if any statement fails
 -- @tparam string target the table name, followed by its columns in parentheses
 -- @tparam table rows a non-empty list of rows, each a list of values
--- @tparam table texts the positions of blobs that must be cast to text
+-- @tparam table texts the positions of blobs that are to be stored as text, if there is one row
 return function(conn, target, rows, texts)
+  if texts[1] then rows = { escape(rows[1], texts) } end
   if #rows[1] > MAX_PARAMS then return insert_wide(conn, target, rows, texts) end
   return conn:executemany(statement(target, #rows[1], texts), rows)
 end

@@ -2,6 +2,7 @@
 -- cannot remove them, so a database without tables and views counts as nonexistent.
 -- @module dqlite.cluster.database
 
+local errors = require "dqlite.error"
 local handshake = require "dqlite.protocol.handshake"
 
 local database = {}
@@ -47,6 +48,8 @@ end
 local DROP_VIRTUAL = [[SELECT printf('DROP TABLE main."%w"', name) FROM sqlite_schema
 WHERE type = 'table' AND rootpage = 0]]
 local DELETE_VIRTUAL = "DELETE FROM sqlite_schema WHERE type='table' AND rootpage=0"
+local UNDROPPABLE = ". A virtual table is broken, and removing it requires the admin right and a"
+  .. " leader newer than lua-dqlite 1.1.0"
 local DROP_OTHERS = [[SELECT CASE name WHEN 'sqlite_sequence' THEN 'DELETE FROM sqlite_sequence'
   ELSE printf('DROP %s main."%w"', type, name) END
 FROM sqlite_schema WHERE type IN ('table', 'view')]]
@@ -73,7 +76,10 @@ function database.clear(conn)
     return database.execute_all(conn, conn:fetchcol(DROP_VIRTUAL))
   end)
   -- SQLite cannot drop a virtual table whose module, content table or shadow tables are missing.
-  if not done and not database.edit_schema(conn, DELETE_VIRTUAL) then return nil, err end
+  if not done and not database.edit_schema(conn, DELETE_VIRTUAL) then
+    if err.code ~= 1 or err.kind ~= "sql" then return nil, err end
+    return nil, errors.with(err, { message = err.message .. UNDROPPABLE })
+  end
   return database.execute_all(conn, conn:fetchcol(DROP_OTHERS))
 end
 

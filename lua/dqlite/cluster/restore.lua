@@ -14,7 +14,8 @@ local schemas = require "dqlite.cluster.restore_schema"
 local source = require "dqlite.cluster.restore_source"
 local statement_info = require "dqlite.client.statement_info"
 
-local error, math, ipairs, setmetatable, type = error, math, ipairs, setmetatable, type
+local error, math, ipairs, pairs, setmetatable, type =
+  error, math, ipairs, pairs, setmetatable, type
 local refuse = errors.refuse
 
 -- The size limits of a step (one transaction of the restore). If a step blocks other writers for
@@ -84,7 +85,7 @@ local function create_tables(conn, schema, id)
 end
 
 local function insert_rows(conn, entry, rows, odd)
-  local target = ("main.%s (%s)"):format(entry.name, entry.columns)
+  local target = ("%s (%s)"):format(entry.name, entry.columns)
   if rows[1] then
     local done, err = insert(conn, target, rows, {})
     if not done then return nil, err end
@@ -195,7 +196,7 @@ function Restore:step(actions, is_last)
     if is_ours and mark.step == number then return true end
     if not is_ours and number > 1 then
       if is_last and has_run and not mark then return true end
-      return refuse "another restore of this database has started in the meantime"
+      return refuse "another restore has started in the meantime, or the database was dropped"
     end
     for _, action in ipairs(actions) do
       local _, refused = action(conn, mark)
@@ -208,8 +209,7 @@ end
 
 function Restore:adapt(seconds)
   local factor = seconds > STEP_SECONDS and 0.5 or seconds < STEP_SECONDS / 2 and 2 or 1
-  self.step_bytes =
-    math.min(math.max(self.step_bytes * factor, MIN_STEP_BYTES), restore.max_step_bytes)
+  self.step_bytes = math.min(math.max(self.step_bytes * factor, MIN_STEP_BYTES), self.max_bytes)
 end
 
 function Restore:report_progress(bytes)
@@ -225,6 +225,7 @@ function Restore:commit(is_last)
   self.actions, self.bytes = {}, 0
   local done, err = self:step(actions, is_last)
   if not done then return nil, err end
+  self.has_committed = true
   self:adapt(core.now() - begun)
   self:report_progress(bytes)
   return true
@@ -253,10 +254,39 @@ function Restore:clear(conn, mark)
   return contents.clear(conn)
 end
 
+local ROLLED_BACK = {}
+
+-- Runs action(conn, mark) in a transaction that is rolled back.
+function Restore:try(action)
+  local _, err = self:transact(function(conn, mark)
+    local done, failed = action(conn, mark)
+    return nil, done and ROLLED_BACK or failed
+  end)
+  if err == ROLLED_BACK then return true end
+  return nil, err
+end
+
+local function is_too_large(err)
+  return errors.is_error(err) and err.name == "SQLITE_TOOBIG"
+end
+
+local FILL = [[CREATE TABLE dqlite_restoring AS WITH RECURSIVE n (bytes) AS
+  (SELECT 1e5 UNION ALL SELECT bytes + 1e5 FROM n WHERE bytes < %.0f) SELECT zeroblob(1e5) FROM n]]
+
+-- An index cannot be built in several transactions, so this tries one of the largest index's size.
+function Restore:check_transaction_size()
+  local bytes = 0
+  for _, size in pairs(self.indexes) do bytes = math.max(bytes, size) end
+  if bytes < MIN_STEP_BYTES then return true end
+  local _, err = self:try(function(conn) return conn:execute(FILL:format(bytes)) end)
+  if not is_too_large(err) then return true end
+  return refuse("an index of %.1f MB does not fit in one transaction: raise the nodes'"
+    .. " transaction_size (--transaction-size)", bytes / 1e6)
+end
+
 -- Runs the whole restore with one row of each table, and rolls it back. Whatever the nodes refuse,
 -- or the caller has no right to do, thus fails before the old contents are lost.
 function Restore:rehearse()
-  local passed = {}
   local function copy_one_row(conn, entry)
     local done, err = empty(conn, entry)
     if done then done, err = query_rows(self.file, entry) end
@@ -265,13 +295,11 @@ function Restore:rehearse()
     if not rows then return nil, odd end
     return insert_rows(conn, entry, rows, odd)
   end
-  local _, err = self:transact(function(conn, mark)
-    local done, failed = self:clear(conn, mark)
-    if done then done, failed = rehearse(conn, self.schema, copy_one_row) end
-    return nil, done and passed or failed
+  return self:try(function(conn, mark)
+    local cleared, err = self:clear(conn, mark)
+    if not cleared then return nil, err end
+    return rehearse(conn, self.schema, copy_one_row)
   end)
-  if err == passed then return true end
-  return nil, err
 end
 
 -- Copies the rows of a table.
@@ -279,7 +307,7 @@ function Restore:copy(entry)
   local done, err = query_rows(self.file, entry)
   if done then done, err = self:add(0, function(conn) return empty(conn, entry) end) end
   while done do
-    local wanted = math.min(self.step_bytes - self.bytes, restore.max_step_bytes)
+    local wanted = math.min(self.step_bytes - self.bytes, self.max_bytes)
     local rows, odd, size = self.file:rows(wanted)
     if not rows then return nil, odd end
     done, err = self:add(size, function(conn) return insert_rows(conn, entry, rows, odd) end)
@@ -311,26 +339,46 @@ function Restore:compare_count(entry)
   end)
 end
 
-function Restore:write()
+-- Restores from the beginning: in one transaction if `is_atomic`, otherwise in at least two.
+function Restore:write(is_atomic)
   local schema = self.schema
+  self.id, self.steps, self.copied = ("%.0f"):format(core.random() * 2 ^ 53), 0, 0
+  self.actions, self.bytes, self.step_bytes = {}, 0, is_atomic and math.huge or self.max_bytes
   self:add(0, function(conn, mark) return self:clear(conn, mark) end)
   self:add(0, function(conn) return create_tables(conn, schema, self.id) end)
   local done, err = for_each(self, schema.tables, self.copy)
   if done then done, err = for_each(self, schema.indexes, self.create_index) end
-  if done and not self.is_atomic and self.actions[1] then done, err = self:commit() end
+  if done and not is_atomic and self.actions[1] then done, err = self:commit() end
   if done then done, err = for_each(self, schema.tables, self.compare_count) end
   if not done then return nil, err end
   self:add(0, function(conn) return finish(conn, schema) end)
   return self:commit(true)
 end
 
-function Restore:run()
-  if self.is_atomic then return self:write() end
+-- Does all that must succeed before several transactions replace the old contents.
+function Restore:protect_old_data()
   local done, err = self:rehearse()
-  if done and self.has_old_data and self.save then done, err = self.save() end
-  if done then return self:write() end
-  if err then return nil, err end
+  if not (done and self.has_old_data) then return done, err end
+  done, err = self:check_transaction_size()
+  if done and self.save then done, err = self.save() end
+  if done or err then return done, err end
   return refuse "the function `save` must return true once it has saved the database"
+end
+
+-- Starts over with smaller steps if one exceeds the nodes' transaction_size.
+function Restore:run()
+  local done, err
+  if self.replace and self.size <= self.max_bytes then
+    done, err = self:write(true)
+    if not is_too_large(err) then return done, err end
+  end
+  done, err = self:protect_old_data()
+  if not done then return nil, err end
+  repeat
+    done, err = self:write(false)
+    self.max_bytes = self.max_bytes / 4
+  until not is_too_large(err) or self.max_bytes < MIN_STEP_BYTES / 16
+  return done, err
 end
 
 -- ---- the whole restore ----
@@ -347,7 +395,6 @@ end
 local function prepare(cluster, file, settings)
   local size = file.header.page_count * file.header.page_size
   if size == 0 then return refuse "the file is empty" end
-  local is_atomic = settings.replace and size <= restore.max_step_bytes
   local indexes, sound, longest
   local schema, err = schemas.read(file)
   if schema then sound, err = file:check(is_guarded(cluster)) end
@@ -361,17 +408,17 @@ local function prepare(cluster, file, settings)
     indexes = indexes, -- index name -> bytes
     size = size, -- the size of the file in bytes
     replace = settings.replace, -- the database may already have tables
-    is_atomic = is_atomic, -- a small file replaces the old contents in one transaction
     has_old_data = false,
     save = settings.save,
     progress = settings.progress,
     longest = longest, -- seconds for which the largest index will block other writers
-    id = ("%.0f"):format(core.random() * 2 ^ 53), -- identifies this restore
+    id = nil, -- identifies this restore
     steps = 0, -- the number of transactions begun
     actions = {}, -- functions queued for the next transaction
     bytes = 0, -- how much the pending actions write
-    -- Pending actions are committed once they write this many bytes.
-    step_bytes = is_atomic and math.huge or restore.max_step_bytes,
+    step_bytes = nil, -- pending actions are committed once they write this many bytes
+    max_bytes = restore.max_step_bytes, -- the upper limit of step_bytes
+    has_committed = false,
     copied = 0, -- bytes
   }, Restore)
 end
@@ -405,7 +452,7 @@ local function run(cluster, database, file, settings)
   self.pool:close()
   if not ok then error(done, 0) end
   if done then return true end
-  return nil, advise(failed, self.steps > 1)
+  return nil, advise(failed, self.has_committed)
 end
 
 --- See Cluster:restore.

@@ -99,8 +99,8 @@ function Source:query(text)
   return refuse("the SQLite file cannot be read: %s", reason)
 end
 
---- Returns about `max` bytes of the query's next rows: the ordinary rows, those that need a CAST to
--- be inserted, and their total size. See `rows` in src/node/lua/sqlite_file.c.
+--- Returns about `max` bytes of the query's next rows: the ordinary rows, those with a NUL in a
+-- text, and their total size. See `rows` in src/node/lua/sqlite_file.c.
 function Source:rows(max)
   local rows, odd, size = self.file:rows(max, core)
   if rows then return rows, odd, size end
@@ -201,31 +201,50 @@ end
 
 -- ---- integrity ----
 
--- Runs SQLite's integrity check, and returns the first `damage` and the first `type_violation` in a
--- STRICT table. What ordinary SQL can cause is not damage: a violated CHECK, a value of the wrong
--- type from ADD COLUMN, or an inconsistent virtual table. Virtual tables cannot be read afterwards.
+-- Matches SQLite's messages for SQLITE_CORRUPT and SQLITE_NOTADB.
+local function is_corruption(err)
+  return err.message:find "image is malformed" or err.message:find "malformed database schema"
+    or err.message:find "not a database"
+end
+
+-- The schema "temp" keeps a user's table from hiding the function.
+local VIRTUAL_COLUMNS = [[
+SELECT s.name || '.' || c.name, printf('SELECT count("%w") FROM "%w"', c.name, s.name)
+FROM sqlite_schema AS s CROSS JOIN temp.pragma_table_xinfo(s.name) AS c
+WHERE s.type = 'table' AND s.rootpage > 0 AND c.hidden = 2]]
+
+-- INSERT evaluates virtual columns, but ADD COLUMN does not, so one can fail for an existing row.
+local function find_failing_column(self)
+  for _, each in ipairs(self:select(VIRTUAL_COLUMNS) or {}) do
+    local _, err = self:select(each[2])
+    if err and not is_corruption(err) then
+      return ("the generated column %s fails for some rows with \"%s\": correct them, or drop the"
+        .. " column"):format(errors.visible(each[1]), err.message:match ": (.*)")
+    end
+  end
+end
+
+-- Runs SQLite's integrity check. Returns the first `damage`, and the first `violation`, which is a
+-- row that no INSERT could store. What ordinary SQL can cause is not damage: a violated CHECK, a
+-- value from ADD COLUMN, or an inconsistent virtual table. Virtual tables are unusable afterwards.
 local function check_integrity(self)
+  local found = { violation = find_failing_column(self) }
   self.file:drop_modules()
   self:select "PRAGMA writable_schema = RESET"
   self:select "PRAGMA ignore_check_constraints = ON"
-  local found, rows, err = {}, self:query "PRAGMA integrity_check(2000000000)"
+  local rows, err = self:query "PRAGMA integrity_check(2000000000)"
   repeat
     if rows then rows, err = self:rows(1) end
-    if not rows then return nil, err end
+    if not rows then return found.violation and not is_corruption(err) and found or nil, err end
     local text = rows[1] and rows[1][1] or "ok"
     if text:find "^non%-%u+ value in " then
-      found.type_violation = found.type_violation or ("%s, which its STRICT table does not allow:"
+      found.violation = found.violation or ("%s, which its STRICT table does not allow:"
         .. " update or drop that column"):format(errors.visible(text))
     elseif not (text == "ok" or text:find "^NUMERIC value in " or text:find "^TEXT value in ") then
       found.damage = errors.visible(text:gsub("^%*%*%*.-\n", ""):match "[^\n]*") -- no heading
     end
   until text == "ok" or found.damage
   return found
-end
-
--- Matches SQLite's messages for SQLITE_CORRUPT and SQLITE_NOTADB.
-local function is_corruption(err)
-  return err.message:find "malformed" or err.message:find "not a database"
 end
 
 --- Runs SQLite's integrity check on a file. Rows that violate a CHECK are not damage.
@@ -240,7 +259,7 @@ function source.find_damage(file)
     found, err = check_integrity(self)
     self:close()
   end
-  if found then return found.damage, nil, found.type_violation end
+  if found then return found.damage, nil, found.violation end
   if is_corruption(err) then return (err.message:gsub("^.-: ", "")) end
   return nil, err
 end
@@ -261,8 +280,8 @@ end
 local function check_whole(self)
   local found, err = check_integrity(self)
   if not found then return nil, err end
-  if not (found.damage or found.type_violation) then return true end
-  if not found.damage then return refuse("the file has a %s", found.type_violation) end
+  if not (found.damage or found.violation) then return true end
+  if not found.damage then return refuse("the file cannot be restored: %s", found.violation) end
   return refuse("the file is damaged: %s. Try to repair it with `REINDEX` or `.recover` in sqlite3",
     found.damage)
 end

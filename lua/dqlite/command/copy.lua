@@ -178,6 +178,9 @@ function copy.from_cluster(context, database, path, must_be_current)
   local cluster = context:cluster()
   context:progress "querying the nodes"
   local health, err = cluster:health()
+  if must_be_current and health and not health.leader and cluster:leader() then -- an election
+    health, err = cluster:health()
+  end
   if not health then return nil, err end
   local size = 0
   if health.leader then size, err = copy.check_size(cluster, database) end

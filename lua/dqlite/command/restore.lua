@@ -52,8 +52,8 @@ local function save(context, database)
   local size, err = copy.from_cluster(context, database, path, true)
   context:progress()
   if not size then
-    return errors.refuse("nothing was changed, because the old contents cannot be saved in the"
-      .. " current directory: %s. If you have a copy or no longer need them, add --no-save",
+    return errors.refuse("nothing was changed, because the old contents could not be saved: %s. Fix"
+      .. " that and try again. Only if you no longer need the old contents, add --no-save",
       errors.describe(err))
   end
   output.write(errors.visible(database), ": the old contents are saved in ", path, "\n")

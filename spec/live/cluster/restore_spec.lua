@@ -8,6 +8,7 @@ local dqlite = require "dqlite"
 local in_loop = require "spec.support.in_loop"
 local live = require "spec.support.live"
 local node_core = require "dqlite.node_core"
+local nodes = require "spec.support.nodes"
 local patient = require "spec.support.patient"
 local proxy = require "spec.support.proxy"
 local raises = require "spec.support.raises"
@@ -122,6 +123,10 @@ describe("cluster:restore", function()
     scratch.write(damaged, scratch.read(damaged):sub(1, 20000))
     for message, path in pairs {
       ["disk image is malformed"] = damaged,
+      ["the generated column t.g fails"] = new_file("CREATE TABLE t (a, b)", filler,
+        "ALTER TABLE t ADD g AS (json(iif(a = 10, '', a)))"),
+      ["the generated column t.h fails"] = new_file("CREATE TABLE t AS SELECT '' AS a",
+        "ALTER TABLE t ADD h TEXT AS (json(a))"),
       -- found only when the view is made
       ["fts3_tokenizer() cannot be used"] = new_file("CREATE TABLE t (a, b)", filler,
         "CREATE VIEW v AS SELECT fts3_tokenizer('simple') FROM t"),
@@ -261,6 +266,33 @@ describe("cluster:restore", function()
       "CREATE TABLE t (" .. table.concat(columns, ",") .. ")",
       "INSERT INTO t DEFAULT VALUES", "ALTER TABLE t ADD last TEXT DEFAULT false")))
     assert.same({ { 1, 1999, "0" } }, run(copy_of(database), "SELECT c1, c1999, last FROM t"))
+  end)
+
+  it("adapts to transaction_size, or refuses before it deletes anything", function()
+    nodes.open()
+    finally(function()
+      nodes.stop_all()
+      nodes.close()
+    end)
+    local one = assert(nodes.start { transaction_size = 3000000 })
+    local limited, path = assert(dqlite.cluster(one.address, patient())), large_file(4000)
+    assert.is_true(limited:restore("shop", path, { replace = true }))
+    run(path, "DELETE FROM t WHERE id = 1", "CREATE INDEX i ON t (text)")
+    local err = live.fails("value", limited:restore("shop", path, { replace = true }))
+    assert.matches("raise the nodes' transaction_size", err.message, 1, true)
+    local conn = assert(limited:connect { database = "shop" })
+    assert.equal(4000, conn:fetchval "SELECT count(*) FROM t")
+    conn:close()
+  end)
+
+  it("keeps a text with a NUL in a database that uses UTF-16", function()
+    local database, text = new_name(), "char(97, 0, 1, 3, 98)"
+    local conn = assert(object:connect { database = database })
+    assert(conn:script "PRAGMA encoding = 'UTF-16le'; CREATE TABLE old (a)")
+    local path = new_file(("CREATE TABLE t AS SELECT %s AS a"):format(text))
+    assert(object:restore(database, path, { replace = true }))
+    assert.equal(1, conn:fetchval(("SELECT a = %s FROM t"):format(text)))
+    conn:close()
   end)
 
   it("ends if another one has begun anew", function()
