@@ -5,6 +5,8 @@
 local errors = require "dqlite.error"
 local handshake = require "dqlite.protocol.handshake"
 
+local ipairs = ipairs
+
 local database = {}
 
 --- An SQL expression that is true if the database is not empty.
