@@ -297,22 +297,62 @@ static void read_vacuum(struct scan *scan)
   }
 }
 
-static void read_pragma(struct scan *scan)
+static void read_qualified_name(struct scan *scan)
+{
+  struct dqc_sql *sql = scan->sql;
+  sql->name = scan->token;
+  advance(scan);
+  if (scan->token.kind != DQC_TOKEN_DOT) return;
+  advance(scan);
+  sql->schema = sql->name;
+  sql->name = scan->token;
+  advance(scan);
+}
+
+static int is_sign(const struct scan *scan, uint8_t sign)
+{
+  return scan->token.kind == DQC_TOKEN_OTHER && *scan->token.bytes.ptr == sign;
+}
+
+static void read_pragma_value(struct scan *scan)
 {
   advance(scan);
-  struct dqc_token name = scan->token;
-  if (name.kind != DQC_TOKEN_END) advance(scan);
-  if (scan->token.kind == DQC_TOKEN_DOT) {
-    advance(scan);
-    name = scan->token;
-    advance(scan);
-  }
+  if (scan->token.kind == DQC_TOKEN_EQ) advance(scan); /* == */
+  if (is_sign(scan, '-')) scan->sql->negative = 1;
+  if (is_sign(scan, '-') || is_sign(scan, '+')) advance(scan);
+  scan->sql->value = scan->token;
+}
+
+static void read_pragma(struct scan *scan)
+{
+  struct dqc_sql *sql = scan->sql;
+  advance(scan);
+  read_qualified_name(scan);
   uint8_t kind = scan->token.kind;
-  scan->sql->setter = kind == DQC_TOKEN_EQ || kind == DQC_TOKEN_OPEN;
-  scan->sql->refusal =
-      dqc_token_is_name(name)
-          ? dqc_pragma_refusal(name, strlen("pragma_"), scan->sql->setter)
+  sql->setter = kind == DQC_TOKEN_EQ || kind == DQC_TOKEN_OPEN;
+  sql->refusal =
+      dqc_token_is_name(sql->name)
+          ? dqc_pragma_refusal(sql->name, strlen("pragma_"), sql->setter)
           : "PRAGMA without a readable name";
+  if (sql->setter) read_pragma_value(scan);
+}
+
+static void read_begin(struct scan *scan)
+{
+  advance(scan);
+  if (is(scan, "DEFERRED") || is(scan, "IMMEDIATE") || is(scan, "EXCLUSIVE")) {
+    scan->sql->mode = scan->token;
+  }
+}
+
+static void read_drop(struct scan *scan)
+{
+  advance(scan);
+  scan->sql->drops = scan->token;
+  advance(scan);
+  if (is(scan, "IF")) advance(scan);
+  if (is(scan, "EXISTS")) advance(scan);
+  read_qualified_name(scan);
 }
 
 static void read_head(struct scan *scan)
@@ -321,10 +361,12 @@ static void read_head(struct scan *scan)
   read_explain(scan);
   read_with(scan);
   read_verb(scan);
-  if (sql->kind == DQC_SQL_PRAGMA) read_pragma(scan);
   if (sql->kind == DQC_SQL_ROLLBACK) read_rollback(scan);
   if (is(scan, "CREATE")) read_create(scan);
   if (is(scan, "VACUUM")) read_vacuum(scan);
+  if (strcmp(sql->verb, "DROP") == 0) read_drop(scan);
+  if (sql->kind == DQC_SQL_BEGIN) read_begin(scan);
+  if (sql->kind == DQC_SQL_PRAGMA) read_pragma(scan);
   if (sql->kind == DQC_SQL_ATTACH) sql->refusal = DQC_REFUSE_ATTACH;
 }
 

@@ -6,6 +6,7 @@
 #define DQC_SQL_H
 
 #include "core/buf.h"
+#include "core/token.h"
 
 #pragma GCC visibility push(hidden)
 
@@ -53,6 +54,14 @@ struct dqc_sql {
   uint8_t fails;
   uint8_t setter; /* PRAGMA with a value: = or ( follows its name */
   uint8_t temporary; /* CREATE TEMP, or a name in the schema temp */
+
+  /* These tokens point into the text. An absent one has the kind
+   * DQC_TOKEN_END. */
+  struct dqc_token schema, name; /* of a PRAGMA, or of a dropped object */
+  struct dqc_token value; /* of a PRAGMA, without its sign */
+  struct dqc_token mode; /* of BEGIN: DEFERRED, IMMEDIATE or EXCLUSIVE */
+  struct dqc_token drops; /* TABLE, INDEX, TRIGGER or VIEW */
+  uint8_t negative; /* a minus sign precedes `value` */
 
   /* Why this statement must not be sent to a server, or NULL. The strings are
    * constants, so they can be compared by pointer. It is set even if the

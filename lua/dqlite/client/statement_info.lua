@@ -35,13 +35,8 @@ local ECHOING_PRAGMAS = set_of [[secure_delete mmap_size max_page_count analysis
 -- PRAGMAs that set something in the database, not in the connection.
 local DATABASE_PRAGMAS = set_of "user_version application_id schema_version"
 
-local function pragma_name(scanned)
-  local name = scanned.text:lower():match "^pragma%s+([%w_.]+)"
-  return name and name:match "[%w_]*$" or ""
-end
-
 local function pragma_yields_rows(scanned)
-  local name = pragma_name(scanned)
+  local name = scanned.pragma
   if name == "shrink_memory" then return false end
   return not scanned.setter or REPORTING_PRAGMAS[name] or ECHOING_PRAGMAS[name]
 end
@@ -51,26 +46,22 @@ end
 local function alters(scanned)
   if scanned.kind == "define" then return scanned.temporary and not scanned.explain end
   if scanned.kind ~= "pragma" or not scanned.setter then return false end
-  local name = pragma_name(scanned)
+  local name = scanned.pragma
   return not (REPORTING_PRAGMAS[name] or DATABASE_PRAGMAS[name])
 end
 
 local TRUE_WORDS = set_of "on yes true"
 
--- True for a PRAGMA that turns foreign keys off. SQLite reads any unrecognized word as "off".
-local function disables_foreign_keys(scanned)
-  if scanned.explain or not scanned.setter then return false end
-  if pragma_name(scanned) ~= "foreign_keys" then return false end
-  local value = scanned.text:lower():match "[=(]%W*(%w*)"
-  return not TRUE_WORDS[value] and (tonumber(value) or 0) == 0
+-- Interprets the value of a PRAGMA as SQLite does: only the lowest byte of a 32-bit integer counts,
+-- and negative numbers and unrecognized words mean "off".
+local function is_on(value)
+  local number = tonumber(value:match "^0x%x+" or value:match "^%d+" or 0)
+  return TRUE_WORDS[value] or number < 2 ^ 31 and number % 256 ~= 0
 end
 
-local NON_TABLES = set_of "index trigger view"
-
--- True for DROP TABLE, which can cascade to other tables if foreign keys are on.
-local function drops_table(scanned)
-  if scanned.verb ~= "DROP" or scanned.explain then return false end
-  return not NON_TABLES[scanned.text:lower():match "^drop%s+(%a*)"]
+local function disables_foreign_keys(scanned)
+  return scanned.pragma == "foreign_keys" and scanned.value ~= nil and not scanned.explain
+    and not is_on(scanned.value)
 end
 
 -- Returns true or false, or nil if the text does not tell (unknown statements and most PRAGMAs with
@@ -132,11 +123,6 @@ end
 local BEGINS = { begin = true, savepoint = true, rollback_to = true }
 local ENDS = { commit = true, rollback = true }
 
-local function begins_writing(text)
-  text = text:upper()
-  return (text:find "IMMEDIATE" or text:find "EXCLUSIVE") ~= nil
-end
-
 -- True if the statement can be sent directly, without the checks in dqlite.client.preflight.
 local function is_plain(info)
   return not (info.returning or info.fails or info.makes_fail or info.temporary
@@ -179,7 +165,8 @@ local function examine(text, scanned)
     writes = may_write(scanned), -- may write, so a lost response leaves the outcome unknown
     control = CONTROL[effect] or false,
     begins = BEGINS[effect] or false,
-    locks = effect == "begin" and begins_writing(text),
+    locks = effect == "begin" and (scanned.mode == "immediate" or scanned.mode == "exclusive"),
+    mode = scanned.mode, -- of BEGIN: "deferred", "immediate", "exclusive", or nil if it names none
     ends = ENDS[effect] or false,
     releases = effect == "release",
     -- Inside a transaction, only these statements can make writes permanent.
@@ -195,8 +182,8 @@ local function examine(text, scanned)
     wide = (scanned.star or scanned.wide) and yields ~= false,
     -- Uses temporary files, so dqlite.client.preflight sets temp_store to MEMORY first.
     temporary = effect == "define" and (scanned.temporary or scanned.verb == "VACUUM"),
-    disables_foreign_keys = scanned.kind == "pragma" and disables_foreign_keys(scanned),
-    drops_table = drops_table(scanned),
+    disables_foreign_keys = disables_foreign_keys(scanned),
+    drops_table = effect == "define" and scanned.drops == "table", -- may cascade to other tables
     is_read = false, -- yields rows and writes nothing, so the option `consistency` applies
     can_multiplex = false, -- a read that may share a connection (dqlite.pool.multiplex)
     can_batch = false, -- a write that may join a batch (dqlite.pool.batch)

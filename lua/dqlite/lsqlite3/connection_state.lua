@@ -116,7 +116,7 @@ function State:run(text, ...)
   local info = sql.examine(text)
   local result, err
   self.runs = self.runs + 1
-  if info.kind == "begin" and not text:lower():find "deferred" then text = "BEGIN IMMEDIATE" end
+  if info.kind == "begin" and info.control and not info.mode then text = "BEGIN IMMEDIATE" end
   if self.conn or info.control or info.alters then
     result, err = call_pinned(self, info, "query", text, ...)
   else

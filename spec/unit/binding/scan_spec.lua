@@ -52,6 +52,39 @@ describe("scan", function()
     end
   end)
 
+  it("returns the operands of PRAGMA, BEGIN and DROP", function()
+    for text, expected in pairs {
+      ['PRAGMA "Main" . /* a */ [Foreign_Keys] = `ON`'] =
+        { schema = "main", pragma = "foreign_keys", value = "on" },
+      ["PRAGMA cache_size(- 20)"] = { pragma = "cache_size", value = "-20" },
+      ["PRAGMA cache_size == +20"] = { pragma = "cache_size", value = "20" },
+      ["PRAGMA user_version; -- = 1"] = { pragma = "user_version" },
+      ["BEGIN /* deferred */ Immediate"] = { mode = "immediate" },
+      ["BEGIN TRANSACTION exclusive"] = {},
+      ['DROP/**/TABLE IF EXISTS main."A""b"'] = { drops = "table", schema = "main", name = 'A"b' },
+      ["drop view[table]"] = { drops = "view", name = "table" },
+      ["DROP;"] = {},
+    } do
+      local found = core.scan(text)
+      assert.same(expected, { schema = found.schema, pragma = found.pragma, value = found.value,
+        mode = found.mode, drops = found.drops, name = found.name }, text)
+    end
+  end)
+
+  it("iterates over tokens, and optionally comments", function()
+    local function tokens(...)
+      local list = {}
+      for kind, value, first, last in core.tokens(...) do
+        list[#list + 1] = table.concat({ kind, value, first, last }, " ")
+      end
+      return list
+    end
+    assert.same({ "word in 1 2", "( ( 8 8", "param :A 9 10", ", , 11 11", "string B'b 12 17",
+      "name c 18 20", ") ) 21 21", "other 'D 22 23" }, tokens "IN /**/(:A,'B''b'[C])'D")
+    assert.same({ "comment -- A 2 5", "other 1 7 7" }, tokens(" -- A\n1 ", true))
+    assert.same({}, tokens "")
+  end)
+
   it("says why a statement must not be sent", function()
     assert.is_nil(core.scan("SELECT 1").refusal)
     assert.equal("string", type(core.scan("ATTACH 'x' AS y").refusal))

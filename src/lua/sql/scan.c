@@ -64,6 +64,58 @@ static void set_size(lua_State *L, const char *name, size_t value)
   lua_setfield(L, -2, name);
 }
 
+enum letter_case { KEEP_CASE, LOWER_CASE };
+
+/* Pushes the text of a token without its quotes. As in SQLite, only ASCII
+ * letters have a case. */
+static void push_token(lua_State *L, struct dqc_token token,
+                       enum letter_case letters)
+{
+  luaL_Buffer buffer;
+  struct dqc_bytes bytes = token.bytes;
+  size_t quoted = token.kind == DQC_TOKEN_QUOTED;
+  luaL_buffinit(L, &buffer);
+  for (size_t i = quoted; i < bytes.len - quoted; i++) {
+    uint8_t c = bytes.ptr[i];
+    if (quoted && c == bytes.ptr[bytes.len - 1]) i++; /* a doubled quote */
+    if (letters == LOWER_CASE && c >= 'A' && c <= 'Z') c |= 0x20;
+    luaL_addchar(&buffer, (char)c);
+  }
+  luaL_pushresult(&buffer);
+}
+
+static void set_token(lua_State *L, const char *name, struct dqc_token token,
+                      enum letter_case letters)
+{
+  if (token.kind == DQC_TOKEN_END) return;
+  push_token(L, token, letters);
+  lua_setfield(L, -2, name);
+}
+
+static void set_pragma(lua_State *L, const struct dqc_sql *sql)
+{
+  set_token(L, "pragma", sql->name, LOWER_CASE);
+  if (sql->value.kind == DQC_TOKEN_END) return;
+  lua_pushstring(L, sql->negative ? "-" : "");
+  push_token(L, sql->value, LOWER_CASE);
+  lua_concat(L, 2);
+  lua_setfield(L, -2, "value");
+}
+
+/* Sets `mode` for BEGIN; `schema`, `pragma` and `value` for a PRAGMA; and
+ * `drops`, `schema` and `name` for DROP. All but `name` are in lower case. */
+static void set_operands(lua_State *L, const struct dqc_sql *sql)
+{
+  set_token(L, "mode", sql->mode, LOWER_CASE);
+  set_token(L, "drops", sql->drops, LOWER_CASE);
+  set_token(L, "schema", sql->schema, LOWER_CASE);
+  if (sql->kind == DQC_SQL_PRAGMA) {
+    set_pragma(L, sql);
+  } else {
+    set_token(L, "name", sql->name, KEEP_CASE);
+  }
+}
+
 /* Sets the fields `text` (the scanned statement) and `next` (the position
  * where the following one starts). If the statement is the whole string at
  * index 1, that string is reused instead of copied. */
@@ -99,6 +151,7 @@ static void push_scanned(lua_State *L, const struct dqc_sql *sql,
   set_flag(L, "more", sql->more);
   set_flag(L, "misnumbered", sql->misnumbered);
   set_size(L, "params", sql->params);
+  set_operands(L, sql);
   dql_push_numbering(L, sql, text);
   lua_setfield(L, -2, "numbering");
   set_text(L, sql, text, skipped);
@@ -123,6 +176,69 @@ static int scan(lua_State *L)
   return 1;
 }
 
+static int is_string(struct dqc_token token)
+{
+  return token.kind == DQC_TOKEN_QUOTED && *token.bytes.ptr == '\'';
+}
+
+static const char *token_kind_name(struct dqc_token token)
+{
+  switch (token.kind) {
+  case DQC_TOKEN_SPACE: return "comment";
+  case DQC_TOKEN_SEMI: return ";";
+  case DQC_TOKEN_WORD: return "word";
+  case DQC_TOKEN_QUOTED: return is_string(token) ? "string" : "name";
+  case DQC_TOKEN_PARAM: return "param";
+  case DQC_TOKEN_OPEN: return "(";
+  case DQC_TOKEN_CLOSE: return ")";
+  case DQC_TOKEN_COMMA: return ",";
+  case DQC_TOKEN_DOT: return ".";
+  default: return "other";
+  }
+}
+
+static int is_skipped(struct dqc_token token, int with_comments)
+{
+  if (token.kind != DQC_TOKEN_SPACE) return 0;
+  uint8_t first = *token.bytes.ptr;
+  return !with_comments || (first != '-' && first != '/');
+}
+
+/* The upvalues are the arguments of `tokens` and the current offset. */
+static int next_token(lua_State *L)
+{
+  struct dqc_token token;
+  struct dqc_bytes text = dql_check_bytes(L, lua_upvalueindex(1));
+  size_t at = (size_t)lua_tointeger(L, lua_upvalueindex(3));
+  do {
+    token = dqc_token_first((struct dqc_bytes){text.ptr + at, text.len - at});
+    at += token.bytes.len;
+  } while (is_skipped(token, lua_toboolean(L, lua_upvalueindex(2))));
+  if (token.kind == DQC_TOKEN_END) return 0;
+  lua_pushinteger(L, (lua_Integer)at);
+  lua_replace(L, lua_upvalueindex(3));
+  int is_name = dqc_token_is_name(token) && !is_string(token);
+  lua_pushstring(L, token_kind_name(token));
+  push_token(L, token, is_name ? LOWER_CASE : KEEP_CASE);
+  lua_pushinteger(L, (lua_Integer)(at - token.bytes.len + 1));
+  lua_pushinteger(L, (lua_Integer)at);
+  return 4;
+}
+
+/* tokens(text, with_comments) -> an iterator that returns each token's kind,
+ * its value, and the positions of its first and last byte. The kinds are
+ * "word", "name" (quoted), "string", "param", "comment", "(", ")", ",", ".",
+ * ";" and "other". Values have no quotes; words and names are in lower
+ * case. */
+static int tokens(lua_State *L)
+{
+  dql_check_bytes(L, 1);
+  lua_settop(L, 2);
+  lua_pushinteger(L, 0);
+  lua_pushcclosure(L, next_token, 3);
+  return 1;
+}
+
 void dql_register_scan(lua_State *L)
 {
   static const luaL_Reg metamethods[] = {{"__gc", sql_gc}, {NULL, NULL}};
@@ -132,4 +248,6 @@ void dql_register_scan(lua_State *L)
   dql_register_numbering(L);
   lua_pushcfunction(L, scan);
   lua_setfield(L, -2, "scan");
+  lua_pushcfunction(L, tokens);
+  lua_setfield(L, -2, "tokens");
 }
