@@ -103,13 +103,12 @@ local function emit_results(item)
   return table.concat(types, ", ")
 end
 
--- `@param[options=Name] ...` stands for parameters one by one, or a table of them and options.
+-- `@param[options=Name] ...` stands for parameters one by one, or a table of them, then options.
 local function emit_overloads(item, class, results)
   local head = "---@overload fun(self: " .. class .. (item.params[2] and ", text: string," or ",")
   results = results:gsub("^fun%(%):dqlite.Row", "dqlite.RowsIterator")
   if not item.params[2] then emit("%s ...: dqlite.Parameter): %s", head, results) end
-  emit("%s params: dqlite.Parameters, opts?: %s): %s", head,
-    resolve(item.params[#item.params].options), results)
+  emit("%s params: dqlite.Parameters, opts?: dqlite.Options): %s", head, results)
 end
 
 local function emit_function(item, class, name)

@@ -23,6 +23,9 @@
 ---@class dqlite.Blob: userdata
 ---@operator len: integer
 
+---The result of `dqlite.options`. Declared as userdata so that editors accept it after parameters.
+---@class dqlite.Options: userdata
+
 ---@class dqlite.Real: userdata
 
 ---@class dqlite.Int64: userdata
@@ -43,6 +46,7 @@
 ---@field [1] string
 ---@field [integer] dqlite.Parameter
 ---@field n? integer
+---@field params? dqlite.Parameters
 
 ---@class dqlite.PipelineAnswer: dqlite.Outcome
 ---@field [integer] dqlite.Row|dqlite.Array

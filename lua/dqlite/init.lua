@@ -17,6 +17,7 @@ local core = native.load "dqlite.core" -- first, to explain a broken installatio
 local clusters = require "dqlite.cluster"
 local errors = require "dqlite.error"
 local migrations = require "dqlite.pool.migrate"
+local options = require "dqlite.config.options"
 local policy = require "dqlite.policy"
 local retry = require "dqlite.client.retry"
 local session = require "dqlite.session"
@@ -301,8 +302,7 @@ end
 -- @extends ConnectOptions
 -- @tfield[opt=false] bool refresh save the leader's list of nodes to the store
 
---- Options for a single call, passed after its parameter table:
--- `conn:fetch(sql, {7}, {timeout = 1})`.
+--- Options for a single call. After parameters, pass them through @{dqlite.options}.
 -- @table CallOptions
 -- @extends BufferedOptions
 -- @tfield[opt=false] bool row_types for `query`: return the types of each row
@@ -329,6 +329,19 @@ end
 -- @tfield[opt] "leader"|"linearizable" consistency as in @{dqlite.FetchOptions}
 -- @tfield[opt=false] bool arrays return rows by position
 -- @tfield[opt=false] bool reuse use one table for all rows
+
+--- The options that @{dqlite.options} accepts.
+-- @table StatementOptions
+-- @extends CachedOptions RowsOptions
+
+--- Creates the options of a statement, to be passed as the last argument of the call:
+-- `db:fetch(sql, a, b, dqlite.options { timeout = 5 })`. Request data cannot be mistaken for the
+-- result, which can be kept in a constant and shared by any calls.
+-- @function options
+-- @tparam StatementOptions opts raises for an unknown name or an invalid value. A call raises if an
+-- option does not apply to it
+-- @treturn Options a copy
+dqlite.options = options.new
 
 --- Options for `pipeline`.
 -- @table PipelineOptions

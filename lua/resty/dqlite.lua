@@ -217,6 +217,7 @@ local function check(self, text, ...)
   if n > 1 and type((...)) == "table" then
     return nil, "parameters must be passed one by one or as one table"
   end
+  if options.among(...) then return nil, "resty.dqlite takes no dqlite.options: use set_timeout" end
   return info, n
 end
 

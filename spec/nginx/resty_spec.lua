@@ -102,6 +102,14 @@ describe("resty.dqlite, on one node,", function()
         return (db:query "SELECT name FROM t WHERE id = 1")]])
     end)
 
+    it("refuses a table among several parameters, and options", function()
+      assert.same({ "parameters must be passed one by one or as one table",
+        "resty.dqlite takes no dqlite.options: use set_timeout" }, run [[
+        db = support.open {}
+        return select(2, db:query("SELECT ?, ?", { 7, "mei" }, nil)),
+          (select(2, db:query("SELECT ?", 7, require "dqlite".options {})))]])
+    end)
+
     it("accepts parameters one by one, as a list or by name", function()
       assert.same({ '[["b"]]', '[["a",null]]', '[["b"]]', '[[1,2]]' }, run [[
         db = support.open { compact_arrays = true }

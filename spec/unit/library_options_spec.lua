@@ -24,6 +24,7 @@ local function tables()
     ["dqlite.CallOptions"] = option("CALL"),
     ["dqlite.FetchOptions"] = by_call.fetch,
     ["dqlite.CachedOptions"] = union(by_call.fetch, option("CACHED", OF_POOL)),
+    ["dqlite.StatementOptions"] = option("ANY_CALL"),
     ["dqlite.RowsOptions"] = by_call.rows,
     ["dqlite.PipelineOptions"] = by_call.pipeline,
     ["dqlite.ConnectOptions"] = connect,

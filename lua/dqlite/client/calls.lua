@@ -152,12 +152,13 @@ end
 -- ---- running a method such as conn:fetch from start to finish ----
 
 -- Runs a statement that the C fast path did not send because it needs dqlite.client.preflight
--- first. An options table after the parameter table has already been applied, so it is dropped.
+-- first. Its options have already been applied, so they are dropped.
 local function run_after_preflight(conn, name, stmt, ...)
-  if type((...)) == "table" and select("#", ...) > 1 then
-    return run_after_preflight(conn, name, stmt, (...))
-  end
   local info = request.info(conn, stmt)
+  local params = options.split(info.params, ...)
+  if params and (params ~= ... or select("#", ...) > 1) then
+    return run_after_preflight(conn, name, stmt, params)
+  end
   local rejection = calls.refusal(conn, info, ...)
   if rejection then return nil, rejection end
   local ready, err = preflight.send(conn, info, ...)

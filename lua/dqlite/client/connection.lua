@@ -2,9 +2,9 @@
 -- `cluster:connect` and `pool:acquire`.
 --
 -- Runtime failures return nil and an error; programming mistakes raise an error at the caller's
--- line. Pass parameters individually, `conn:fetch(sql, a, b)`, or as one table, optionally followed
--- by the call's options (@{dqlite.CallOptions}). The table is either a list,
--- `conn:fetch(sql, {a, b, n = 2}, {timeout = 1})`, or keyed by name, `conn:fetch(sql, {name = v})`.
+-- line. Pass parameters individually, `conn:fetch(sql, a, b)`, or as one table: either a list,
+-- `conn:fetch(sql, {a, b, n = 2})`, or keyed by name, `conn:fetch(sql, {name = v})`. Always use a
+-- table for request data. The call's options come last: `dqlite.options {timeout = 1}`.
 -- When a call handles several items, `err.index` identifies the one that failed.
 -- @classmod dqlite.connection
 -- @tfield string address the node's address
@@ -159,7 +159,8 @@ end
 -- Inside a transaction, if a failing write could roll it back, the statements are instead sent one
 -- at a time, up to the first failure. A statement that finds the database locked fails at once with
 -- "busy".
--- @tparam {PipelineEntry,...} list entries `{ sql, params... }`; `n` counts trailing nils
+-- @tparam {PipelineEntry,...} list entries `{ sql, a, b }`, where `n` counts trailing nils, or
+-- `{ sql, params = { a, b } }` with a list or a table by name
 -- @tparam[opt] PipelineOptions opts
 -- @treturn {PipelineAnswer,...}|nil for each entry, what fetch or execute would return, or
 -- `{ error = err }`

@@ -57,7 +57,7 @@ function last_insert_id.restore(pool, result)
   local lost = unverified[result]
   if not lost then return result end
   unverified[result] = nil
-  if has_rowid(lost.insert, pool:query(table_list_sql(lost.insert), {}, options.LEADER_READ)) then
+  if has_rowid(lost.insert, pool:query(table_list_sql(lost.insert), options.LEADER_READ)) then
     result.last_insert_id = lost.id
   end
   return result

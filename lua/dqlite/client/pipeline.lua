@@ -33,6 +33,7 @@ local MAX_UNPACKED_PARAMS = 50
 -- Returns an entry's parameters as call arguments: unpacked, or in a table if there are many. Named
 -- parameters are always unpacked, because a table would have to use the names as keys.
 local function params_of(info, entry, n)
+  if n == 0 and entry.params then return entry.params end
   local has_names = type(info.numbering) == "userdata"
   if n <= MAX_UNPACKED_PARAMS or has_names then return unpack(entry, 2, n + 1) end
   local list = { n = n }
@@ -71,6 +72,18 @@ local function add_statement(batch, i, info)
   batch.seen[info] = true
 end
 
+-- Returns what is wrong with the way in which an entry gives its parameters. `{ sql, a, b }` with a
+-- nil `b` is the same as `{ sql, a }`, so a table `a` must not supply more than one parameter.
+local function form_mistake(info, entry, n)
+  if not n then return "the field n must be a whole number" end
+  if entry.params ~= nil then
+    if type(entry.params) ~= "table" then return "the field params must be a table" end
+    if n > 0 then return "give the parameters either in params or after the statement, not both" end
+  elseif n == 1 and info.params > 1 and type(entry[2]) == "table" then
+    return "a table of several parameters is written { sql, params = { a, b } }"
+  end
+end
+
 -- Validates entry `i` and adds it to the batch. All entries are validated before any is sent.
 local function add_entry(batch, conn, i)
   local text, n = batch.texts[i], batch.counts[i]
@@ -86,11 +99,11 @@ local function add_entry(batch, conn, i)
     if kind then return entry_error(i, kind, reason, info) end
     add_statement(batch, i, info)
   end
-  if n == 0 and info.params == 0 then return nil end
-  if not n then
-    errors.misuse(("entry %d of a pipeline: the field n must be a whole number"):format(i))
-  end
-  local _, kind, reason = core.check_params(info.numbering, params_of(info, batch.entries[i], n))
+  local entry = batch.entries[i]
+  if n == 0 and info.params == 0 and entry.params == nil then return nil end
+  local mistake = form_mistake(info, entry, n)
+  if mistake then errors.misuse(("entry %d of a pipeline: %s"):format(i, mistake)) end
+  local _, kind, reason = core.check_params(info.numbering, params_of(info, entry, n))
   if kind == "misuse" then errors.misuse(("entry %d of a pipeline: %s"):format(i, reason)) end
   return kind and entry_error(i, kind, reason, info)
 end
@@ -190,7 +203,7 @@ function Run:send(i)
   local info = self.infos[i]
   if not info or self.stopped or self.conn.fatal_error then return false end
   local n, doubt, err = self.counts[i]
-  if n == 0 then
+  if info.params == 0 then
     doubt, err = request.enqueue(self.conn, call_name(self, info), info.text)
   else
     doubt, err = request.enqueue(self.conn, call_name(self, info), info.text,

@@ -14,7 +14,7 @@ local lifecycle = require "dqlite.client.lifecycle"
 local options = require "dqlite.config.options"
 local statement_info = require "dqlite.client.statement_info"
 
-local pcall, select, type = pcall, select, type
+local pcall, type = pcall, type
 
 -- Returned in place of an error if nothing was sent, because the statement has to go through
 -- dqlite.client.preflight first.
@@ -94,8 +94,7 @@ local handlers = {}
 -- C cannot begin the call by itself: for example, another coroutine's call is in progress, rows are
 -- left unread, the caller cannot yield, or the server has closed an idle connection.
 handlers[wants.BEGIN] = function(conn, retry, _, _, stmt, ...)
-  local params, opts = ...
-  local seconds = lifecycle.timeout_of(type(params) == "table" and opts, conn.settings)
+  local seconds = lifecycle.timeout_of(options.among(...), conn.settings)
   local ready, err = lifecycle.begin(conn, stmt, seconds)
   if not ready then return DONE, nil, err end
   return retry(conn.core, stmt, ...)
@@ -123,13 +122,15 @@ handlers[wants.TEXT] = function(conn, retry, _, _, text, ...)
   return retry(conn.core, text, ...)
 end
 
-handlers[wants.OPTIONS] = function(conn, retry, _, _, stmt, params, opts, ...)
-  if select("#", ...) > 0 then
-    return DONE, nil, lifecycle.mistake "only options can follow a table of parameters"
-  end
-  if opts == nil then return retry(conn.core, stmt, params) end
-  local ok, settings = pcall(options.call, opts, conn.settings, "fetch")
-  if not ok then return DONE, nil, { raised = settings } end
+local function read_arguments(conn, stmt, ...)
+  local params, opts = options.split(request.info(conn, stmt).params, ...)
+  return params, opts, opts ~= nil and options.call(opts, conn.settings, "fetch")
+end
+
+handlers[wants.OPTIONS] = function(conn, retry, _, _, stmt, ...)
+  local ok, params, opts, settings = pcall(read_arguments, conn, stmt, ...)
+  if not ok then return DONE, nil, { raised = params } end
+  if not settings then return retry(conn.core, stmt, params) end
   conn:configure(settings)
   conn.core:set_deadline(lifecycle.cap_deadline(conn, conn.core:times() + settings.timeout))
   if opts.consistency and (conn.core:transaction() or not request.info(conn, stmt).is_read) then

@@ -12,7 +12,7 @@ local options = require "dqlite.config.options"
 local preflight = require "dqlite.client.preflight"
 local request = require "dqlite.client.request"
 
-local error, select, setmetatable, type = error, select, setmetatable, type
+local error, setmetatable = error, setmetatable
 
 local rows = {}
 
@@ -142,14 +142,6 @@ local function open_fetched(conn, settings, info, stmt, ...)
   end), list.columns
 end
 
--- Returns the parameter table (nil if the parameters are separate arguments) and the call's
--- settings.
-local function read_arguments(n, defaults, first, opts)
-  if type(first) ~= "table" then return nil, defaults end
-  if n > 2 then errors.misuse("only options can follow a table of parameters") end
-  return first, opts == nil and defaults or options.call(opts, defaults, "rows")
-end
-
 --- See Connection:rows.
 -- @tparam table conn
 -- @param stmt SQL text or a prepared statement
@@ -157,7 +149,8 @@ end
 function rows.open(conn, stmt, ...)
   lifecycle.check_usable(conn)
   local info = request.info(conn, stmt)
-  local params, settings = read_arguments(select("#", ...), conn.settings, ...)
+  local params, opts = options.split(info.params, ...)
+  local settings = opts == nil and conn.settings or options.call(opts, conn.settings, "rows")
   local open_rows = info.returning and open_fetched or open
   local iterator, err -- on success, `err` holds the column names
   if info.problem then

@@ -6,6 +6,7 @@ local contents = require "dqlite.cluster.database"
 local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local options = require "dqlite.config.options"
 local requests = require "dqlite.protocol.requests"
 local restore = require "dqlite.cluster.restore"
 local source = require "dqlite.cluster.restore_source"
@@ -64,7 +65,7 @@ local function find_by_read(cluster, database)
   local conn, err = cluster:connect { database = database, create = false }
   if not conn then return nil, err end
   local address = classes.state_of(conn).channel.name
-  local done, failed = conn:fetchval("SELECT 1", {}, { consistency = "linearizable" })
+  local done, failed = conn:fetchval("SELECT 1", options.new { consistency = "linearizable" })
   conn:close()
   return done and address, failed
 end

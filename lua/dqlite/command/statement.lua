@@ -6,6 +6,7 @@ local contents = require "dqlite.cluster.database"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local handshake = require "dqlite.protocol.handshake"
+local options = require "dqlite.config.options"
 local output = require "dqlite.command.output"
 local statement_info = require "dqlite.client.statement_info"
 
@@ -79,7 +80,7 @@ function statement.execute(conn, text, given)
   local info = statement_info.examine(text)
   local params = read_params(given, info)
   if info.yields_rows and not conn:in_transaction() then
-    local next_row, columns = conn:rows(text, params, { arrays = true, reuse = true })
+    local next_row, columns = conn:rows(text, params, options.new { arrays = true, reuse = true })
     return { columns = columns, next_row = next_row }
   end
   local result, err = conn:query(text, params)

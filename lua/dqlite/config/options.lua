@@ -5,11 +5,12 @@
 
 local check = require "dqlite.util.check"
 local core = require "dqlite.core"
+local errors = require "dqlite.error"
 local policy = require "dqlite.policy"
 local tls = require "dqlite.config.tls"
 
 local math, pairs, select, setmetatable, type = math, pairs, select, setmetatable, type
-local loaded = package.loaded
+local getmetatable, loaded = getmetatable, package.loaded
 
 local options = {}
 
@@ -86,6 +87,14 @@ end
 BY_CALL.rows.max_rows, BY_CALL.rows.max_result_bytes = nil, nil
 BY_CALL.rows.idempotent = nil -- only pools use it, and they have no `rows`
 
+--- The caching options of a pool's fetch calls.
+options.CACHED = { max_age = check.seconds, stale = check.seconds_or_none }
+
+local ANY_CALL = {}
+for _, known in pairs { BY_CALL.fetch, BY_CALL.rows, options.CACHED } do
+  for name, each in pairs(known) do ANY_CALL[name] = each end
+end
+
 options.TRANSACTION = {
   mode = check.one_of("immediate", "deferred", "exclusive", "read"),
   on_error = check.one_of("rollback", "commit"),
@@ -115,8 +124,68 @@ options.DEFAULTS = {
   tls = false,
 }
 
+-- ---- telling the options of a statement from its parameters ----
+
+-- Decoded request data never has this metatable. src/lua/value/params.c tests for it too.
+local CLASS = "dqlite.options"
+local Options = { __name = CLASS, __metatable = CLASS }
+
+local AMBIGUOUS = "parameter 1: a table is not an SQL value; if it holds both parameters, only"
+  .. " dqlite.options can follow it, as in fetch(sql, { a, b }, dqlite.options { timeout = 5 })"
+
+--- Implements dqlite.options: returns a validated copy that cannot be mistaken for a parameter.
+function options.new(given)
+  if type(given) ~= "table" then errors.misuse(check.problem(given, ANY_CALL)) end
+  local copy = {}
+  for name, value in pairs(given) do
+    local problem = ANY_CALL[name]
+    if not problem or problem(value) then check.options(given, ANY_CALL) end
+    copy[name] = value
+  end
+  return setmetatable(copy, Options)
+end
+
+--- Returns the options among the arguments that follow a statement, if any, without validation.
+function options.among(...)
+  local n, first, last = select("#", ...), ...
+  if n == 2 and type(first) == "table" then return last end
+  last = n > 0 and select(n, ...)
+  return getmetatable(last) == CLASS and last or nil
+end
+
+-- Returns the first `n` of `n + 1` values as a parameter list. It has no field `n`, which a
+-- statement with named parameters would take for a name.
+local function list_of(n, ...)
+  local list = { ... }
+  list[n + 1] = nil
+  for i = 1, n do
+    if list[i] == nil then list[i] = core.null end
+  end
+  return list
+end
+
+--- Splits the arguments that follow a statement. A plain table or nil after a parameter table
+-- counts as options, unless the pair could also be the statement's two values. That raises.
+-- @tparam int count how many parameters the statement has
+-- @treturn table|nil the parameters; nil if the arguments are only separate values
+-- @treturn table|nil the options
+function options.split(count, ...)
+  local n, first, second = select("#", ...), ...
+  if type(first) ~= "table" or n == 1 and getmetatable(first) == CLASS then
+    local opts = options.among(...)
+    -- With the wrong number of values the call fails, and must not configure a shared connection.
+    return opts and list_of(n - 1, ...), n - 1 == count and opts or nil
+  end
+  if getmetatable(first) == CLASS then errors.misuse "dqlite.options must be the last argument" end
+  if n > 1 and count == 2 and getmetatable(second) ~= CLASS then errors.misuse(AMBIGUOUS) end
+  if n > 2 then errors.misuse "only options can follow a table of parameters" end
+  return first, second
+end
+
 --- The options of a read that need not be linearizable, whatever its connection's default is.
-options.LEADER_READ = { consistency = "leader" }
+options.LEADER_READ = options.new { consistency = "leader" }
+
+-- ---- building settings ----
 
 -- Derives the values that represent NULL from the `null` option. By default, NULL is nil in rows
 -- keyed by name and dqlite.null in arrays; the option overrides both.

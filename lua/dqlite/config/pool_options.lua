@@ -23,8 +23,7 @@ local POOL = {
   debug = check.flag,
 }
 
--- The caching options of a pool's fetch calls.
-local CACHED = { max_age = check.seconds, stale = check.seconds_or_none }
+local CACHED = options.CACHED
 
 -- Options that do not affect a call's result, so calls that use them can share cached results.
 local RESULT_NEUTRAL = { timeout = true, busy_timeout = true, idempotent = true }
@@ -95,22 +94,22 @@ end
 --- Separates the caching options from the others, for a call with `max_age`.
 -- @tparam table given
 -- @tparam table settings those of the pool, whose `consistency` does not apply to such a call
--- @treturn table|nil the other options, for the call itself
+-- @treturn table the other options, for the call itself
 -- @treturn number the `stale` option in seconds; -1 if it is not given
 -- @treturn boolean true if the options allow the result to be cached for other calls
 function pool_options.cached(given, settings)
-  local own, others, is_shareable = {}, nil, true
-  if settings.consistency ~= "leader" then others = { consistency = "leader" } end
+  local own, others, is_shareable = {}, {}, true
+  if settings.consistency ~= "leader" then others.consistency = "leader" end
   for name, value in pairs(given) do
     if CACHED[name] then
       own[name] = value
     elseif name ~= "consistency" or value ~= "leader" then
-      others, is_shareable = others or {}, is_shareable and RESULT_NEUTRAL[name] or false
+      is_shareable = is_shareable and RESULT_NEUTRAL[name] or false
       others[name] = value
     end
   end
   check.options(own, CACHED)
-  return others, own.stale or -1, is_shareable
+  return options.new(others), own.stale or -1, is_shareable
 end
 
 --- Returns the settings of `pool:transaction`.

@@ -63,8 +63,8 @@ end
 --- Runs a statement.
 -- @tparam string text one statement. LuaSQL ignores what follows the first statement; here it is an
 -- error
--- @tparam Parameter|Parameters|FetchOptions ... parameters (an extension to LuaSQL), given
--- individually or as one table, optionally followed by an options table. For a statement without
+-- @tparam Parameter|Parameters|Options ... parameters (an extension to LuaSQL), given
+-- individually or as one table, optionally followed by `dqlite.options`. For a statement without
 -- parameters, these arguments are ignored unless the first is a table
 -- @treturn dqlite.luasql.cursor|any a cursor if the statement has columns (SELECT, even without
 -- rows, RETURNING, EXPLAIN, a PRAGMA that returns a value); otherwise the number of changed rows,

@@ -17,9 +17,11 @@ local options = require "dqlite.config.pool_options"
 local outages = require "dqlite.pool.outage"
 local restore_id = require "dqlite.client.last_insert_id".restore
 local retry = require "dqlite.client.retry"
+local split = require "dqlite.config.options".split
 local examined = require "dqlite.client.statement_info".examined
 
 local math, error, ipairs, next, pcall, type = math, error, ipairs, next, pcall, type
+local select = select
 
 local pool_calls = { shortcuts = {} }
 
@@ -164,7 +166,7 @@ end
 local function sets_only_consistency(opts)
   if type(opts) ~= "table" then return false end
   local name, value = next(opts)
-  return name == "consistency" and (value == "linearizable" or value == "leader")
+  return name == nil or name == "consistency" and (value == "linearizable" or value == "leader")
     and next(opts, name) == nil
 end
 
@@ -233,9 +235,15 @@ for _, name in ipairs(calls.NAMES) do
     if not self.slots then errors.check_self(self) end
     local info, params, opts = examined[text], ...
     if info.control then refuse_control(info) end
-    if opts ~= nil and info.yields_rows and type(opts) == "table" and opts.max_age ~= nil
-      and type(params) == "table" then
-      return fetch_cached(self, name, text, params, opts)
+    local count = info.params
+    if (opts ~= nil or count > 1 or count == 0 and params) -- spares most calls the next tests
+      and (type(params) == "table" or select(count + 1, ...)) then
+      params, opts = split(count, ...)
+      if info.yields_rows and type(opts) == "table" and opts.max_age ~= nil then
+        return fetch_cached(self, name, text, params, opts)
+      end
+      -- The routes below expect options to follow a parameter table.
+      if opts and params ~= ... then return pool_calls.shortcuts[name](self, text, params, opts) end
     end
     if info.can_multiplex and self.slots.used_count >= self.multiplex_from
       and should_multiplex(self, info, ...) then

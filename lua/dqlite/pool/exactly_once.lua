@@ -28,7 +28,7 @@ local FORGET = "DELETE FROM dqlite_once WHERE at <= CAST(strftime('%s', 'now') A
 
 -- Fixed options for reading a stored result, so that NULL, 64-bit integers and blobs come back
 -- intact whatever the pool's options are.
-local READ_OPTIONS = {
+local READ_OPTIONS = require "dqlite.config.options".new {
   null = core.null,
   int64 = rawget(_G, "jit") and "cdata" or "string",
   blobs = "wrap",

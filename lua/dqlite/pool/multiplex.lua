@@ -103,9 +103,10 @@ local function may_send(self, connection)
     and not eviction.is_stale(self.pool, conn.lease.slot)
 end
 
--- Enqueues a read that has a parameter table and the option `consistency`.
+-- Enqueues a read that has a parameter table and no option other than `consistency`.
 local function enqueue_with_consistency(connection, call)
-  local conn, is_linearizable = connection.conn, call[2].consistency == "linearizable"
+  local conn = connection.conn
+  local is_linearizable = (call[2].consistency or conn.configured.consistency) == "linearizable"
   if is_linearizable then connection.window = MAX_LINEARIZABLE_IN_FLIGHT end
   conn.core:set_linearizable(is_linearizable)
   local in_doubt, err = request.enqueue(conn, call.name, call.text, call[1])

@@ -12,6 +12,7 @@ local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local entries = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
+local options = require "dqlite.config.options"
 
 local math, setmetatable, tonumber, tostring, type = math, setmetatable, tonumber, tostring, type
 local now, random, sql = core.now, core.random, entries.sql
@@ -22,7 +23,7 @@ Dict.__name = "dqlite.dict"
 local dicts = {}
 
 local OPTIONS = { max_age = check.seconds, stale = check.seconds_or_none, idempotent = check.flag }
-local LEADER_READ = require "dqlite.config.options".LEADER_READ
+local LEADER_READ, NO_OPTIONS = options.LEADER_READ, options.new {}
 local NEVER, WEAK = math.huge, { __mode = "v" }
 
 -- The dictionary's name is part of the SQL text, because the pool's cache is faster for statements
@@ -58,7 +59,7 @@ function dicts.new(pool, name, opts)
     pool = pool,
     name = name,
     select = GET:format((name:gsub("'", "''"))), -- the statement that reads an entry
-    read_options = opts.max_age and { max_age = opts.max_age, stale = opts.stale },
+    read_options = opts.max_age and options.new { max_age = opts.max_age, stale = opts.stale },
     write_options = opts.idempotent and entries.IDEMPOTENT or nil,
     params = setmetatable({}, WEAK), -- key -> parameter table, to save allocations on hot keys
   }, Dict)
@@ -125,7 +126,8 @@ end
 -- itself may be holding in a transaction.
 local function read_first(self, params)
   entries.create(self.pool, 0)
-  local row, err = self.pool:fetchone(self.select, params, self.read_options and LEADER_READ)
+  local opts = self.read_options and LEADER_READ or NO_OPTIONS
+  local row, err = self.pool:fetchone(self.select, params, opts)
   return row, not entries.is_missing(err) and err or nil
 end
 
@@ -207,14 +209,14 @@ end
 function Dict:get_keys(max_count)
   errors.check_self(self)
   local keys, err = entries.call(self.pool, "fetchcol", KEYS,
-    { self.name, limit_of(max_count or 1024) }, { blobs = "string" })
+    { self.name, limit_of(max_count or 1024) }, options.new { blobs = "string" })
   if not keys then return nil, err end
   return keys
 end
 
 -- ---- writes ----
 
-local LINEARIZABLE = { consistency = "linearizable" }
+local LINEARIZABLE = options.new { consistency = "linearizable" }
 
 -- Runs a DELETE. One that matches nothing commits without a quorum, so a partitioned leader could
 -- report success while missing newer entries. If no row matched, a linearizable read therefore
@@ -222,7 +224,7 @@ local LINEARIZABLE = { consistency = "linearizable" }
 local function remove(self, text, params)
   local count, err = entries.write(self.pool, text, params, self.write_options)
   if count == 0 and not self.pool.all_confirm then
-    count, err = self.pool:fetchval("SELECT 1", {}, LINEARIZABLE)
+    count, err = self.pool:fetchval("SELECT 1", LINEARIZABLE)
     if count then count, err = entries.write(self.pool, text, params, self.write_options) end
   end
   if not count then return nil, err end

@@ -3,6 +3,7 @@
 -- @module dqlite.shared.dict_table
 
 local core = require "dqlite.core"
+local options = require "dqlite.config.options"
 
 local type = type
 
@@ -53,7 +54,7 @@ ON CONFLICT DO UPDATE SET (value, type, flags, expires, mark) = (?3, ?4, ?5, exc
 entries.ADD = entries.SET .. entries.sql " WHERE NOT LIVE OR mark = ?7"
 
 --- The options for a call that is safe to retry.
-entries.IDEMPOTENT = { idempotent = true }
+entries.IDEMPOTENT = options.new { idempotent = true }
 
 --- Converts a string to a parameter. SQL text cannot contain NUL, so such strings become blobs.
 -- @tparam string bytes
@@ -91,7 +92,12 @@ end
 -- @treturn number|nil how many entries it has changed
 -- @treturn table|nil the error
 function entries.write(pool, text, params, opts)
-  local done, err = entries.call(pool, "execute", text, params, opts)
+  local done, err
+  if opts then
+    done, err = entries.call(pool, "execute", text, params, opts)
+  else
+    done, err = entries.call(pool, "execute", text, params)
+  end
   if not done then return nil, err end
   return done.rows_affected
 end

@@ -21,6 +21,7 @@ local core = require "dqlite.core"
 local entries = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
+local options = require "dqlite.config.options"
 
 local math, table, ipairs, setmetatable, type = math, table, ipairs, setmetatable, type
 
@@ -35,7 +36,7 @@ local OPTIONS = { ttl = check.seconds, timeout = check.seconds_or_none }
 -- that has reserved the next turn.
 local MIN_PAUSE_SECONDS, MAX_PAUSE_SECONDS, RESERVED_PAUSE_SECONDS = 0.005, 0.1, 0.05
 local MIN_TRY_SECONDS = 2 -- the least timeout of an attempt, however short `timeout` is
-local SHORT_TIMEOUT = { timeout = 1 }
+local SHORT_TIMEOUT = options.new { timeout = 1 }
 -- How long a waiter waits before it reserves the next turn at the lock, and how often it renews
 -- that reservation.
 local RESERVE_AFTER_SECONDS, RESERVE_AGAIN_SECONDS = 0.1, 0.3
@@ -60,7 +61,7 @@ local RENEW = entries.sql [[UPDATE dqlite_dict SET expires = NOW + ?4
 local DELETE = "DELETE FROM dqlite_dict WHERE dict = ?3 AND key = ?1 AND mark = ?2"
 
 local function try(self, began, deadline)
-  local opts = { timeout = math.max(deadline - self.loop.now(), MIN_TRY_SECONDS) }
+  local opts = options.new { timeout = math.max(deadline - self.loop.now(), MIN_TRY_SECONDS) }
   self.tries = self.tries + 1
   local count, err = entries.write(self.pool, TAKE,
     { self.key, self.mark, self.tries, self.ttl }, opts)
@@ -179,8 +180,8 @@ end
 
 -- Resets the lock's expiry; returns nil and "lost" if the row is no longer this holder's. `db` is
 -- the pool, or the connection of a transaction.
-local function renew(self, db, opts)
-  local done, err = db:execute(RENEW, { self.key, self.mark, self.tries, self.ttl }, opts)
+local function renew(self, db, ...)
+  local done, err = db:execute(RENEW, { self.key, self.mark, self.tries, self.ttl }, ...)
   if not done then return nil, err end
   if done.rows_affected == 0 then return nil, "lost" end
   return true

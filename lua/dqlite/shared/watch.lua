@@ -5,6 +5,7 @@
 local errors = require "dqlite.error"
 local examined = require "dqlite.client.statement_info".examined
 local loops = require "dqlite.loop"
+local options = require "dqlite.config.options"
 local phases = require "dqlite.nginx.phases"
 local check = require "dqlite.util.check"
 
@@ -133,7 +134,7 @@ local function next_rows(self)
     local opts = { max_age = self.max_age, idempotent = true }
     if not self.rows then opts.consistency = pool.settings.consistency end
     local generation, began = pool.listener.generation, pool.loop.now()
-    local rows, err = pool:fetch(self.text, self.params, opts)
+    local rows, err = pool:fetch(self.text, self.params, options.new(opts))
     self.max_age, self.generation = self.interval / 2, rows and generation
     if rows and rows ~= self.rows then
       local has_changed = not is_same(rows, self.rows)

@@ -14,7 +14,9 @@ local MIB = 1024 * 1024
 local MISPLACED = {
   consistency = "applies only to fetch calls",
   backlog = "applies only to nginx",
-  max_age = "applies only to a pool's fetch calls, after the parameter table",
+  max_age = "applies only to a pool's fetch calls",
+  arrays = "applies only to rows and pipeline",
+  reuse = "applies only to rows",
   stale = "applies only to a pool's fetch calls, together with max_age",
 }
 

@@ -13,6 +13,7 @@ local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local entries = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
+local options = require "dqlite.config.options"
 
 local math, getmetatable, ipairs = math, getmetatable, ipairs
 local setmetatable, tostring, type = setmetatable, tostring, type
@@ -105,7 +106,8 @@ end
 -- @treturn string|nil the error
 function Storage:read_metadata(name, audience, subject, current_time)
   local rows, err = entries.call(self.pool, "fetchall", USER_SESSIONS,
-    { dict_of_user(name, audience, subject), DICT, name .. ":" }, { consistency = "linearizable" })
+    { dict_of_user(name, audience, subject), DICT, name .. ":" },
+    options.new { consistency = "linearizable" })
   if not rows then return nil, tostring(err) end
   local sessions = {}
   for _, row in ipairs(rows) do sessions[row[1]] = current_time + math.floor(row[2] + 0.5) end

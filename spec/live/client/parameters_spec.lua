@@ -66,7 +66,7 @@ live.each("parameters", function(server)
     it("are given in a list, where n counts nils; options follow", function()
       assert.same({ 1, null, null }, row("SELECT ?, ?, ?", { 1, nil, nil, n = 3 }))
       assert.same({ 1, "x" }, row("SELECT ?, ?", { 1, "x" }))
-      assert.same({ 1, "none" }, row("SELECT ?, ?", { 1, n = 2 }, { null = "none" }))
+      assert.same({ 1, "none" }, row("SELECT ?, ?", { 1, n = 2 }, dqlite.options { null = "none" }))
       assert.same({ 1 }, row("SELECT 1", {}, { timeout = watchdog.SECONDS }))
     end)
 
@@ -143,9 +143,9 @@ live.each("parameters", function(server)
     end)
 
     it("are distinguished from options, which come third", function()
-      refused("options follow", "SELECT 1", { timeout = 1 })
-      refused("options follow", "SELECT ?", { timeout = 1 })
-      refused("options follow", "SELECT :a", { a = 1, timeout = 1 })
+      refused("dqlite.options", "SELECT 1", { timeout = 1 })
+      refused("dqlite.options", "SELECT ?", { timeout = 1 })
+      refused("dqlite.options", "SELECT :a", { a = 1, timeout = 1 })
       assert.same({ 1 }, row("SELECT :timeout", { timeout = 1 }))
     end)
 
@@ -155,7 +155,7 @@ live.each("parameters", function(server)
       for _ = 1, 4 do
         assert(conn:execute(insert, { b = 2, a = 1 }))
         assert(conn:executemany(insert, { { a = 1, b = 2 }, { b = 2, a = 1 } }))
-        assert(not conn:pipeline({ { insert, { a = 1, b = 2 } } })[1].error)
+        assert(not conn:pipeline({ { insert, params = { a = 1, b = 2 } } })[1].error)
         local statement = assert(conn:prepare(insert))
         assert(statement:execute { a = 1, b = 2 })
         statement:close()
@@ -206,7 +206,7 @@ live.each("more than 255 parameters", function(server)
       return statement:execute(values)
     end },
     { "a pipeline", function(sql, values)
-      local results, err = conn:pipeline { { sql, values } }
+      local results, err = conn:pipeline { { sql, params = values } }
       if not results then return nil, err end
       return not results[1].error and results[1] or nil, results[1].error
     end },

@@ -53,9 +53,9 @@ live.each("pipeline", function(server)
       { sql, 1, "x" },
       { sql, 1, nil, n = 2 },
       { sql, nil, nil, n = 2 },
-      { sql, { 1.5, dqlite.null } },
-      { sql, { nil, 2, n = 2 } },
-      { "SELECT typeof(:a), typeof($b)", { b = 1, a = "x" } },
+      { sql, params = { 1.5, dqlite.null } },
+      { sql, params = { nil, 2, n = 2 } },
+      { "SELECT typeof(:a), typeof($b)", params = { b = 1, a = "x" } },
       { "SELECT typeof(?), typeof(?)", dqlite.blob "x", dqlite.real(1) },
     }, { arrays = true }))
     assert.same({

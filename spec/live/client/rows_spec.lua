@@ -212,7 +212,7 @@ live.each("parameters", function(server)
     assert.same({ "null", "integer", "null" }, kinds { nil, 2, n = 3 })
     assert.same({ "null", "null", "null" }, kinds { n = 3 })
     assert.same({ { 1, 2 } }, conn:fetchall("SELECT ?, ?", { 1, 2, n = 2 },
-      { timeout = watchdog.SECONDS }))
+      dqlite.options { timeout = watchdog.SECONDS }))
   end)
 
   it("may be wrapped values", function()

@@ -14,7 +14,7 @@ live.each("a cached read", function(server)
   end)
   after_each(function() pool:close() end)
 
-  local LONG = { max_age = 3600 }
+  local LONG = dqlite.options { max_age = 3600 }
 
   local function queries() return pool:stats().queries end
 

@@ -38,7 +38,8 @@ local function refused(kind, reason, text, ...)
 end
 
 local function not_named(name)
-  return ("the statement has no parameter named '%s'; options follow the table of parameters")
+  return ("the statement has no parameter named '%s'; for options, end the call with"
+    .. " dqlite.options { ... }")
     :format(name)
 end
 

@@ -184,6 +184,13 @@ static void reset_result(struct dql_session *s, enum dql_call_kind call_kind)
   s->transport.has_read = s->transport.late_reads = 0;
 }
 
+/* True if the arguments from 3 to `last` are more than just parameters. */
+static int has_options(lua_State *L, int last)
+{
+  return last >= 3 &&
+         ((last > 3 && lua_istable(L, 3)) || dql_is_options(L, last));
+}
+
 /* Encodes the statement at stack index 2, with the parameters from 3 to
  * `last`, into the output buffer. The session's user value must be at last +
  * 1. Returns 0 on success. Otherwise pushes a code that tells Lua what to do
@@ -202,7 +209,7 @@ static int enqueue(lua_State *L, struct dql_session *s, int last,
       call_kind != DQL_QUERY && call_kind != DQL_PREPARE) {
     return dql_want_with(L, DQL_WANT_REFUSAL, "rows", NULL);
   }
-  if (last > 3 && lua_istable(L, 3)) return dql_want(L, DQL_WANT_OPTIONS);
+  if (has_options(L, last)) return dql_want(L, DQL_WANT_OPTIONS);
   if (call_kind != DQL_PREPARE && needs_preflight(s, st->flags)) {
     return dql_want(L, DQL_WANT_PREFLIGHT);
   }

@@ -48,8 +48,8 @@ static lua_Number given_count(lua_State *L)
 static const char *unknown_key(lua_State *L)
 {
   lua_pushfstring(L,
-                  "the statement has no parameter named '%s'; options follow "
-                  "the table of parameters",
+                  "the statement has no parameter named '%s'; for options, "
+                  "end the call with dqlite.options { ... }",
                   dql_push_truncated(L, -2));
   return "value";
 }

@@ -11,6 +11,8 @@
 /* LuaJIT, the only Lua with cdata, reports itself as version 5.1. */
 #define HAS_CDATA (LUA_VERSION_NUM == 501)
 
+static const char OPTIONS_CLASS[] = "dqlite.options";
+
 /* The parameters that the statement expects, and where their values are on the
  * stack. */
 struct source {
@@ -114,8 +116,8 @@ static const char *check_no_table(lua_State *L, int first, int last)
     if (!lua_istable(L, i)) continue;
     lua_pushfstring(
         L,
-        "parameter %d: a table is not an SQL value; options can only "
-        "follow a table of parameters",
+        "parameter %d: a table is not an SQL value; for options, end the "
+        "call with dqlite.options { ... }",
         i - first + 1);
     return "misuse";
   }
@@ -248,6 +250,17 @@ static const char *from_table(lua_State *L, struct source *from,
 
 /* ---- entry points ---- */
 
+int dql_is_options(lua_State *L, int index)
+{
+  if (!lua_istable(L, index) || !luaL_getmetafield(L, index, "__metatable"))
+    return 0;
+  int found = lua_type(L, -1) == LUA_TSTRING &&
+              lua_rawlen(L, -1) == sizeof OPTIONS_CLASS - 1 &&
+              strcmp(lua_tostring(L, -1), OPTIONS_CLASS) == 0;
+  lua_pop(L, 1);
+  return found;
+}
+
 const char *dql_params_of(lua_State *L, int first, int last,
                           struct dql_signature signature,
                           struct dql_params *params)
@@ -256,6 +269,9 @@ const char *dql_params_of(lua_State *L, int first, int last,
   dql_checkstack(L, 20);
   if (last != first || !lua_istable(L, last)) {
     return from_arguments(L, &from, last, params);
+  }
+  if (dql_is_options(L, first)) {
+    return misuse(L, "dqlite.options cannot take the place of parameters");
   }
   if (signature.numbering) {
     from.numbering = dql_check_numbering(L, signature.numbering);

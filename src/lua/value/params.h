@@ -34,6 +34,9 @@ const char *dql_params_of(lua_State *L, int first, int last,
                           struct dql_signature signature,
                           struct dql_params *params);
 
+/* True if the value at `index` was returned by dqlite.options. */
+int dql_is_options(lua_State *L, int index);
+
 /* Adds check_params to the table on the stack. */
 void dql_register_params(lua_State *L);
 

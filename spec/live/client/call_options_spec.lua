@@ -1,0 +1,139 @@
+-- dqlite.options, and request data that tries to become another parameter or an option.
+local coroutines = require "dqlite.util.coroutine"
+local dqlite = require "dqlite"
+local live = require "spec.support.live"
+
+local unpack = table.unpack or rawget(_G, "unpack")
+
+local ONE, TWO, THREE = "SELECT ? AS v", "SELECT ? || ? AS v", "SELECT ? || ? || ? AS v"
+local NAMED = "SELECT :a || :b AS v"
+local OPTIONS = dqlite.options { null = "none" }
+
+local function raises(text, fn, ...)
+  local ok, err = coroutines.pcall(fn, ...)
+  assert.is_false(ok)
+  assert.matches(text, tostring(err), 1, true)
+end
+
+live.each("the options of a call", function(server)
+  local conn, pool
+
+  before_each(function()
+    conn = server:connect()
+    pool = assert(dqlite.create_pool(server.address, server:options { max_size = 1 }))
+  end)
+  after_each(function() pool:close() end)
+
+  -- Runs the call in several coroutines at once, so that the last one finds no free connection.
+  local function saturated(...)
+    local args, tasks, last = { n = select("#", ...), ... }, {}, nil
+    for i = 1, 4 do
+      tasks[i] = dqlite.spawn(function()
+        if i < 4 then return assert.is_nil(pool:fetchval "SELECT NULL") end
+        return { coroutines.pcall(pool.fetchone, pool, unpack(args, 1, args.n)) }
+      end)
+    end
+    for _, task in ipairs(tasks) do last = task:wait() end
+    if not last[1] then error(last[2], 0) end
+    return last[2], last[3]
+  end
+
+  for name, route in pairs {
+    connection = function(...) return conn:fetchone(...) end,
+    prepared = function(text, ...) return assert(conn:prepare(text)):fetchone(...) end,
+    rows = function(...) return conn:rows(...)() end,
+    pool = function(...) return pool:fetchone(...) end,
+    strict = function(...) return pool:strict():fetchone(...) end,
+    saturated = live.is_concurrent and saturated or nil,
+  } do
+    local function value(...)
+      local row, err = route(...)
+      return (row or error(tostring(err))).v
+    end
+
+    it("follow any form of parameters: " .. name, function()
+      assert.equal("none", value("SELECT NULL AS v", OPTIONS))
+      assert.equal("none", value(ONE, nil, OPTIONS))
+      assert.equal("none", value(THREE, nil, nil, nil, OPTIONS))
+      for _, text in ipairs { TWO, NAMED } do
+        assert.equal("none", value(text, "a", nil, OPTIONS))
+        assert.equal("a0", value(text, "a", false, OPTIONS))
+        assert.equal("ab", value(text, { "a", "b" }, OPTIONS))
+      end
+      assert.equal("ab", value(NAMED, { a = "a", b = "b" }, OPTIONS))
+      assert.is_nil(value(ONE, nil))
+    end)
+
+    it("are never taken for parameters: " .. name, function()
+      raises("no value for ':null'", value, "SELECT :null AS v", OPTIONS)
+      raises("1 value was given", value, TWO, "a", OPTIONS)
+      raises("must be the last argument", value, ONE, OPTIONS, 1)
+    end)
+
+    it("cannot come from request data: " .. name, function()
+      for _, text in ipairs { TWO, NAMED } do
+        raises("dqlite.options", value, text, { "a", "b" }, nil)
+        raises("dqlite.options", value, text, { "a", "b" }, { max_age = 1 })
+        raises("dqlite.options", value, text, { "a", "b" }, { __metatable = "dqlite.options" })
+        raises("dqlite.options", value, text, { "a", "b" }, nil, OPTIONS)
+        raises("not an SQL value", value, text, "a", { max_age = 1 })
+      end
+      raises("only options", value, THREE, { "a", "b", "c" }, nil, nil)
+      raises("only options", value, THREE, { "a", "b", "c" }, { max_age = 1 }, nil)
+    end)
+
+    it("may be a plain table or nil where that is unambiguous: " .. name, function()
+      assert.equal("none", value(ONE, { dqlite.null }, { null = "none" }))
+      assert.equal("abc", value(THREE, { "a", "b", "c" }, nil))
+    end)
+  end
+
+  it("are validated and copied when they are created", function()
+    raises("unknown option 'timeuot'", dqlite.options, { timeuot = 1 })
+    raises("option 'timeout' must be", dqlite.options, { timeout = -1 })
+    raises("must be a table", dqlite.options)
+    local given = { null = 1 }
+    local opts = dqlite.options(given)
+    given.null = 2
+    assert.equal(1, conn:fetchval("SELECT NULL", opts))
+    raises("applies only to a pool", conn.fetch, conn, ONE, 1, dqlite.options { max_age = 1 })
+  end)
+
+  it("apply to statements that need a preflight, and to methods with a fixed signature", function()
+    assert(pool:script("CREATE TABLE t (a, b)", OPTIONS))
+    assert(pool:executemany("INSERT INTO t VALUES (?, ?)", { { 1, 2 } }, OPTIONS))
+    assert(pool:execute("INSERT OR FAIL INTO t VALUES (?, ?)", 1, nil, OPTIONS))
+    assert(conn:execute("BEGIN", OPTIONS))
+    assert(conn:execute("COMMIT", OPTIONS))
+    assert.same({ 2, "none" }, conn:fetchcol("SELECT b FROM t", OPTIONS))
+  end)
+
+  it("select the same cached result for both forms of parameters", function()
+    local cached = dqlite.options { max_age = 3600 }
+    local row = assert(pool:fetchone(TWO, "a", "b", cached))
+    assert.equal(row, pool:fetchone(TWO, { "a", "b" }, cached))
+    assert.equal("ab", pool:watch(TWO, { "a", "b" })()[1].v)
+  end)
+
+  it("are told from request data by LuaSQL", function()
+    local env = require "dqlite.luasql".dqlite()
+    local luasql = assert(env:connect(server.address, server:options {}))
+    raises("dqlite.options", luasql.execute, luasql, TWO, { "a", "b" }, nil)
+    local cursor = assert(luasql:execute(TWO, "a", "b", dqlite.options { timeout = 60 }))
+    assert.equal("ab", cursor:fetch())
+    cursor:close()
+    luasql:close()
+  end)
+
+  it("follow a pipeline, whose entries name a table of several parameters", function()
+    for _, db in ipairs { conn, pool } do
+      raises("params = { a, b }", db.pipeline, db, { { TWO, { "a", "b" }, nil } })
+      raises("params = { a, b }", db.pipeline, db, { { NAMED, { a = "a", b = "b" } } })
+      raises("not both", db.pipeline, db, { { ONE, 1, params = { 1 } } })
+      raises("must be a table", db.pipeline, db, { { ONE, params = 1 } })
+      live.fails("value", db:pipeline { { "SELECT 1", params = { 1 } } })
+      assert.same({ { { v = "ab" } }, { { v = "none" } } },
+        db:pipeline({ { TWO, params = { "a", "b" } }, { ONE, { n = 1 } } }, OPTIONS))
+    end
+  end)
+end)
