@@ -43,7 +43,8 @@ local function dqlite_starter(variables)
     local pool = assert(cluster:pool())
     assert(pool:execute "CREATE TABLE t (key PRIMARY KEY, value)")
     local function write()
-      return pool:execute("REPLACE INTO t VALUES (1, ?)", { now() }, { idempotent = true })
+      return pool:execute("REPLACE INTO t VALUES (1, ?)", now(),
+        dqlite.options { idempotent = true })
     end
     return machine_at[assert(cluster:leader()).address], write, function() pool:close(0) end
   end

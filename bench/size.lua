@@ -1,6 +1,7 @@
 -- make bench-size: the cost of a small write to databases of several sizes. Three `luadqlite node`s
 -- keep their files under build/, since a temporary directory may be in memory. One client updates
 -- one random row at a time, until the nodes have taken two more snapshots.
+local dqlite = require "dqlite"
 local files = require "dqlite.node.files"
 local harness = require "bench.support.harness"
 local markdown = require "bench.support.markdown"
@@ -54,7 +55,7 @@ local function write_until_snapshots(pool, rows, members, count)
   while count > 0 do
     for _ = 1, 200 do
       assert(pool:execute("UPDATE items SET n = ? WHERE id = ?", { writes, math.random(rows) },
-        { idempotent = true }))
+        dqlite.options { idempotent = true }))
       writes = writes + 1
     end
     local index = snapshot_index(members[1])
@@ -73,7 +74,7 @@ local function measure(sandbox, megabytes, variables)
   local empty = read_counters(members)
   for first = 1, rows, ROWS_PER_INSERT do
     assert(pool:execute(FILL, { first, math.min(first + ROWS_PER_INSERT - 1, rows) },
-      { idempotent = true }))
+      dqlite.options { idempotent = true }))
   end
   local loaded = read_counters(members)
   write_until_snapshots(pool, rows, members, SNAPSHOTS) -- skips any snapshot caused by loading

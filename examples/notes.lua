@@ -6,6 +6,8 @@
 -- Each line you type is saved as a note. An empty line lists all notes, and "crash" kills the
 -- program. The other two keep working, and when you restart the program, it has all the notes. To
 -- run it on three real machines, change the addresses.
+local dqlite = require "dqlite"
+
 local number, port = tonumber(arg[1]), tonumber(arg[2] or 9100)
 if not number then return print "Run this three times, with the arguments 1, 2 and 3." end
 
@@ -40,7 +42,7 @@ for line in io.lines() do
   else
     -- inserting a note twice is harmless, so the pool may retry after a failover
     assert(pool:execute("INSERT OR IGNORE INTO notes VALUES (?, ?)", { line, number },
-      { idempotent = true }))
+      dqlite.options { idempotent = true }))
     say("saved \"%s\"", line)
   end
 end

@@ -31,7 +31,7 @@ local before = memory(true)
 local most, n, sum = before, 0, 0
 -- Two options for speed: `arrays` returns rows indexed by position, and `reuse` uses one table for
 -- all rows, so you cannot keep them. By default, each row is a new table keyed by column name.
-for row in conn:rows(SQL, { ROWS }, { arrays = true, reuse = true }) do
+for row in conn:rows(SQL, { ROWS }, dqlite.options { arrays = true, reuse = true }) do
   n, sum = n + 1, sum + row[1]
   if n % 100 == 0 then most = math.max(most, memory()) end
 end

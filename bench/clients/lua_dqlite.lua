@@ -35,7 +35,8 @@ end
 
 function workloads.large_result(conn)
   local rows = 0
-  for _ in conn:rows(SELECT_ROWS, { count }, { arrays = true, reuse = true }) do rows = rows + 1 end
+  local opts = dqlite.options { arrays = true, reuse = true }
+  for _ in conn:rows(SELECT_ROWS, count, opts) do rows = rows + 1 end
   assert(rows == count)
 end
 

@@ -1,6 +1,7 @@
 -- lua calls.lua WHAT N [WHAT N]...: repeats each call N times, for callgrind to count its
 -- instructions. LuaJIT's compiler is turned off because its work varies from run to run.
 local canned = require "bench.instructions.canned"
+local dqlite = require "dqlite"
 
 if jit then jit.off() end
 
@@ -66,7 +67,8 @@ function calls.rows_streamed(n)
   local conn = canned.open(WIDE, for_each_set(wide))
   for _ = 1, n, ROWS do
     local rows = 0
-    for _ in conn:rows(WIDE, {}, { arrays = true, reuse = true }) do rows = rows + 1 end
+    local opts = dqlite.options { arrays = true, reuse = true }
+    for _ in conn:rows(WIDE, opts) do rows = rows + 1 end
     assert(rows == ROWS)
   end
 end

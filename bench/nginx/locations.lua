@@ -68,7 +68,7 @@ return {
     ngx.say(rows[1].name)]] },
   { name = "pool", source = [[
     local pool = require "bench_pool"
-    ngx.say(assert(pool:fetchval("SELECT name FROM point WHERE id = ?", ngx.var.arg_id)))]] },
+    ngx.say(assert(pool:fetchval("SELECT name FROM point WHERE id = ?", { ngx.var.arg_id })))]] },
   { name = "cached", source = [[
     local pool = require "bench_pool"
     local value, err = pool:fetchval("SELECT name FROM point WHERE id = ?", { ngx.var.arg_id },
@@ -83,14 +83,14 @@ return {
     source = SESSION:format 'storage = "redis", redis = { port = PORT, pool_size = 64 }' },
   { name = "connect", source = [[
     local conn = assert(require "dqlite".connect("NODE", { database = "bench" }))
-    local value = assert(conn:fetchval("SELECT name FROM point WHERE id = ?", ngx.var.arg_id))
+    local value = assert(conn:fetchval("SELECT name FROM point WHERE id = ?", { ngx.var.arg_id }))
     assert(conn:set_keepalive(10, 64))
     ngx.say(value)]] },
   { name = "resty", source = [[
     local db = require "resty.dqlite":new()
     db:set_timeout(1000)
     assert(db:connect { cluster = { "NODE" }, database = "bench" })
-    local rows = assert(db:query("SELECT name FROM point WHERE id = ?", ngx.var.arg_id))
+    local rows = assert(db:query("SELECT name FROM point WHERE id = ?", { ngx.var.arg_id }))
     assert(db:set_keepalive(10000, 64))
     ngx.say(rows[1].name)]] },
 }

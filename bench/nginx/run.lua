@@ -70,7 +70,7 @@ local function start_nginx(sandbox)
     lua = {
       bench_pool = POOL:format(words.NODE),
       bench_dict = "return require 'bench_pool':dict 'bench'",
-      bench_cache_options = "return { max_age = 1 }",
+      bench_cache_options = "return require 'dqlite'.options { max_age = 1 }",
     },
     http = "keepalive_requests 1000000000;",
     error_log_level = "error",

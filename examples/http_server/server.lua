@@ -56,7 +56,7 @@ local function list()
 end
 
 local function show(id)
-  local row, err = pool:fetchone("SELECT id, name, count FROM items WHERE id = ?", id)
+  local row, err = pool:fetchone("SELECT id, name, count FROM items WHERE id = ?", { id })
   if err then return failed(err) end
   if not row then return refuse(404, "no such item") end
   return 200, row
@@ -68,8 +68,8 @@ local function add(stream)
   if type(item) ~= "table" or type(item.name) ~= "string" or type(item.count) ~= "number" then
     return refuse(400, 'an item must be {"name": text, "count": number}')
   end
-  local done, err = pool:execute("INSERT INTO items (name, count) VALUES (?, ?)", item.name,
-    item.count)
+  local done, err = pool:execute("INSERT INTO items (name, count) VALUES (?, ?)",
+    { item.name, item.count })
   if not done then return failed(err) end
   return 201, { id = done.last_insert_id, name = item.name, count = item.count }
 end

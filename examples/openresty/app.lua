@@ -83,7 +83,7 @@ end
 -- ---- items ----
 
 local function find(id)
-  return pool:fetchone(ITEM .. "WHERE items.id = ?", id)
+  return pool:fetchone(ITEM .. "WHERE items.id = ?", { id })
 end
 
 -- Determines why a write changed no rows: the item was either modified or deleted.
@@ -115,7 +115,7 @@ local function add()
     return refuse(400, "invalid", "`request` must be 16 to 64 letters, digits and hyphens.")
   end
   local answer, err = pool:once("add " .. request, function(conn)
-    local done, problem = conn:execute(ADD, item.name, item.place, item.count, item.note)
+    local done, problem = conn:execute(ADD, { item.name, item.place, item.count, item.note })
     return done and done.last_insert_id, problem
   end)
   if not answer then return failed(err) end
@@ -131,8 +131,8 @@ local function edit(id)
   if not item then return refuse(refusal.status, refusal.code, refusal.message, refusal.more) end
   local version = check.version(item.given.version)
   if not version then return refuse(400, "invalid", "`version` is missing or invalid.") end
-  local done, err = pool:execute(EDIT, item.name, item.place, item.count, item.note,
-    dqlite.int64(id), version)
+  local done, err = pool:execute(EDIT,
+    { item.name, item.place, item.count, item.note, dqlite.int64(id), version })
   if not done then return failed(err) end
   if done.rows_affected == 0 then return missed(dqlite.int64(id)) end
   return 200, {
@@ -145,7 +145,7 @@ local function delete(id)
   local version = check.version(tonumber(ngx.req.get_uri_args(10).version))
   if not version then return refuse(400, "invalid", "`version` is missing or invalid.") end
   local done, err = pool:execute("DELETE FROM items WHERE id = ? AND version = ?",
-    dqlite.int64(id), version)
+    { dqlite.int64(id), version })
   if not done then return failed(err) end
   if done.rows_affected == 0 then return missed(dqlite.int64(id)) end
   return 200, { id = id }
@@ -158,9 +158,9 @@ local function write()
   local body = check.body() or {}
   local run, n = check.request(body.run), check.version(body.n)
   if not run or not n then return refuse(400, "invalid", "A write needs `run` and `n`.") end
-  local done, err = pool:execute("INSERT OR IGNORE INTO writes (run, n) VALUES (?, ?)", run, n)
+  local done, err = pool:execute("INSERT OR IGNORE INTO writes (run, n) VALUES (?, ?)", { run, n })
   if not done then return failed(err) end
-  local stored, unread = pool:fetchval("SELECT count(*) FROM writes WHERE run = ?", run)
+  local stored, unread = pool:fetchval("SELECT count(*) FROM writes WHERE run = ?", { run })
   if not stored then return failed(unread) end
   return 201, { stored = stored }
 end
