@@ -6,7 +6,7 @@
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 
-local pairs, rawset, tonumber, type = pairs, rawset, tonumber, type
+local table, pairs, rawset, tonumber, type = table, pairs, rawset, tonumber, type
 
 local statement_info = {}
 
@@ -197,12 +197,23 @@ local function examine(text, scanned)
   return info
 end
 
+--- True if SQL text has these consecutive tokens, outside strings and comments.
+-- @tparam string text
+-- @tparam string ... punctuation, keywords and names, in lower case and without quotes
+-- @treturn boolean
+function statement_info.contains(text, ...)
+  local values = {}
+  for kind, value in core.tokens(text) do values[#values + 1] = kind == "string" and "" or value end
+  local function join(list) return "\0" .. table.concat(list, "\0") .. "\0" end
+  return join(values):find(join { ... }, 1, true) ~= nil
+end
+
 --- Marks a read as suspected of crashing a node, because the node closed the connection while
 -- running it. The info then stays in the cache, however long the text is.
 -- @tparam string text
 -- @tparam table info
 function statement_info.suspect(text, info)
-  if not text:lower():find("from", 1, true) then return end
+  if not statement_info.contains(text, "from") then return end
   info.suspected = core.now()
   classify(info)
   rawset(statement_info.examined, text, info)

@@ -37,33 +37,19 @@ local TYPES_SQL = "SELECT * FROM (%s\n) WHERE 0 UNION ALL SELECT 0%s"
 local FIND_SQL = "WITH dqlite_rows (%s) AS (%s\n) SELECT CASE %s END AS wrong FROM dqlite_rows"
   .. " WHERE wrong LIMIT 1"
 
-local CLOSERS = { ["'"] = "'", ['"'] = '"', ["`"] = "`", ["["] = "]", ["--"] = "\n", ["/*"] = "*/" }
-
-local function filler(part)
-  return ("?"):rep(#part)
-end
-
--- Returns the text in upper case, with quoted strings, comments and parentheses masked out, so that
--- only top-level keywords remain. The length is unchanged.
-local function mask_nested(text)
-  local parts, at = {}, 1
-  while at <= #text do
-    local start = CLOSERS[text:sub(at, at + 1)] and text:sub(at, at + 1) or text:sub(at, at)
-    local last = CLOSERS[start]
-      and (select(2, text:find(CLOSERS[start], at + #start, true)) or #text)
-    parts[#parts + 1] = last and filler(text:sub(at, last)) or start
-    at = (last or at) + 1
-  end
-  return (table.concat(parts):upper():gsub("%b()", filler))
-end
+local COMPOUND_OPERATORS = { union = true, except = true, intersect = true }
+local DEPTHS = { ["("] = 1, [")"] = -1 }
 
 -- Returns the first SELECT of a compound query. Its declared column types apply to all rows.
 local function first_part(text)
-  local rest = mask_nested(text)
-  for _, word in ipairs { "UNION", "EXCEPT", "INTERSECT" } do
-    rest = rest:match("^(.-)%f[%w_]" .. word .. "%f[^%w_]") or rest
+  local depth = 0
+  for kind, word, at in core.tokens(text) do
+    if depth == 0 and kind == "word" and COMPOUND_OPERATORS[word] then
+      return text:sub(1, at - 1)
+    end
+    depth = depth + (DEPTHS[kind] or 0)
   end
-  return text:sub(1, #rest)
+  return text
 end
 
 -- Runs a query that reads no table rows, with NULL for every parameter.

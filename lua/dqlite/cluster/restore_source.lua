@@ -6,6 +6,7 @@ local coroutines = require "dqlite.util.coroutine"
 local database_files = require "dqlite.util.database_files"
 local errors = require "dqlite.error"
 local native = require "dqlite.util.native"
+local sql = require "dqlite.client.statement_info"
 local typed_columns = require "dqlite.client.typed_columns"
 
 local math, os, table, ipairs, pairs = math, os, table, ipairs, pairs
@@ -131,14 +132,8 @@ source.ADVICE = "replace them using an UPDATE with the same condition. In a view
 -- Lists the tables and views to scan for invalid values. An ordinary view is covered by the scan of
 -- its tables, but a UNION can put another column's values under a declared type.
 local TABLES = [[
-SELECT name, printf('"%w"', name), type = 'view', lower(sql) FROM sqlite_schema
+SELECT name, printf('"%w"', name), type = 'view', sql FROM sqlite_schema
 WHERE type = 'table' OR type = 'view' AND sql LIKE '%UNION%' ORDER BY name]]
-
--- True if the table's SQL has a CHECK on the type of this column.
-local function is_checked(text, column)
-  local function bare(name) return (name:gsub('[%s"`%[%]]', "")) end
-  return bare(text):find("typeof(" .. bare(column:lower()) .. ")", 1, true) ~= nil
-end
 
 -- Returns the date and boolean columns of a table. A table that cannot be selected here is skipped,
 -- since a server cannot select it either.
@@ -155,7 +150,7 @@ local function find_columns(self, name, quoted, text)
         table = name,
         name = column,
         type = kind,
-        is_checked = is_checked(text, column),
+        is_checked = sql.contains(text, "typeof", "(", column:lower(), ")"),
         condition = condition,
         search = ("SELECT quote(%s) FROM %s WHERE %s;"):format(identifier, quoted, condition),
         wrong = 0, -- the number of invalid values

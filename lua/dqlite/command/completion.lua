@@ -1,6 +1,8 @@
 --- Tab completion of SQL keywords and table names at the prompt.
 -- @module dqlite.command.completion
 
+local core = require "dqlite.core"
+
 local ipairs = ipairs
 
 local function words(text)
@@ -46,7 +48,8 @@ end
 -- @treturn {string,...}
 function completion.sql(word, before, list_tables)
   local is_quoted = before:sub(-1) == '"'
-  local previous = before:sub(-100):match "(%a+)%s+$" or ""
+  local previous = ""
+  for kind, value in core.tokens(before) do previous = kind == "word" and value or "" end
   local wants_table = is_quoted or PRECEDES_TABLE[previous:upper()]
   if word == "" and not wants_table then return {} end
   local found = before:find "%S" and completion.matching(word, list_tables()) or {}

@@ -7,7 +7,7 @@ local output = require "dqlite.command.output"
 local statement = require "dqlite.command.statement"
 local statement_info = require "dqlite.client.statement_info"
 
-local io, error, pcall, require = io, error, pcall, require
+local io, table, error, pcall, require = io, table, error, pcall, require
 
 local EXAMPLES = [[
 Examples:
@@ -45,12 +45,14 @@ end
 -- Replaces Inf with 9e999 in the values of an INSERT, outside quotes. SQL dumps made with SQLite
 -- before 3.42 write infinity as Inf, which does not parse as a number.
 local function replace_infinity(text)
-  local quote -- the quote character of the string being scanned, if any
-  return (text:gsub("([^'\"]*)(['\"]?)", function(part, next_quote)
-    if not quote then part = part:gsub("([(,]%s*%-?)Inf%f[,)]", "%19e999") end
-    if not quote then quote = next_quote elseif quote == next_quote then quote = nil end
-    return part .. next_quote
-  end))
+  local parts, from, in_values = {}, 1, false
+  for kind, word, first, last in core.tokens(text) do
+    if kind == "word" and word == "values" then in_values = true end
+    if kind == "word" and word == "inf" and in_values then
+      parts[#parts + 1], from = text:sub(from, first - 1) .. "9e999", last + 1
+    end
+  end
+  return table.concat(parts) .. text:sub(from)
 end
 
 -- Handles two errors in importing an SQL dump from another SQLite build. Writes to a missing
@@ -60,7 +62,7 @@ local function adapt_dump(self, text, message)
   if message:find "^no such table: sqlite_stat[234]$" then
     return statement_info.examine(text).yields_rows ~= true
   end
-  if message ~= "no such column: Inf" or not text:find "^%s*INSERT INTO " then return false end
+  if message ~= "no such column: Inf" or core.scan(text).verb ~= "INSERT" then return false end
   run_statement(self, replace_infinity(text))
   return true
 end

@@ -104,11 +104,18 @@ local function check_name(conn)
   end
 end
 
+local CATALOGS = {
+  sqlite_schema = true, sqlite_master = true, table_list = true, pragma_table_list = true,
+}
+
 -- True if a statement queries the schema. With a mistyped database name, it would return no rows
 -- instead of failing, as if the tables had been lost.
 local function lists_tables(text)
-  local words = statement_info.examine(text).yields_rows and text:lower() or ""
-  return words:find "sqlite_schema" or words:find "sqlite_master" or words:find "table_list"
+  if not statement_info.examine(text).yields_rows then return false end
+  for _, value in core.tokens(text) do
+    if CATALOGS[value] then return true end
+  end
+  return false
 end
 
 --- Calls `run`, which executes the statement `text`. If the statement queries the schema or fails

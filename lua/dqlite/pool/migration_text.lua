@@ -9,7 +9,7 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local sql = require "dqlite.client.statement_info"
 
-local table, ipairs, select = table, ipairs, select
+local table, ipairs = table, ipairs
 
 local migration_text = {}
 
@@ -36,49 +36,35 @@ local function read_marker(comment)
   if is_short or comment:find "^[-/*]+%s*%a*[+:@!]%a" then return DIRECTIONS[direction], tool end
 end
 
-local ENDS = { ["'"] = "'", ['"'] = '"', ["`"] = "`", ["["] = "]", ["/*"] = "*/", ["--"] = "\n" }
 local DEPTHS = { ["("] = 1, [")"] = -1 }
-local TOKEN_START = "[-/'\"`%[()]" -- starts a quote, a comment or a parenthesis
 
--- Returns the token at `begin` and an end position. If the token opens a quoted string or a
--- comment, that is the end of the whole string or comment.
-local function read_token(text, begin)
-  local token = text:match("^%-%-", begin) or text:match("^/%*", begin) or text:sub(begin, begin)
-  if not ENDS[token] then return token, begin end
-  return token, select(2, text:find(ENDS[token], begin + #token, true)) or #text
-end
-
--- Returns the comment at `begin` if it is on its own line. `last` is the end of the previous token.
-local function read_comment(text, begin, last)
-  if not text:sub(last, begin - 1):find "\n%s*$" then return nil end
-  return text:match("^%-%-[^\r\n]*", begin)
-    or text:match("^(/%*[^\r\n]-%*/)[ \t]*%f[\r\n%z]", begin)
+-- True if the token from `first` to `last` is alone on one line. The one before ends at `previous`.
+local function is_whole_line(text, previous, first, last)
+  return text:sub(previous + 1, first - 1):find "\n" and not text:sub(first, last):find "\n"
+    and text:match("^[ \t\r]*([^\n]?)", last + 1) == ""
 end
 
 -- Returns the comments that mark up and down sections, and the set of tool names that have an "up"
 -- marker. The text must begin with a line feed.
 local function find_markers(text)
-  local markers, has_up, last, depth = {}, {}, 1, 0
-  local begin = text:find(TOKEN_START)
-  while begin do
-    local token, ending = read_token(text, begin)
-    local comment = depth == 0 and #token == 2 and read_comment(text, begin, last)
-    if comment then
+  local markers, has_up, previous, depth = {}, {}, 0, 0
+  for kind, value, begin, last in core.tokens(text, true) do
+    if kind == "comment" and depth == 0 and is_whole_line(text, previous, begin, last) then
+      local comment = value:match "[^\r]*"
       local direction, tool = read_marker(comment)
       if direction then
         markers[#markers + 1] = { at = begin, direction = direction, tool = tool, text = comment }
       end
       if direction == "up" then has_up[tool] = true end
     end
-    depth, last = depth + (DEPTHS[token] or 0), ending
-    begin = text:find(TOKEN_START, last + 1)
+    depth, previous = depth + (DEPTHS[kind] or 0), last
   end
   return markers, has_up
 end
 
 -- Returns the text without its down sections.
 local function remove_down_sections(text)
-  text = "\n" .. text:gsub("^\239\187\191", "") -- a byte order mark
+  text = "\n" .. text
   local kept, from, skipping = {}, 1, nil -- the tool whose down section is being skipped
   local markers, has_up = find_markers(text)
   for _, marker in ipairs(markers) do

@@ -6,6 +6,7 @@ local resty_options = require "resty.dqlite.options"
 local statement_info = require "dqlite.client.statement_info"
 
 local setmetatable, type = setmetatable, type
+local contains = statement_info.contains
 
 local statement = {}
 
@@ -42,9 +43,9 @@ statement.NEEDS_OWN_WRITE = "last_insert_rowid() and changes() would refer to an
 statement.dependencies = setmetatable({}, {
   __mode = "k",
   __index = function(known, info)
-    local code = info.kind ~= "define" and info.text:gsub("'[^']*'", ""):lower() or ""
-    known[info] = code:find "%f[%w_]last_insert_rowid%s*%(" and "inserts"
-      or code:gsub("total_", ""):find "%f[%w_]changes%s*%(%s*%)" and "counts" or false
+    local text = info.kind ~= "define" and info.text or ""
+    known[info] = contains(text, "last_insert_rowid", "(") and "inserts"
+      or (contains(text, "changes", "(", ")") or contains(text, "total_changes", "(")) and "counts"
     return known[info]
   end,
 })
