@@ -184,6 +184,7 @@ build = {
     ["dqlite.pool.multiplex"] = "lua/dqlite/pool/multiplex.lua",
     ["dqlite.pool.outage"] = "lua/dqlite/pool/outage.lua",
     ["dqlite.pool.slots"] = "lua/dqlite/pool/slots.lua",
+    ["dqlite.pool.volatility"] = "lua/dqlite/pool/volatility.lua",
     ["dqlite.protocol.channel"] = "lua/dqlite/protocol/channel.lua",
     ["dqlite.protocol.custom_dial"] = "lua/dqlite/protocol/custom_dial.lua",
     ["dqlite.protocol.drain"] = "lua/dqlite/protocol/drain.lua",

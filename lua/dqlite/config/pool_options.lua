@@ -5,7 +5,7 @@ local check = require "dqlite.util.check"
 local errors = require "dqlite.error"
 local options = require "dqlite.config.options"
 
-local math, pairs, type = math, pairs, type
+local math, pairs, setmetatable, type = math, pairs, setmetatable, type
 local pool_options = {}
 
 -- Options of the pool itself, in addition to those of its connections.
@@ -90,6 +90,10 @@ end
 function pool_options.migrate(given)
   return check.options(given, MIGRATE)
 end
+
+--- The set of option tables whose calls accept a cached result until the next commit, even if the
+-- query reads the clock. Dictionaries track expiry themselves, and watches report only commits.
+pool_options.until_commit = setmetatable({}, { __mode = "k" })
 
 --- Separates the caching options from the others, for a call with `max_age`.
 -- @tparam table given

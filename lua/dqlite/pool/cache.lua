@@ -6,7 +6,7 @@
 -- A "version" is a table that stands for one state of the database and is compared by identity. A
 -- new one is created whenever `data_version` or the connection changes. Each result is stored with
 -- the version that was current before its statement was sent, and is valid while that one is
--- current.
+-- current. The result of a volatile query (dqlite.pool.volatility) also expires after `max_age`.
 -- @module dqlite.pool.cache
 
 local connection = require "dqlite.client.connection"
@@ -17,20 +17,22 @@ local loops = require "dqlite.loop"
 local options = require "dqlite.config.pool_options"
 local outages = require "dqlite.pool.outage"
 local retry = require "dqlite.client.retry"
+local volatility = require "dqlite.pool.volatility"
 
 local math, table, error, next, pairs = math, table, error, next, pairs
 local pcall, setmetatable, tostring, type = pcall, setmetatable, tostring, type
 local math_type = math.type -- nil before Lua 5.3
 
 local LEADER_READ, NO_PARAMS = require "dqlite.config.options".LEADER_READ, {}
+local until_commit = options.until_commit
 
 local caches = {}
 
 local Cache = {}
 Cache.__index = Cache
 
--- If one caller's `data_version` query takes longer than this, a waiting caller sends its own, in
--- case the first caller's coroutine has died.
+-- If one caller's query takes longer than this, a caller that waits for it sends its own, in case
+-- the first caller's coroutine has died.
 local TAKEOVER_SECONDS = 1
 
 --- Creates an empty cache.
@@ -47,7 +49,9 @@ function caches.new(pool, run_until)
     conn = false, -- the connection for reading `data_version`; false while it is in use
     data_version = false, -- the last result of PRAGMA data_version
     reader = false, -- the connection that read `data_version`; the value is per connection
-    version = {}, -- replaced when a commit is detected; `seen` is when it was last confirmed
+    -- Replaced when a commit is detected. `seen` is when it was last confirmed. Its `catalog`
+    -- (dqlite.pool.volatility) is read only if a call has set `needs_catalog`.
+    version = {},
     checked_at = -math.huge, -- when the last successful `data_version` query began
     written_at = -math.huge, -- when the pool itself last wrote
     checking_since = false, -- when the `data_version` query in progress began
@@ -164,6 +168,15 @@ local function reconnect(pool, deadline, cutoff, was_lost)
   end
 end
 
+-- Reads the catalog of the current version, and then `data_version` again to prove that it is that
+-- version's. This waits until a version has passed a check, so frequent commits do not cause it.
+local function read_catalog(version, before, conn, deadline)
+  local catalog = volatility.read_catalog(conn)
+  local kept, after = query_version(conn, deadline)
+  if after == before then version.catalog = catalog end
+  return kept, after
+end
+
 -- Reads `data_version`, on the previous connection if that still goes to the leader. Returns the
 -- connection and the value, or nil and an error.
 local function read_version(self, deadline, cutoff)
@@ -173,7 +186,12 @@ local function read_version(self, deadline, cutoff)
     if conn then conn:close() end
     return reconnect(pool, deadline, cutoff, false)
   end
-  local kept, data_version = query_version(conn, pool.outage:check_limit(deadline, cutoff))
+  local limit = pool.outage:check_limit(deadline, cutoff)
+  local version, before = self.version, self.data_version
+  local kept, data_version = query_version(conn, limit)
+  if data_version == before and version.needs_catalog and version.catalog == nil then
+    kept, data_version = read_catalog(version, data_version, conn, limit)
+  end
   if kept then return kept, data_version end
   return reconnect(pool, deadline, cutoff, true)
 end
@@ -188,31 +206,39 @@ local function check_version(self, now, deadline, cutoff)
   local other = self.conn -- during an outage, several callers may have checked at once
   if self.data_version ~= data_version or self.reader ~= conn then self.version = { seen = now } end
   self.conn, self.reader, self.data_version = conn, conn, data_version
-  self.version.seen, self.checked_at = now, math.max(self.checked_at, now)
+  self.version.seen = math.max(self.version.seen, now)
+  self.checked_at = math.max(self.checked_at, now)
   if other then other:close() end
   if not self.pool:is_open() then self:close() end
+  return true
+end
+
+-- Waits for another caller's query, which began at `began`. Returns true, or nil and an error.
+local function wait(pool, done, began, deadline, cutoff)
+  local outage = pool.outage
+  if outage:rejects(deadline, cutoff) then return outage:reject() end
+  if pool.loop.now() >= deadline then
+    return nil, outage:error() or errors.new {
+      kind = "timeout",
+      message = "the leader did not confirm or refresh the cached result in time",
+      retryable = true,
+    }
+  end
+  done:wait(math.min(outage:limit(deadline, cutoff), began + TAKEOVER_SECONDS))
   return true
 end
 
 -- Ensures that `data_version` was read at the time `since` or later, by querying it or by waiting
 -- for another caller's query. Returns true, or nil and an error.
 local function ensure_checked(self, since, deadline, cutoff)
-  local loop, outage = self.pool.loop, self.pool.outage
+  local loop = self.pool.loop
   while self.checked_at < since do
     local now = loop.now()
     if not self.checking_since or now - self.checking_since > TAKEOVER_SECONDS then
       return check_version(self, now, deadline, cutoff)
     end
-    if outage:rejects(deadline, cutoff) then return outage:reject() end
-    if now >= deadline then
-      return nil, outage:error() or errors.new {
-        kind = "timeout",
-        message = "the leader did not confirm in time that the cached result is still valid",
-        retryable = true,
-      }
-    end
-    self.check_done:wait(math.min(outage:limit(deadline, cutoff),
-      self.checking_since + TAKEOVER_SECONDS))
+    local ok, err = wait(self.pool, self.check_done, self.checking_since, deadline, cutoff)
+    if not ok then return nil, err end
     if not self.checking_since then self.check_done:signal() end -- wake the next waiter
   end
   return true
@@ -237,38 +263,105 @@ end
 
 -- ---- storing and looking up results ----
 
+local function new_entry(text, name, key)
+  return {
+    text = text, name = name, key = key,
+    value = nil,
+    version = false, -- the version to which `value` belongs; false until there is a result
+    sent = -math.huge, -- when the query for `value` began
+    is_stable = nil, -- true if only a commit can change the result; nil until that is known
+    run = false, -- the query in progress, with its `version`, `began` and the condition `done`
+  }
+end
+
+-- Adds an entry and returns it, or returns the one that another caller has added for the same key.
 local function store(self, entry)
-  if not find(self, entry.text, entry.name, entry.key) then
-    self.last = self.last + 1
-    self.order[self.last] = entry
-    add(self, entry)
+  local found = find(self, entry.text, entry.name, entry.key)
+  if found then return found end
+  self.last = self.last + 1
+  self.order[self.last] = entry
+  add(self, entry)
+  if self.last - self.first >= self.pool.options.max_cached then
+    remove(self, self.order[self.first])
+    self.order[self.first], self.first = nil, self.first + 1
   end
-  if self.last - self.first < self.pool.options.max_cached then return end
-  remove(self, self.order[self.first])
-  self.order[self.first], self.first = nil, self.first + 1
+  return entry
 end
 
 -- Below, `call` is a table with `name`, `params`, `opts` (without the cache's options), `began`,
--- `deadline`, `stale` and `since` (the result must have been valid at that time or later).
+-- `deadline`, `stale`, `since` (the result must have been valid at that time or later) and
+-- `until_commit` (see dqlite.config.pool_options).
 
--- Returns the cached result if it is still valid; otherwise runs the statement.
+-- Returns the last time at which a result is known to have been valid. The cache's connection
+-- cannot see temporary tables and views, so any query may be volatile in a pool that has them.
+local function valid_at(self, entry, call)
+  local version = entry.version
+  if entry.is_stable == nil and version.catalog then
+    entry.is_stable = not self.pool.has_temporary
+      and volatility.is_stable(entry.text, version.catalog)
+  end
+  if entry.is_stable or call.until_commit then return math.max(entry.sent, version.seen) end
+  return entry.sent
+end
+
+local function is_valid(self, entry, call, version)
+  return entry.version == version and valid_at(self, entry, call) >= call.since
+end
+
+-- Runs the statement, stores its result, and wakes the callers that wait for it.
+local function refresh(self, entry, call, cutoff)
+  local version, began = self.version, self.pool.loop.now()
+  local run = entry.run and entry.run.version == version and entry.run or { version = version }
+  entry.run, run.began = run, began
+  local ok, value, err = pcall(self.run_until, self.pool, call.deadline, cutoff, call.name,
+    entry.text, call.params, call.opts)
+  if entry.run == run then entry.run = false end
+  run.outcome = ok and err == nil and "succeeded" or "failed"
+  if run.done then run.done:signal() end
+  if not ok then error(value, 0) end
+  if err ~= nil then return nil, err end
+  if began >= entry.sent then
+    entry.value, entry.version, entry.sent, entry.is_stable = value, version, began, nil
+  end
+  return value
+end
+
+local function can_join(self, run)
+  return run and run.version == self.version
+    and self.pool.loop.now() < run.began + TAKEOVER_SECONDS
+end
+
+-- Waits for another caller's run of the statement, if there is one; otherwise runs it. An error is
+-- not shared, since it may be due to that caller's options.
+local function join_or_refresh(self, entry, call, cutoff)
+  while can_join(self, entry.run) do
+    local run = entry.run
+    run.done = run.done or loops.cond(self.pool.loop)
+    local ok, err = wait(self.pool, run.done, run.began, call.deadline, cutoff)
+    if not ok then return nil, err end
+    if run.outcome then run.done:signal() end -- wake the next waiter
+    if is_valid(self, entry, call, run.version) or is_valid(self, entry, call, self.version) then
+      return entry.value
+    end
+    if run.outcome == "failed" then break end
+  end
+  return refresh(self, entry, call, cutoff)
+end
+
+-- Returns the cached result if it is still valid; otherwise a new one.
 local function run(self, entry, call, cutoff)
   local ok, err = ensure_checked(self, call.since, call.deadline, cutoff)
   if not ok then return nil, err end
-  if entry.version == self.version then return entry.value end
-  local version, sent = self.version, self.pool.loop.now()
-  local value, failed = self.run_until(self.pool, call.deadline, cutoff, call.name, entry.text,
-    call.params, call.opts)
-  if failed ~= nil then return nil, failed end
-  entry.value, entry.version, entry.sent = value, version, sent
-  store(self, entry)
-  return value
+  if not call.until_commit then self.version.needs_catalog = true end
+  entry = store(self, entry)
+  if is_valid(self, entry, call, self.version) then return entry.value end
+  return join_or_refresh(self, entry, call, cutoff)
 end
 
 -- True if the cached result was last known to be valid at most `stale` seconds before the call, so
 -- that it may be returned if the leader is unreachable.
-local function may_be_stale(entry, call)
-  return entry.version and call.began - math.max(entry.sent, entry.version.seen) <= call.stale
+local function may_be_stale(self, entry, call)
+  return entry.version and call.began - valid_at(self, entry, call) <= call.stale
 end
 
 -- True if the leader seems reachable, judging by a trivial query with a short timeout. The call's
@@ -279,7 +372,7 @@ local function is_leader_up(self, entry, call)
   if not ensure_checked(self, call.since, deadline, outages.FALLBACK) then
     return pool.outage:last_contact() > call.began and not pool.outage:error()
   end
-  if entry.version == self.version or self.checked_at >= call.began then return true end
+  if is_valid(self, entry, call, self.version) or self.checked_at >= call.began then return true end
   local _, err = self.run_until(pool, deadline, outages.FALLBACK, "fetchval", "SELECT 1",
     NO_PARAMS, LEADER_READ)
   return not (err and err.fatal)
@@ -307,8 +400,11 @@ function Cache:find_valid(name, text, params, opts)
   end
   local group, key = key_of(name, params)
   local entry, checked_at = key and find(self, text, group, key), self.checked_at
-  if entry and entry.version == self.version and checked_at >= self.written_at
-    and self.pool.loop.now() - checked_at <= max_age then
+  if not (entry and entry.version == self.version and checked_at >= self.written_at) then
+    return nil
+  end
+  local since = self.pool.loop.now() - max_age
+  if checked_at >= since and (entry.is_stable or until_commit[opts] or entry.sent >= since) then
     return entry
   end
 end
@@ -327,11 +423,12 @@ function Cache:call(name, text, params, opts)
   local others, stale, is_common = options.cached(opts, pool.settings)
   local is_cached = key and is_common and pool:is_open()
   if not is_cached then return pool[name](pool, text, params, others) end
-  entry = entry or { text = text, name = group, key = key, value = nil, version = nil, sent = nil }
+  entry = entry or new_entry(text, group, key)
   local seconds = lifecycle.timeout_of(opts, pool.settings)
   local call = { name = name, params = params, opts = others, began = now, deadline = now + seconds,
-    since = math.max(self.written_at, now - max_age), stale = stale }
-  if may_be_stale(entry, call) then return run_or_stale(self, entry, call) end
+    since = math.max(self.written_at, now - max_age), stale = stale,
+    until_commit = until_commit[opts] }
+  if may_be_stale(self, entry, call) then return run_or_stale(self, entry, call) end
   return run(self, entry, call, outages.cutoff(now, seconds))
 end
 

@@ -37,7 +37,7 @@ local go_on, take_ready, give_ready = calls.resume, checkout.take_ready, checkou
 
 -- Runs the `setup` hook, and returns the connection to the pool if the hook fails.
 local function set_up(pool, conn, deadline, limit)
-  local ok, done, err = pcall(checkout.run_user, pool.options.setup, conn, deadline)
+  local ok, done, err = pcall(checkout.run_user, pool, pool.options.setup, conn, deadline)
   conn:set_limit(limit)
   if ok and done then return conn end
   pcall(checkout.give, pool, conn, false)

@@ -129,16 +129,18 @@ end
 
 --- Runs the `init` or `setup` hook, which may fail with `nil, err`. Connection state that the hook
 -- sets (a PRAGMA, a temporary table) is kept for later users.
+-- @tparam table pool
 -- @tparam function fn
 -- @tparam table conn
 -- @tparam number deadline applies to the hook's calls on the connection
 -- @treturn true|nil
 -- @return the error
-function checkout.run_user(fn, conn, deadline)
+function checkout.run_user(pool, fn, conn, deadline)
   conn:set_limit(deadline)
   local done, err = fn(conn.public)
   if done == nil and err ~= nil then return nil, err end
   conn.channel.core:clear_altered()
+  if conn.detected.temporary then pool.has_temporary = true end
   return true
 end
 
@@ -206,7 +208,7 @@ local function dial(pool, slot, deadline, cutoff)
   if pool.slots.closed then return nil, checkout.closed_error() end
   if not pool.options.init then return true end
   slot.in_init = true
-  local done, failed = checkout.run_user(pool.options.init, slot.conn, deadline)
+  local done, failed = checkout.run_user(pool, pool.options.init, slot.conn, deadline)
   slot.in_init = false
   return done, failed
 end

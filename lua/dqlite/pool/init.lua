@@ -53,6 +53,7 @@ function pools.new(cluster, settings, pool_options)
     multiplexer = false, -- pipelines reads on a shared connection (dqlite.pool.multiplex)
     multiplex_from = math.huge, -- reads may be multiplexed once this many connections are in use
     outage = false, -- tracks periods without a leader (dqlite.pool.outage); set by `bind`
+    has_temporary = false, -- true once `init` or `setup` has created a temporary table or view
     cache = false, -- results of calls with `max_age` (dqlite.pool.cache); created on demand
     listener = false, -- waits for commit notifications (dqlite.pool.listener); set by `bind`
     keepalive = false, -- set if this is an internal pool behind set_keepalive under nginx

@@ -13,6 +13,7 @@ local core = require "dqlite.core"
 local entries = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
 local options = require "dqlite.config.options"
+local until_commit = require "dqlite.config.pool_options".until_commit
 
 local math, setmetatable, tonumber, tostring, type = math, setmetatable, tonumber, tostring, type
 local now, random, sql = core.now, core.random, entries.sql
@@ -55,7 +56,7 @@ function dicts.new(pool, name, opts)
   end
   opts = check.options(opts, OPTIONS)
   if opts.stale and not opts.max_age then errors.misuse "option 'stale' requires max_age" end
-  return setmetatable({
+  local self = setmetatable({
     pool = pool,
     name = name,
     select = GET:format((name:gsub("'", "''"))), -- the statement that reads an entry
@@ -63,6 +64,8 @@ function dicts.new(pool, name, opts)
     write_options = opts.idempotent and entries.IDEMPOTENT or nil,
     params = setmetatable({}, WEAK), -- key -> parameter table, to save allocations on hot keys
   }, Dict)
+  if opts.max_age then until_commit[self.read_options] = true end
+  return self
 end
 
 -- ---- validating and converting arguments ----

@@ -8,6 +8,7 @@ local loops = require "dqlite.loop"
 local options = require "dqlite.config.options"
 local phases = require "dqlite.nginx.phases"
 local check = require "dqlite.util.check"
+local until_commit = require "dqlite.config.pool_options".until_commit
 
 local math, error, ipairs, pairs = math, error, ipairs, pairs
 local setmetatable, type = setmetatable, type
@@ -131,10 +132,11 @@ end
 local function next_rows(self)
   local pool = self.pool
   while self.max_age == FRESH_SECONDS or wait(self) do
-    local opts = { max_age = self.max_age, idempotent = true }
-    if not self.rows then opts.consistency = pool.settings.consistency end
+    local opts = options.new { max_age = self.max_age, idempotent = true,
+      consistency = not self.rows and pool.settings.consistency or nil }
+    until_commit[opts] = true
     local generation, began = pool.listener.generation, pool.loop.now()
-    local rows, err = pool:fetch(self.text, self.params, options.new(opts))
+    local rows, err = pool:fetch(self.text, self.params, opts)
     self.max_age, self.generation = self.interval / 2, rows and generation
     if rows and rows ~= self.rows then
       local has_changed = not is_same(rows, self.rows)

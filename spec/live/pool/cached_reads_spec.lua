@@ -117,6 +117,109 @@ live.each("a cached read", function(server)
     end
   end)
 
+  local MINUTE = dqlite.options { max_age = 60 }
+
+  local function runs_in_three_periods(text)
+    local before = queries()
+    for _ = 1, 3 do
+      for _ = 1, 2 do assert(pool:fetchall(text, {}, MINUTE)) end
+      live.advance_clock(61)
+    end
+    return queries() - before
+  end
+
+  it("runs again after max_age only if its result can change without a commit", function()
+    assert(other:script [[CREATE VIEW "The Clock" AS SELECT julianday() AS now;
+      CREATE VIEW nested AS SELECT now FROM [the clock];
+      CREATE VIEW plain AS SELECT a AS date, upper(b) AS random FROM t]])
+    for text, runs in pairs {
+      ["SELECT unixepoch()"] = 3,
+      ['SELECT "DATE" /**/ (b) FROM t'] = 3,
+      ["VALUES (CURRENT_TIMESTAMP)"] = 3,
+      ["SELECT a FROM t ORDER BY random()"] = 3,
+      ["SELECT hex(randomblob(4))"] = 3,
+      ["SELECT now FROM main.'NESTED'"] = 3,
+      ["PRAGMA data_version"] = 3,
+      ["SELECT date, random FROM plain"] = 1,
+      ["SELECT count(*), 'random()' FROM t -- time()"] = 1,
+    } do
+      assert.equal(runs, runs_in_three_periods(text), text)
+    end
+    assert(other:script "DROP VIEW plain; CREATE VIEW plain (date, random) AS SELECT date(), 1")
+    assert.equal(3, runs_in_three_periods "SELECT date, random FROM plain")
+  end)
+
+  it("runs again if the views or functions cannot be examined", function()
+    assert(other:execute "CREATE TABLE pragma_function_list (name, type, flags)")
+    assert.equal(3, runs_in_three_periods "SELECT random() % 9")
+    assert(other:execute "DROP TABLE pragma_function_list")
+    for _, hook in ipairs { "init", "setup" } do
+      pool:close()
+      pool = assert(dqlite.create_pool(server.address, server:options { [hook] = function(conn)
+        return conn:execute "CREATE TEMP VIEW IF NOT EXISTS v AS SELECT hex(randomblob(16))"
+      end }))
+      local first = assert(pool:fetchval("SELECT * FROM v", {}, MINUTE))
+      live.advance_clock(61)
+      assert.not_equal(first, assert(pool:fetchval("SELECT * FROM v", {}, MINUTE)))
+    end
+  end)
+
+  it("shares one run among concurrent callers", function()
+    if pool.loop.is_blocking then return pending "needs a concurrent loop" end
+    local text, before = "SELECT hex(randomblob(16))", queries()
+    for period = 1, 3 do
+      local tasks, began = {}, core.now()
+      for i = 1, 20 do
+        tasks[i] = dqlite.spawn(function() return pool:fetchval(text, {}, MINUTE) end)
+      end
+      for _, task in ipairs(tasks) do assert(task:wait()) end
+      local runs = queries() - before -- a pause of the machine permits one more each second
+      assert.is_true(runs >= 1 and runs <= 1 + core.now() - began, period)
+      before = queries()
+      live.advance_clock(61)
+    end
+  end)
+
+  it("counts `stale` from the last run if the query reads the clock", function()
+    local opts = dqlite.options { max_age = 60, stale = 600 }
+    assert(pool:fetchval("SELECT 1", {}, opts))
+    assert(pool:fetchval("SELECT date()", {}, opts))
+    live.advance_clock(601)
+    assert(pool:fetchval("SELECT time()", {}, opts))
+    live.advance_clock(61)
+    pool.cache:close()
+    finally(function() pool.cluster.reach = nil end)
+    function pool.cluster.reach()
+      return nil, require "dqlite.error".new { kind = "no_leader", message = "none", fatal = true }
+    end
+    assert.equal(1, pool:fetchval("SELECT 1", {}, opts))
+    assert(pool:fetchval("SELECT time()", {}, opts))
+    live.fails("no_leader", pool:fetchval("SELECT date()", {}, opts))
+  end)
+
+  it("is not run again for a dictionary, which tracks expiry itself", function()
+    local dict = pool:dict("d", { max_age = 60 })
+    assert(dict:set("a", 1, 3600))
+    local before = queries()
+    for _ = 1, 3 do
+      assert.equal(1, dict:get "a")
+      live.advance_clock(61)
+    end
+    assert.equal(before + 1, queries())
+  end)
+
+  it("is not run again for an idle watch", function()
+    if pool.loop.is_blocking then return pending "needs a concurrent loop" end
+    local next_rows = pool:watch("SELECT date() IS NULL", {}, { interval = 0.01 })
+    assert(next_rows())
+    local task, before, began = dqlite.spawn(next_rows), queries(), core.now()
+    while pool.cache.checked_at < began + 0.05 do dqlite.sleep(0.01) end
+    assert.equal(before, queries())
+    assert.is_nil(pool.cache.version.catalog)
+    pool:close()
+    assert.is_nil(task:wait())
+  end)
+
   it("does not cache errors, nor more than max_cached results", function()
     live.fails("sql", pool:fetch("SELECT nonsense", {}, LONG))
     live.fails("sql", pool:fetch("SELECT nonsense", {}, LONG))
