@@ -163,7 +163,7 @@ local function method_for(self, info)
 end
 
 local function run(self, name, info, ...)
-  if self.conn or info.control or info.alters then
+  if self.conn or info.is_stateful then
     return run_dedicated(self, name, info.text, ...)
   end
   return pool_calls.within(self.pool, self.read_ms / 1000, name, info.text, ...)

@@ -21,6 +21,7 @@ struct scan {
   uint8_t trigger; /* enum trigger */
   uint8_t virtual_table;
   uint8_t returning;
+  uint8_t in_body; /* past the name of the object that is defined */
   /* The next token could be a table name in a FROM or JOIN clause. */
   uint8_t at_table;
   /* A stack with one bit per open parenthesis, the innermost in bit 0. A bit
@@ -155,6 +156,14 @@ static void check_function(struct scan *scan, struct dqc_token name)
   *(only_reads ? &scan->read_refusal : &scan->sql->refusal) = refusal;
 }
 
+static void track_definition(struct scan *scan)
+{
+  if (scan->sql->kind != DQC_SQL_DEFINE || scan->in_body) return;
+  scan->sql->temporary_object = scan->sql->temporary;
+  scan->in_body = scan->depth > 0 || is(scan, "AS") || is(scan, "WHEN") ||
+                  is(scan, "BEGIN");
+}
+
 static void inspect_token(struct scan *scan)
 {
   struct dqc_sql *sql = scan->sql;
@@ -175,6 +184,7 @@ static void inspect_token(struct scan *scan)
   if (is_fail_clause(scan)) sql->fails = 1;
   check_pragma_table(scan);
   track_table_position(scan);
+  track_definition(scan);
   if (kind == DQC_TOKEN_PARAM && !scan->virtual_table) {
     scan->rc = dqc_param_count(sql, scan->text, scan->token.bytes);
   }

@@ -54,6 +54,9 @@ struct dqc_sql {
   uint8_t fails;
   uint8_t setter; /* PRAGMA with a value: = or ( follows its name */
   uint8_t temporary; /* CREATE TEMP, or a name in the schema temp */
+  /* `temporary` applies to the object that is defined or dropped, and not just
+   * to a name in its definition. */
+  uint8_t temporary_object;
 
   /* These tokens point into the text. An absent one has the kind
    * DQC_TOKEN_END. */

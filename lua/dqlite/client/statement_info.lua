@@ -44,10 +44,10 @@ end
 -- True if the statement changes the state of the connection, which its next user would inherit. A
 -- PRAGMA takes effect even under EXPLAIN.
 local function alters(scanned)
-  if scanned.kind == "define" then return scanned.temporary and not scanned.explain end
+  if scanned.kind == "define" then return scanned.temporary_object and not scanned.explain end
   if scanned.kind ~= "pragma" or not scanned.setter then return false end
   local name = scanned.pragma
-  return not (REPORTING_PRAGMAS[name] or DATABASE_PRAGMAS[name])
+  return not (REPORTING_PRAGMAS[name] or DATABASE_PRAGMAS[name] and scanned.schema ~= "temp")
 end
 
 local TRUE_WORDS = set_of "on yes true"
@@ -133,6 +133,7 @@ end
 local function classify(info)
   info.plain = is_plain(info)
   info.is_read = info.yields_rows and not info.writes or false
+  info.is_stateful = info.control or info.alters and not info.problem
   info.can_multiplex = info.plain and info.kind == "read" and not info.problem
   info.can_batch = info.counts and info.params <= statement_info.MAX_PORTABLE_PARAMS
     and not (info.problem or info.fails or info.returns_star)
@@ -185,6 +186,7 @@ local function examine(text, scanned)
     disables_foreign_keys = disables_foreign_keys(scanned),
     drops_table = effect == "define" and scanned.drops == "table", -- may cascade to other tables
     is_read = false, -- yields rows and writes nothing, so the option `consistency` applies
+    is_stateful = false, -- affects only later statements on its connection, so a pool refuses it
     can_multiplex = false, -- a read that may share a connection (dqlite.pool.multiplex)
     can_batch = false, -- a write that may join a batch (dqlite.pool.batch)
     plain = false, -- true if it can be sent without any preflight check
@@ -258,6 +260,7 @@ local function examine_one(text)
     info.problem = "value"
     info.reason = "the text has several statements: run them one by one, or use dqlite's"
       .. " conn:script"
+    classify(info)
   end
   return info
 end

@@ -117,7 +117,7 @@ function State:run(text, ...)
   local result, err
   self.runs = self.runs + 1
   if info.kind == "begin" and info.control and not info.mode then text = "BEGIN IMMEDIATE" end
-  if self.conn or info.control or info.alters then
+  if self.conn or info.is_stateful then
     result, err = call_pinned(self, info, "query", text, ...)
   else
     result, err = self.pool:query(text, ...)

@@ -145,11 +145,13 @@ end
 
 -- ---- pool:fetch, pool:execute, etc.: borrow a connection for one call ----
 
--- BEGIN and the like are pointless here: an open transaction is rolled back when its connection
--- returns to the pool.
-local function refuse_control(info)
-  errors.misuse(info.verb .. " cannot run through a pool, where the next statement may use another"
-    .. " connection: use pool:transaction")
+-- Raises for a statement whose effect would be lost when its connection returns to the pool: an
+-- open transaction is rolled back, and a connection with changed settings is closed.
+local function refuse_stateful(info)
+  local subject = info.kind == "define" and info.verb .. " on a temporary object" or info.verb
+  errors.misuse(subject .. " cannot run through a pool, where the next statement may use another"
+    .. " connection: " .. (info.control and "use pool:transaction"
+      or "use the pool's `init` option for all connections, or pool:with for one"))
 end
 
 -- Handles a failure on the fast path (`take_ready`): returns the connection to the pool, then
@@ -210,7 +212,7 @@ end
 -- @tparam table pool
 -- @tparam number seconds at most the pool's `timeout`
 -- @tparam string name the method: "fetch", "execute", ...
--- @tparam string text a statement that does not begin or end a transaction
+-- @tparam string text a statement whose info is not `is_stateful`
 -- @param ... its parameters
 -- @return what the call returns
 function pool_calls.within(pool, seconds, name, text, ...)
@@ -224,6 +226,9 @@ local function fetch_cached(self, name, text, params, opts)
   local cache = self.cache
   local entry = cache and cache:find_valid(name, text, params, opts)
   if entry then return entry.value end
+  if name == "execute" or not examined[text].is_read then
+    errors.misuse "option 'max_age' applies only to fetch calls whose statement writes nothing"
+  end
   self:bind()
   self.cache = self.cache or caches.new(self, run_until)
   return self.cache:call(name, text, params, opts)
@@ -234,12 +239,12 @@ for _, name in ipairs(calls.NAMES) do
   pool_calls.shortcuts[name] = function(self, text, ...)
     if not self.slots then errors.check_self(self) end
     local info, params, opts = examined[text], ...
-    if info.control then refuse_control(info) end
+    if info.is_stateful then refuse_stateful(info) end
     local count = info.params
     if (opts ~= nil or count > 1 or count == 0 and params) -- spares most calls the next tests
       and (type(params) == "table" or select(count + 1, ...)) then
       params, opts = split(count, ...)
-      if info.yields_rows and type(opts) == "table" and opts.max_age ~= nil then
+      if type(opts) == "table" and opts.max_age ~= nil then
         return fetch_cached(self, name, text, params, opts)
       end
       -- The routes below expect options to follow a parameter table.
@@ -306,7 +311,19 @@ local function pipeline(conn, list, opts)
   return results, err
 end
 
+-- The connection reports malformed entries and transaction control, which no pipeline accepts.
+local function check_entries(list)
+  local previous
+  for _, entry in ipairs(list) do
+    local text = type(entry) == "table" and entry[1]
+    local info = text ~= previous and type(text) == "string" and examined[text]
+    if info and info.is_stateful and not info.control then refuse_stateful(info) end
+    previous = text
+  end
+end
+
 function pool_calls.shortcuts.pipeline(self, list, opts)
+  if type(list) == "table" then check_entries(list) end
   local results, err = run_with(self, opts, true, pipeline, list, opts)
   if not results then return nil, err end
   for _, result in ipairs(results) do restore_id(self, result) end

@@ -158,7 +158,8 @@ end
 -- @tparam[opt] table opts
 -- @treturn function
 function watch.rows(pool, text, params, opts)
-  if examined[text].writes then errors.misuse "watch takes a read-only statement" end
+  local info = examined[text]
+  if not info.is_read or info.alters then errors.misuse "watch takes a read-only statement" end
   if params ~= nil and type(params) ~= "table" then
     errors.misuse "watch takes its parameters in a table, such as { 7 }"
   end

@@ -165,7 +165,7 @@ live.each("a cached read", function(server)
   end)
 
   it("shares one run among concurrent callers", function()
-    if pool.loop.is_blocking then return pending "needs a concurrent loop" end
+    if not live.is_concurrent then return pending "needs a concurrent loop" end
     local text, before = "SELECT hex(randomblob(16))", queries()
     for period = 1, 3 do
       local tasks, began = {}, core.now()
@@ -209,7 +209,7 @@ live.each("a cached read", function(server)
   end)
 
   it("is not run again for an idle watch", function()
-    if pool.loop.is_blocking then return pending "needs a concurrent loop" end
+    if not live.is_concurrent then return pending "needs a concurrent loop" end
     local next_rows = pool:watch("SELECT date() IS NULL", {}, { interval = 0.01 })
     assert(next_rows())
     local task, before, began = dqlite.spawn(next_rows), queries(), core.now()
@@ -247,6 +247,13 @@ live.each("a cached read", function(server)
     live.fails("no_leader", pool:fetchval("SELECT b FROM t WHERE a = 1", {}, { max_age = 1 }))
     pool.cluster.reach = nil
     assert.equal("one", pool:fetchval("SELECT b FROM t WHERE a = 1", {}, { max_age = 1 }), where)
+  end)
+
+  it("raises for a write, without running it", function()
+    assert.matches("writes nothing",
+      live.raises(function() pool:fetchval("DELETE FROM t RETURNING a", {}, LONG) end))
+    assert.matches("fetch calls", live.raises(function() pool:execute("SELECT 1", {}, LONG) end))
+    assert.equal(2, pool:fetchval "SELECT count(*) FROM t")
   end)
 
   it("raises for invalid options", function()

@@ -108,14 +108,11 @@ live.each("a pool", function(server)
     local text = ("PRAGMA foreign_keys = %d"):format(1 - usual)
     local function with(fn) return function() return pool:with(fn) end end
     for i, change in ipairs {
-      function() return pool:execute(text) end,
-      function() return pool:query(text) end,
       function() return pool:script(text) end,
-      function() return pool:pipeline { { text } } end,
       with(function(conn) return conn:execute(text) end),
       with(function(conn) conn:fetch(text) return true end), -- fails on 1.11.1, yet sets it
       with(function(conn) return conn:script("SELECT 1; " .. text) end),
-      function() return pool:execute "CREATE TEMP TABLE t (a)" end,
+      function() return pool:script "CREATE TEMP TABLE t (a)" end,
       function()
         return pool:transaction(function(conn) return conn:execute "CREATE TABLE temp.t (a)" end)
       end,
@@ -125,6 +122,28 @@ live.each("a pool", function(server)
       live.fails("sql", pool:fetchval "SELECT count(*) FROM t")
       assert.equal(i + 1, pool:stats().connects)
     end
+  end)
+
+  it("refuses a statement whose effect would be discarded with its connection", function()
+    open { max_size = 1 }
+    for _, text in ipairs { "PRAGMA foreign_keys = OFF", 'PRAGMA/**/"main".[cache_size](7)',
+      "PRAGMA secure_delete = 1", "PRAGMA temp.user_version = 1", "CREATE TEMP VIEW v AS SELECT 1",
+      'CREATE TABLE IF NOT EXISTS "temp".x (a)', "DROP TABLE temp.x" } do
+      for _, call in ipairs {
+        function() pool:execute(text) end,
+        function() pool:strict():query(text) end,
+        function() pool:fetchval(text, dqlite.options { max_age = 1 }) end,
+        function() pool:pipeline { { "SELECT 1" }, { text } } end,
+      } do
+        assert.matches("`init`.*pool:with", live.raises(call))
+      end
+      assert.matches("read%-only", live.raises(function() pool:watch(text) end))
+      live.fails("value", pool:executemany(text, { {} }))
+    end
+    live.fails("unsupported", pool:execute "PRAGMA journal_mode = DELETE")
+    assert(pool:execute "CREATE VIEW v AS SELECT temp.a FROM (SELECT 1 AS a) AS temp")
+    assert(pool:execute 'PRAGMA "main".user_version = 1')
+    assert.equal(1, #assert(pool:fetch 'PRAGMA "main"."table_info"("v")'))
   end)
 
   it("keeps a connection whose settings are unchanged, or changed by the pool itself", function()

@@ -148,6 +148,7 @@ static void push_scanned(lua_State *L, const struct dqc_sql *sql,
   set_flag(L, "fails", sql->fails);
   set_flag(L, "setter", sql->setter);
   set_flag(L, "temporary", sql->temporary);
+  set_flag(L, "temporary_object", sql->temporary_object);
   set_flag(L, "more", sql->more);
   set_flag(L, "misnumbered", sql->misnumbered);
   set_size(L, "params", sql->params);
