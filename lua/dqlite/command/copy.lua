@@ -6,7 +6,6 @@ local contents = require "dqlite.cluster.database"
 local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local options = require "dqlite.config.options"
 local requests = require "dqlite.protocol.requests"
 local restore = require "dqlite.cluster.restore"
 local source = require "dqlite.cluster.restore_source"
@@ -14,6 +13,8 @@ local write_probe = require "dqlite.command.write_probe"
 local views = require "dqlite.cluster.node"
 
 local io, math, ipairs, pcall, require, type = io, math, ipairs, pcall, require, type
+
+local LINEARIZABLE = require "dqlite.config.options".new { consistency = "linearizable" }
 
 local copy = {}
 
@@ -65,7 +66,7 @@ local function find_by_read(cluster, database)
   local conn, err = cluster:connect { database = database, create = false }
   if not conn then return nil, err end
   local address = classes.state_of(conn).channel.name
-  local done, failed = conn:fetchval("SELECT 1", options.new { consistency = "linearizable" })
+  local done, failed = conn:fetchval("SELECT 1", LINEARIZABLE)
   conn:close()
   return done and address, failed
 end
