@@ -200,13 +200,14 @@ function dqlite.list(list)
   return errors.reraise(text)
 end
 
---- Quotes the name of a table or column for SQL.
+--- Quotes the name of a table or column for SQL. Double quotes would not be safe, because SQLite
+-- reads them as a string literal if no column has that name.
 -- @tparam string name
--- @treturn string the name in double quotes. Raises if it contains a NUL
+-- @treturn string the name in backticks. Raises if it contains a NUL
 function dqlite.quote_name(name)
   if type(name) ~= "string" then errors.misuse("a name must be a string, not a " .. type(name)) end
   if name:find("\0", 1, true) then errors.misuse("a name cannot contain a NUL") end
-  return '"' .. name:gsub('"', '""') .. '"'
+  return "`" .. name:gsub("`", "``") .. "`"
 end
 
 -- LuaJIT's 64-bit integers can be recognized and created only from Lua, through the FFI.

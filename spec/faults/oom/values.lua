@@ -118,7 +118,7 @@ local scenarios = {
     local blob, real, int64 = dqlite.blob "\0x", dqlite.real(3), dqlite.int64(BIG)
     return tostring(blob), tostring(real), tostring(int64), dqlite.list(LIST),
       dqlite.quote_name 'a "b"'
-  end, want = { "\0x", "3", BIG, LIST_TEXT, '"a ""b"""' },
+  end, want = { "\0x", "3", BIG, LIST_TEXT, '`a "b"`' },
     after = function() end },
 }
 

@@ -81,6 +81,17 @@ live.each("dqlite.list", function(server)
 end)
 
 live.each("dqlite.quote_name", function(server)
+  it("never turns an unknown name into a value", function()
+    local conn = server:connect()
+    assert(conn:execute "CREATE TABLE t (a)")
+    for _, name in ipairs { "x", "", "true", "null", "1", "current_date", "a` OR `a", '"a"' } do
+      for _, sql in ipairs { "DELETE FROM t WHERE %s = 'x'", "CREATE INDEX i ON t (%s)" } do
+        local err = live.fails("sql", conn:execute(sql:format(dqlite.quote_name(name))))
+        assert.matches("no such column", err.message)
+      end
+    end
+  end)
+
   it("quotes any name", function()
     local conn = server:connect()
     for _, name in ipairs { "plain", "two words", 'a "quoted" one', '"', '""', "it's", "select",
