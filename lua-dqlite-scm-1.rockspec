@@ -227,6 +227,7 @@ build = {
         "src/core/file.c",
         "src/core/fork.c",
         "src/core/frame.c",
+        "src/core/in_list.c",
         "src/core/insert.c",
         "src/core/ip.c",
         "src/core/message.c",

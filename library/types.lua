@@ -30,6 +30,8 @@
 
 ---@class dqlite.Int64: userdata
 
+---@class dqlite.List: userdata
+
 ---@class dqlite.Error
 ---@operator concat(any): string
 

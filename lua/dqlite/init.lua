@@ -188,16 +188,17 @@ dqlite.sleep = tasks.sleep
 -- @tparam string|number value decimal digits, or a whole number
 -- @treturn Int64 `tostring` returns its digits
 
---- Packs values for an IN list into one parameter:
--- `WHERE id IN (SELECT value FROM json_each(?))`.
+--- Packs values for an IN list into one parameter: `WHERE id IN (?)`. A list can also be the first
+-- argument of json_each, json_tree or json_array_length. Anywhere else, the call fails with an
+-- error of the kind "value".
 -- @tparam {Parameter,...} list integers, reals, strings, booleans (which become 1 and 0) and nulls;
 -- `n` gives the length if the list ends with nils (up to 1000 of them)
--- @treturn string JSON. Raises for values that JSON cannot carry: blobs, or strings with a NUL
+-- @treturn List `tostring` returns it as JSON. Raises for blobs, and for strings with a NUL
 function dqlite.list(list)
   if type(list) ~= "table" then errors.misuse("a list must be a table, not a " .. type(list)) end
-  local ok, text = pcall(core.list, list)
-  if ok then return text end
-  return errors.reraise(text)
+  local ok, result = pcall(core.list, list)
+  if ok then return result end
+  return errors.reraise(result)
 end
 
 --- Quotes the name of a table or column for SQL. Double quotes would not be safe, because SQLite

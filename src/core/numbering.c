@@ -116,13 +116,20 @@ static int count_name(struct dqc_sql *sql, struct dqc_bytes text,
   return DQC_DONE;
 }
 
-/* Registers a positional parameter (? or ?5). */
-static void count_number(struct dqc_sql *sql, struct dqc_bytes token)
+/* Returns 5 for ?5. */
+static size_t explicit_number(struct dqc_bytes token)
 {
-  size_t number = token.len == 1 ? sql->params + 1 : 0;
+  size_t number = 0;
   for (size_t i = 1; i < token.len && number <= MAX_PARAM_NUMBER; i++) {
     number = number * 10 + (size_t)(token.ptr[i] - '0');
   }
+  return number;
+}
+
+/* Registers a positional parameter (? or ?5). */
+static void count_number(struct dqc_sql *sql, struct dqc_bytes token)
+{
+  size_t number = token.len == 1 ? sql->params + 1 : explicit_number(token);
   if (number == 0 || number > MAX_PARAM_NUMBER) {
     sql->misnumbered = 1;
   } else if (number > sql->params) {
@@ -136,6 +143,15 @@ int dqc_param_count(struct dqc_sql *sql, struct dqc_bytes text,
   if (token.ptr[0] != '?') return count_name(sql, text, token);
   count_number(sql, token);
   return DQC_DONE;
+}
+
+size_t dqc_param_number(const struct dqc_sql *sql, struct dqc_bytes text,
+                        struct dqc_bytes token)
+{
+  if (sql->misnumbered) return 0;
+  if (token.ptr[0] != '?')
+    return names_of(sql)[*find_slot(sql, text, token) - 1].number;
+  return token.len == 1 ? sql->params : explicit_number(token);
 }
 
 void dqc_param_clear(struct dqc_sql *sql)

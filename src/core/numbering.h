@@ -13,6 +13,11 @@
 int dqc_param_count(struct dqc_sql *sql, struct dqc_bytes text,
                     struct dqc_bytes token);
 
+/* Returns the number of the token that dqc_param_count has just recorded, or 0
+ * if the statement is misnumbered. */
+size_t dqc_param_number(const struct dqc_sql *sql, struct dqc_bytes text,
+                        struct dqc_bytes token);
+
 /* Forgets all parameters. */
 void dqc_param_clear(struct dqc_sql *sql);
 

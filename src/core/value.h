@@ -30,6 +30,7 @@ enum dqc_type {
 
 struct dqc_value {
   uint8_t type;
+  uint8_t is_list; /* a TEXT parameter for dqc_expand_lists; never sent */
   union {
     int64_t integer; /* INTEGER, UNIXTIME; BOOLEAN: nonzero is true */
     double real; /* FLOAT */

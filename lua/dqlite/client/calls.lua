@@ -51,7 +51,7 @@ end
 
 --- Validates the parameters. Returns an error, or nil and the total bytes of their texts and blobs.
 function calls.check_params(info, ...)
-  local size, kind, reason = core.check_params(info.numbering, ...)
+  local size, kind, reason = core.check_params(info.numbering, info.text, ...)
   if size then return nil, size end
   if kind == "misuse" then return lifecycle.mistake(reason) end
   return calls.refuse(kind, errors.visible(reason), info)

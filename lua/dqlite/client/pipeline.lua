@@ -103,7 +103,8 @@ local function add_entry(batch, conn, i)
   if n == 0 and info.params == 0 and entry.params == nil then return nil end
   local mistake = form_mistake(info, entry, n)
   if mistake then errors.misuse(("entry %d of a pipeline: %s"):format(i, mistake)) end
-  local _, kind, reason = core.check_params(info.numbering, params_of(info, entry, n))
+  local _, kind, reason = core.check_params(info.numbering, info.text,
+    params_of(info, entry, n))
   if kind == "misuse" then errors.misuse(("entry %d of a pipeline: %s"):format(i, reason)) end
   return kind and entry_error(i, kind, reason, info)
 end

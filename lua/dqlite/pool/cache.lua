@@ -77,6 +77,7 @@ local function text_of(value)
   end
   if kind == "boolean" or value == core.null then return tostring(value) end
   local bytes = kind == "userdata" and tostring(value)
+  if core.is_list(value) then return "l" .. text_of(bytes) end
   if bytes and value == core.blob(bytes) then return "x" .. text_of(bytes) end
 end
 

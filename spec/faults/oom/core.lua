@@ -70,13 +70,13 @@ return {
     return found.kind, found.params, found.text, found.more
   end, { "read", 40, TEXT, true }),
   scenario("check_params", numbering, function(found)
-    return core.check_params(found, VALUES) ~= nil
+    return core.check_params(found, "", VALUES) ~= nil
   end, { true }),
   scenario("check_params: a wrong one", numbering, function(found)
-    return core.check_params(found, { name_1 = 1 })
+    return core.check_params(found, "", { name_1 = 1 })
   end, { nil, "value", "no value for ':name_2' (dqlite.null stands for NULL)", n = 3 }),
   scenario("list", nil, function()
-    return core.list { 1, 0.1, ("x"):rep(600), dqlite.null }
+    return tostring(core.list { 1, 0.1, ("x"):rep(600), dqlite.null })
   end, { "[1,0.1,\"" .. ("x"):rep(600) .. "\",null]" }),
   calls.with("free", scenario("parse_address", nil, function()
     return core.parse_address "[::1]:9001"

@@ -25,7 +25,7 @@ local function opener(opts)
   return function()
     local conn, server = open()
     for _, text in ipairs { select_of(1), select_of(3), select_of(20), select_of(300),
-      "SELECT :a, ?, @b" } do
+      "SELECT :a, ?, @b", "SELECT 1 IN (SELECT +value FROM dqlite.json_each(:a))" } do
       server:on(text, echo)
     end
     return conn, server
@@ -94,7 +94,7 @@ local scenarios = {
     { "x", 5, "z" }),
   sends("twenty", nil, function() return select_of(20), numbers(20) end, numbers(20)),
   sends("300", nil, function() return select_of(300), numbers(300) end, numbers(300)),
-  sends("a list", nil, function() return select_of(1), dqlite.list(LIST) end,
+  sends("a list", nil, function() return "SELECT 1 IN (:a)", dqlite.list(LIST) end,
     { LIST_TEXT }),
   sends("a blob comes back as one", { blobs = "wrap" }, function()
     return select_of(1), dqlite.blob "\0x"
@@ -116,7 +116,7 @@ local scenarios = {
 
   { name = "constructors", open = function() end, run = function()
     local blob, real, int64 = dqlite.blob "\0x", dqlite.real(3), dqlite.int64(BIG)
-    return tostring(blob), tostring(real), tostring(int64), dqlite.list(LIST),
+    return tostring(blob), tostring(real), tostring(int64), tostring(dqlite.list(LIST)),
       dqlite.quote_name 'a "b"'
   end, want = { "\0x", "3", BIG, LIST_TEXT, '`a "b"`' },
     after = function() end },

@@ -74,9 +74,114 @@ live.each("dqlite.list", function(server)
     live.raises(function() dqlite.list { "a\0b" } end)
     live.raises(function() dqlite.list { print } end)
     live.raises(function() dqlite.list { {} } end)
+    live.raises(function() dqlite.list { dqlite.list {} } end)
     live.raises(function() dqlite.list { a = 1 } end)
     live.raises(function() dqlite.list(1, 2) end)
     live.raises(function() dqlite.list() end)
+  end)
+end)
+
+live.each("dqlite.list in IN (?)", function(server)
+  local list = dqlite.list
+  local SELECT, DELETE = "SELECT a FROM t WHERE a IN (?)", "DELETE FROM t WHERE a NOT IN (?)"
+  local conn
+
+  before_each(function()
+    conn = server:connect()
+    assert(conn:script "CREATE TABLE t (a); INSERT INTO t VALUES (1), (2), (3)")
+  end)
+
+  local function remaining() return conn:fetchcol "SELECT a FROM t" end
+
+  local function refused(...)
+    assert.matches("tostring(list)", live.fails("value", ...).message, 1, true)
+  end
+
+  it("compares like a literal list", function()
+    local values = { ["1"] = 1, ["'1'"] = "1", ["1.0"] = dqlite.real(1), ["'1.0'"] = "1.0",
+      ["0.1"] = 0.1, ["1e300"] = dqlite.real(1e300), ["'a'"] = "a", ["'A'"] = "A", ["'a '"] = "a ",
+      ["''"] = "", ["'[1]'"] = "[1]", NULL = null, FALSE = false,
+      ["9007199254740992"] = dqlite.int64 "9007199254740992",
+      ["9007199254740993"] = dqlite.int64 "9007199254740993",
+      ["-9223372036854775808"] = dqlite.int64 "-9223372036854775808" }
+    assert(conn:script [[CREATE TABLE v (i INTEGER, r REAL, n NUMERIC, t TEXT, b BLOB,
+      c TEXT COLLATE NOCASE, s COLLATE RTRIM); CREATE INDEX vt ON v (t); CREATE INDEX vi ON v (i)]])
+    local lists = { [""] = list {} }
+    for text, value in pairs(values) do
+      assert(conn:execute("INSERT INTO v VALUES (?1, ?1, ?1, ?1, ?1, ?1, ?1)", value))
+      lists[text], lists[text .. ", 7, 'z'"] = list { value }, list { value, 7, "z" }
+    end
+    for left in ("i,r,n,t,b,c,s,+t,rowid,t COLLATE NOCASE"):gmatch "[^,]+" do
+      local sql = ("SELECT @ IN (?1), @ NOT IN (?1), (SELECT count(*) FROM v WHERE @ IN (?1))"
+        .. " FROM v ORDER BY rowid"):gsub("@", left)
+      for text, value in pairs(lists) do
+        local literal = left == "r" and text:gsub("740993", "740992") or text -- as documented
+        assert.same(assert(conn:fetchall((sql:gsub("%?1", literal)))), conn:fetchall(sql, value),
+          left .. " IN " .. text)
+      end
+    end
+  end)
+
+  it("finds its parameter by name or number, and not in comments or strings", function()
+    assert.same({ { "IN (?)", 1, 0, 1, 5, 2 } }, conn:fetchall([[ /* ? */ SELECT 'IN (?)',
+      1 in/* ( */(:a -- )
+      ), 1 IN (?), 2 IN(?1), ?, json_array_length(:a);]], { [2] = "[1]", [3] = 5,
+      a = list { 1, 2 } }))
+  end)
+
+  it("can alternate with single values, which are never expanded", function()
+    local stmt = assert(conn:prepare(SELECT))
+    for _ = 1, 3 do
+      for value, rows in pairs { [list { 1, 3 }] = { 1, 3 }, ["[1,3]"] = {}, [2] = { 2 } } do
+        assert.same(rows, stmt:fetchcol(value))
+        assert.same(rows, conn:fetchcol(SELECT, value))
+      end
+    end
+  end)
+
+  it("ignores a table named json_each", function()
+    assert(conn:script "CREATE TABLE json_each (value); INSERT INTO json_each VALUES (1)")
+    assert.same({ 2 }, conn:fetchcol(SELECT, list { 2 }))
+    assert(conn:execute("CREATE TABLE u AS " .. SELECT, list { 2 }))
+    assert.same({ 2 }, conn:fetchcol "SELECT a FROM u")
+    assert.same({ 2 }, conn:fetchcol("WITH json_each (value) AS (SELECT 1) " .. SELECT, list { 2 }))
+  end)
+
+  it("is refused where it would be one string", function()
+    for _, where in ipairs { "a <> ?", "a NOT IN (?, 1)", "a NOT IN (1, ?)", "a NOT IN ((?))",
+      "a NOT IN (SELECT ?)", "a NOT IN (VALUES (?))", "a IN (:a) OR a <> :a", "length(?)" } do
+      refused(conn:execute("DELETE FROM t WHERE " .. where, list { 1 }))
+    end
+    refused(conn:executemany("INSERT INTO t VALUES (?)", { { 4 }, { list { 5 } } }))
+    refused(conn:pipeline { { "DELETE FROM t" }, { "SELECT ?", list {} } })
+    assert.same({ 1, 2, 3 }, remaining())
+  end)
+
+  it("works in rows, pipeline and executemany", function()
+    assert.equal(2, live.count((conn:rows(SELECT, list { 1, 2 }))))
+    assert.equal(1, conn:pipeline { { DELETE, list { 1, 2 } } }[1].rows_affected)
+    assert(conn:executemany(DELETE, { { list { 1, 2 } }, { 2 }, { list { 2, 3 } } }))
+    assert.same({ 2 }, remaining())
+  end)
+
+  it("works in cached reads and watches", function()
+    local pool = assert(dqlite.create_pool(server.address, server:options()))
+    finally(function() pool:close() end)
+    local function cached(value) return pool:fetchcol(SELECT, { value }, { max_age = 1000 }) end
+    assert.same({ 1 }, cached(list { 1 }))
+    assert.equal(cached(list { 1 }), cached(list { 1 }))
+    assert.same({ { 2 }, {}, {} }, { cached(list { 2 }), cached "[1]", cached(dqlite.blob "[1]") })
+    assert.same({ { a = 3 } }, pool:watch(SELECT, { list { 3 } })())
+  end)
+
+  it("works in the lsqlite3 and LuaSQL APIs", function()
+    local sqlite3 = require "dqlite.lsqlite3"
+    sqlite3.configure(server.address, live.patient())
+    local db = sqlite3.open(server.database)
+    local luasql = require "dqlite.luasql".dqlite(server.address):connect(server.database)
+    finally(function() return db:close(), luasql:close() end)
+    assert.equal(2, live.count((db:rows(SELECT, list { 1, 2 }))))
+    assert.equal(1, luasql:execute(DELETE, list { 1, 2 }))
   end)
 end)
 

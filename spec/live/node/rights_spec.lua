@@ -159,6 +159,10 @@ describe("certificates with rights", function()
     cluster[1]:await_event("refused", '"vault"')
   end)
 
+  it("can use a list with only the right to read", function()
+    assert.equal(1, connect("web", "blog"):fetchval("SELECT 2 IN (?)", dqlite.list { 1, 2 }))
+  end)
+
   it("do not gain the rights of another database by a second OPEN", function()
     local raw = open_session("web", "blog")
     assert.is_nil(raw:request("OPEN", { database = "shop" }))

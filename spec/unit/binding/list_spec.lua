@@ -5,6 +5,10 @@ local new_random = require "spec.support.random"
 local null = dqlite.null
 local jit = rawget(_G, "jit")
 
+local function json(...)
+  return tostring(core.list(...))
+end
+
 -- The specs with a server check that SQLite reads these texts as intended.
 local function raises(pattern, table)
   local ok, message = pcall(core.list, table)
@@ -14,19 +18,19 @@ end
 
 describe("a list", function()
   it("is a JSON array", function()
-    assert.equal("[]", core.list {})
-    assert.equal("[]", core.list { n = 0 })
-    assert.equal('[1,"x",null]', core.list { 1, "x", null })
+    assert.equal("[]", json {})
+    assert.equal("[]", json { n = 0 })
+    assert.equal('[1,"x",null]', json { 1, "x", null })
   end)
 
   it("has n elements, or the length of the table", function()
-    assert.equal("[1,null,null]", core.list { 1, n = 3 })
-    assert.equal("[null,2]", core.list { nil, 2, n = 2 })
-    assert.equal("[1,2,3]", core.list { 1, 2, 3 })
+    assert.equal("[1,null,null]", json { 1, n = 3 })
+    assert.equal("[null,2]", json { nil, 2, n = 2 })
+    assert.equal("[1,2,3]", json { 1, 2, 3 })
   end)
 
   it("may end with up to 1000 nils, whatever n says", function()
-    assert.equal("[1" .. (",null"):rep(1000) .. "]", core.list { 1, n = 1001 })
+    assert.equal("[1" .. (",null"):rep(1000) .. "]", json { 1, n = 1001 })
     raises("at most 1000 trailing nils", { 1, n = 1002 })
     raises("at most 1000 trailing nils", { n = 1e8 })
     raises("at most 1000 trailing nils", { n = 2 ^ 31 - 1 })
@@ -35,12 +39,12 @@ describe("a list", function()
   it("keeps all digits of integers", function()
     for _, digits in ipairs { "9223372036854775807", "-9223372036854775808", "0", "-1",
       "9007199254740993" } do
-      assert.equal("[" .. digits .. "]", core.list { dqlite.int64(digits) })
+      assert.equal("[" .. digits .. "]", json { dqlite.int64(digits) })
     end
     if jit then
-      assert.equal("[9007199254740993]", core.list { require "ffi".new("int64_t", 2 ^ 53) + 1 })
+      assert.equal("[9007199254740993]", json { require "ffi".new("int64_t", 2 ^ 53) + 1 })
     elseif core.integers then
-      assert.equal("[9223372036854775807]", core.list { math.maxinteger })
+      assert.equal("[9223372036854775807]", json { math.maxinteger })
     end
   end)
 
@@ -50,10 +54,10 @@ describe("a list", function()
       ["100000.0"] = 100000, ["1e+15"] = 1e15, ["0.1"] = 0.1,
       ["-2.5"] = -2.5, ["9e999"] = math.huge, ["-9e999"] = -math.huge,
     } do
-      assert.equal("[" .. text .. "]", core.list { dqlite.real(real) })
+      assert.equal("[" .. text .. "]", json { dqlite.real(real) })
     end
-    assert.equal("[0.5]", core.list { 0.5 })
-    assert.equal("[null]", core.list { 0 / 0 })
+    assert.equal("[0.5]", json { 0.5 })
+    assert.equal("[null]", json { 0 / 0 })
   end)
 
   it("keeps every bit of a real", function()
@@ -69,7 +73,7 @@ describe("a list", function()
       reals[#reals + 1], wrapped[#wrapped + 1] = real, dqlite.real(real)
     end
     local i = 0
-    for text in core.list(wrapped):gmatch "[^%[%],]+" do
+    for text in json(wrapped):gmatch "[^%[%],]+" do
       i = i + 1
       assert.equal(reals[i], tonumber(text))
       assert.matches("[.e]", text)
@@ -78,15 +82,15 @@ describe("a list", function()
   end)
 
   it("escapes characters that a JSON string cannot hold", function()
-    assert.equal([=[["a\"b\\c/\u000a\u0001\u001f"]]=], core.list { "a\"b\\c/\n\1\31" })
-    assert.equal('["\195\164\127\255"]', core.list { "\195\164\127\255" })
-    assert.equal('[""]', core.list { "" })
+    assert.equal([=[["a\"b\\c/\u000a\u0001\u001f"]]=], json { "a\"b\\c/\n\1\31" })
+    assert.equal('["\195\164\127\255"]', json { "\195\164\127\255" })
+    assert.equal('[""]', json { "" })
     local long = ("x"):rep(100000)
-    assert.equal('["' .. long .. '\\""]', core.list { long .. '"' })
+    assert.equal('["' .. long .. '\\""]', json { long .. '"' })
   end)
 
   it("turns booleans into 1 and 0, since SQLite has none", function()
-    assert.equal("[1,0]", core.list { true, false })
+    assert.equal("[1,0]", json { true, false })
   end)
 
   it("cannot hold blobs, nor texts that would have to be blobs", function()
@@ -111,13 +115,13 @@ describe("a list", function()
     for _, n in ipairs { -1, 0.5, "1", 2 ^ 31, 0 / 0 } do
       raises("the field n of a list must be a whole number", { 1, n = n })
     end
-    assert.has_error(function() core.list(1) end)
-    assert.has_error(function() core.list() end)
+    assert.has_error(function() json(1) end)
+    assert.has_error(function() json() end)
   end)
 
   it("reads the table itself, without its metamethods", function()
     local function asked() error "asked" end
-    assert.equal("[1]", core.list(setmetatable({ 1 }, { __index = asked, __len = asked,
+    assert.equal("[1]", json(setmetatable({ 1 }, { __index = asked, __len = asked,
       __pairs = asked })))
   end)
 end)

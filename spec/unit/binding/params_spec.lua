@@ -19,7 +19,7 @@ end
 local function params(text, ...)
   local session = bare.open()
   local want, kind, reason = bare.put(session, "execute", text, ...)
-  local checked = { core.check_params(sql.examine(text).numbering, ...) }
+  local checked = { core.check_params(sql.examine(text).numbering, text, ...) }
   if not want then
     assert.same({ "number" }, { type(checked[1]), checked[2] })
     local list = table.remove(bare.taken(session)).params
@@ -221,7 +221,7 @@ describe("many parameters", function()
 
   it("are refused if no statement could take them", function()
     assert.same({ nil, "value", "32767 values were given, but a statement accepts at most 32766" },
-      { core.check_params(32767, { n = 32767 }) })
+      { core.check_params(32767, "", { n = 32767 }) })
   end)
 end)
 

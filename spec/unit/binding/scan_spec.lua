@@ -114,7 +114,7 @@ describe("scan", function()
   it("finds the names in a statement that begins later in the text", function()
     local found = core.scan("SELECT :a; SELECT :b", 11)
     assert.equal("SELECT :b", found.text)
-    assert.equal(0, core.check_params(found.numbering, { b = 1 }))
+    assert.equal(0, core.check_params(found.numbering, found.text, { b = 1 }))
   end)
 
   it("counts parameters, and keeps their names after the text is gone", function()
@@ -126,7 +126,7 @@ describe("scan", function()
     found = nil -- luacheck: ignore
     collectgarbage()
     collectgarbage()
-    local _, _, reason = core.check_params(numbering, {})
+    local _, _, reason = core.check_params(numbering, "", {})
     assert.matches("':" .. ("x"):rep(20) .. "'", reason)
   end)
 

@@ -199,8 +199,7 @@ static int enqueue(lua_State *L, struct dql_session *s, int last,
                    enum dql_call_kind call_kind)
 {
   struct dql_params params;
-  struct dql_signature signature = {0, 0};
-  struct dqc_bytes text;
+  struct dql_signature signature = {0, 0, 2};
   int refs = last + 1;
   if (s->call.is_abandoned) return dql_want(L, DQL_WANT_LOST);
   struct dql_statement *st = dql_find_statement(L, refs, 2);
@@ -220,10 +219,9 @@ static int enqueue(lua_State *L, struct dql_session *s, int last,
   }
   if (st->is_trimmed || st->is_explicit) {
     dql_push_text_of(L, refs + 1);
-    text = dql_check_bytes(L, -1);
-  } else {
-    text = dql_check_bytes(L, 2);
+    signature.text = lua_gettop(L);
   }
+  struct dqc_bytes text = dql_check_bytes(L, signature.text);
   const char *kind = dql_params_of(L, 3, last, signature, &params);
   if (kind) {
     return dql_want_with(L, DQL_WANT_REFUSAL, kind, lua_tostring(L, -1));

@@ -183,14 +183,15 @@ enqueue_statement(struct dql_session *s, enum dql_call_kind call_kind,
   int as_query = !runs_any || st->flags & DQL_YIELDS_ROWS;
   uint8_t by_id = as_query ? DQC_REQUEST_QUERY : DQC_REQUEST_EXEC;
   uint8_t by_text = as_query ? DQC_REQUEST_QUERY_SQL : DQC_REQUEST_EXEC_SQL;
-  int is_prepared = st->state == DQL_PREPARED;
+  int is_prepared = st->state == DQL_PREPARED && !params->rewritten;
   memset(&message, 0, sizeof message);
   message.layout = dqc_layout_of(DQC_TO_SERVER, is_prepared ? by_id : by_text,
                                  params->count > UINT8_MAX);
   if (is_prepared) {
     message.fields[1].word = st->id;
   } else {
-    message.fields[1].bytes = text;
+    message.fields[1].bytes =
+        params->rewritten ? dqc_buf_view(params->rewritten) : text;
   }
   message.extra =
       needs_confirmation(s, st->flags) ? DQC_CONFIRM_READ : lock_wait;

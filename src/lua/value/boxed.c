@@ -1,4 +1,4 @@
-/* The userdata behind dqlite.blob, dqlite.real and dqlite.int64. */
+/* The userdata behind dqlite.blob, real, int64 and list. */
 #include "lua/value/boxed.h"
 
 #include <inttypes.h>
@@ -12,7 +12,7 @@ static const char CLASS[] = "dqlite.value";
 
 struct boxed {
   struct dqc_value value;
-  uint8_t bytes[]; /* the content of a blob */
+  uint8_t bytes[]; /* the content of a blob, or a list as JSON */
 };
 
 static struct boxed *new_boxed(lua_State *L, size_t len)
@@ -32,13 +32,25 @@ int dql_boxed_value(lua_State *L, int index, struct dqc_value *value)
   return 1;
 }
 
-void dql_push_blob(lua_State *L, struct dqc_bytes bytes)
+static struct dqc_value *push_copy(lua_State *L, uint8_t type,
+                                   struct dqc_bytes bytes)
 {
   struct boxed *boxed = new_boxed(L, bytes.len);
   if (bytes.len) memcpy(boxed->bytes, bytes.ptr, bytes.len);
-  boxed->value.type = DQC_BLOB;
+  boxed->value.type = type;
   boxed->value.as.bytes.ptr = boxed->bytes;
   boxed->value.as.bytes.len = bytes.len;
+  return &boxed->value;
+}
+
+void dql_push_blob(lua_State *L, struct dqc_bytes bytes)
+{
+  push_copy(L, DQC_BLOB, bytes);
+}
+
+void dql_push_list(lua_State *L, struct dqc_bytes json)
+{
+  push_copy(L, DQC_TEXT, json)->is_list = 1;
 }
 
 void dql_push_int64(lua_State *L, int64_t integer)
@@ -86,13 +98,13 @@ static struct boxed *check_boxed(lua_State *L, int index)
   return dql_checkclass(L, index, CLASS);
 }
 
-/* Returns the bytes of a blob, or the digits of a number. */
+/* Returns the bytes of a blob, a list as JSON, or the digits of a number. */
 static int to_string(lua_State *L)
 {
   const struct dqc_value *v = &check_boxed(L, 1)->value;
   char digits[32];
   int len;
-  if (v->type == DQC_BLOB) {
+  if (v->type == DQC_BLOB || v->is_list) {
     dql_push_bytes(L, v->as.bytes);
     return 1;
   }
@@ -108,6 +120,7 @@ static int to_string(lua_State *L)
 static int length(lua_State *L)
 {
   const struct dqc_value *v = &check_boxed(L, 1)->value;
+  if (v->is_list) return luaL_error(L, "a dqlite.list has no length");
   if (v->type != DQC_BLOB) return luaL_error(L, "a number has no length");
   lua_pushinteger(L, (lua_Integer)v->as.bytes.len);
   return 1;

@@ -1,5 +1,4 @@
-/* Values that carry their SQL type: dqlite.blob, dqlite.real and
- * dqlite.int64. */
+/* Values that carry their SQL type: dqlite.blob, real, int64 and list. */
 #ifndef DQL_BOXED_H
 #define DQL_BOXED_H
 
@@ -8,11 +7,12 @@
 
 #pragma GCC visibility push(hidden)
 
-/* If the value at `index` is a dqlite.blob, dqlite.real or dqlite.int64, sets
+/* If the value at `index` is a dqlite.blob, real, int64 or list, sets
  * *value and returns 1. Otherwise returns 0. */
 int dql_boxed_value(lua_State *L, int index, struct dqc_value *value);
 
 void dql_push_blob(lua_State *L, struct dqc_bytes bytes);
+void dql_push_list(lua_State *L, struct dqc_bytes json);
 void dql_push_int64(lua_State *L, int64_t integer);
 
 /* Adds the constructors to the table on the stack. */

@@ -160,7 +160,7 @@ static void read_element(lua_State *L, int i, struct dqc_value *value)
   if (problem) luaL_error(L, "element %d: %s", i, text);
 }
 
-/* list(table) -> the list as a JSON array. An optional field `n` gives the
+/* list(table) -> a dqlite.list. An optional field `n` gives the
  * length, so that trailing nils are included. Raises an error for values that
  * JSON cannot hold. */
 static int list(lua_State *L)
@@ -180,13 +180,23 @@ static int list(lua_State *L)
   }
   if (!rc) rc = append(out, "]");
   if (rc) return luaL_error(L, "not enough memory");
-  dql_push_bytes(L, dqc_buf_view(out));
+  dql_push_list(L, dqc_buf_view(out));
   dqc_buf_free(out);
+  return 1;
+}
+
+/* is_list(value) -> true for a dqlite.list */
+static int is_list(lua_State *L)
+{
+  struct dqc_value value;
+  lua_pushboolean(L, dql_boxed_value(L, 1, &value) && value.is_list);
   return 1;
 }
 
 void dql_register_list(lua_State *L)
 {
+  lua_pushcfunction(L, is_list);
+  lua_setfield(L, -2, "is_list");
   lua_pushcfunction(L, list);
   lua_setfield(L, -2, "list");
 }

@@ -4,6 +4,9 @@
 
 #include <string.h>
 
+#include "core/in_list.h"
+#include "core/status.h"
+#include "lua/alloc.h"
 #include "lua/value/keys.h"
 #include "lua/value/numbering.h"
 #include "lua/value/value.h"
@@ -138,7 +141,9 @@ static const char *from_arguments(lua_State *L, const struct source *from,
   for (size_t i = 0; i < params->count; i++) {
     enum dql_problem problem =
         dql_value_of(L, from->first + (int)i, &values[i], &text);
-    if (problem) return problem_kind(L, from, problem, i + 1, text);
+    if (!problem) continue;
+    if (!values[i].is_list) return problem_kind(L, from, problem, i + 1, text);
+    params->has_lists = 1;
   }
   return NULL;
 }
@@ -202,11 +207,11 @@ static void push_named(lua_State *L, const struct source *from, int name)
 /* One pass over the parameter table: converts only LuaJIT cdata values if
  * `cdata` is 1, and all other values if it is 0. */
 static const char *read_values(lua_State *L, const struct source *from,
-                               struct dqc_value *values, size_t count,
-                               int cdata)
+                               struct dqc_value *values,
+                               struct dql_params *params, int cdata)
 {
   const char *text;
-  for (size_t number = 1; number <= count; number++) {
+  for (size_t number = 1; number <= params->count; number++) {
     size_t name = name_of(from, number);
     if (name) {
       push_named(L, from, (int)name);
@@ -217,7 +222,9 @@ static const char *read_values(lua_State *L, const struct source *from,
     if ((lua_type(L, -1) > LUA_TTHREAD) == cdata) {
       enum dql_problem problem =
           dql_value_of(L, lua_gettop(L), &values[number - 1], &text);
-      if (problem) return problem_kind(L, from, problem, number, text);
+      if (problem && !values[number - 1].is_list)
+        return problem_kind(L, from, problem, number, text);
+      if (problem) params->has_lists = 1;
     }
     lua_pop(L, 1);
   }
@@ -243,9 +250,35 @@ static const char *from_table(lua_State *L, struct source *from,
   struct dqc_value *values = allocate_values(L, params);
   if (HAS_CDATA) {
     memset(values, 0, params->count * sizeof *values);
-    kind = read_values(L, from, values, params->count, 1);
+    kind = read_values(L, from, values, params, 1);
   }
-  return kind ? kind : read_values(L, from, values, params->count, 0);
+  return kind ? kind : read_values(L, from, values, params, 0);
+}
+
+/* ---- lists ---- */
+
+static const char misplaced_list[] =
+    "a dqlite.list can be used only as IN (?) or json_each(?); for its JSON "
+    "text, pass tostring(list)";
+
+/* Checks where the SQL at stack index `sql` uses lists, and rewrites it. The
+ * buffer's allocation may run a finalizer that frees the strings in a table of
+ * parameters, so the table is converted again. */
+static const char *expand_lists(lua_State *L, struct source *from, int sql,
+                                struct dql_params *params)
+{
+  size_t number;
+  struct dqc_bytes text = dql_check_bytes(L, sql);
+  struct dqc_buf *out = dql_new_buf(L);
+  const char *kind =
+      lua_istable(L, from->first) ? from_table(L, from, params) : NULL;
+  if (kind) return kind;
+  int rc = dqc_expand_lists(out, text, params->values, params->count, &number);
+  if (rc == DQC_EVALUE)
+    return problem_kind(L, from, DQL_UNSENDABLE, number, misplaced_list);
+  if (rc) luaL_error(L, "not enough memory");
+  if (dqc_buf_len(out) != text.len) params->rewritten = out;
+  return NULL;
 }
 
 /* ---- entry points ---- */
@@ -267,8 +300,12 @@ const char *dql_params_of(lua_State *L, int first, int last,
 {
   struct source from = {signature.count, NULL, 0, first, 0};
   dql_checkstack(L, 20);
+  params->has_lists = 0;
+  params->rewritten = NULL;
   if (last != first || !lua_istable(L, last)) {
-    return from_arguments(L, &from, last, params);
+    const char *kind = from_arguments(L, &from, last, params);
+    if (kind || !params->has_lists) return kind;
+    return expand_lists(L, &from, signature.text, params);
   }
   if (dql_is_options(L, first)) {
     return misuse(L, "dqlite.options cannot take the place of parameters");
@@ -278,7 +315,9 @@ const char *dql_params_of(lua_State *L, int first, int last,
     dql_getuservalue(L, signature.numbering);
     from.names = lua_gettop(L);
   }
-  return from_table(L, &from, params);
+  const char *kind = from_table(L, &from, params);
+  if (kind || !params->has_lists) return kind;
+  return expand_lists(L, &from, signature.text, params);
 }
 
 static size_t size_of(const struct dql_params *params)
@@ -292,21 +331,21 @@ static size_t size_of(const struct dql_params *params)
   return size;
 }
 
-/* check_params(numbering, ...) -> total size of texts and blobs in bytes |
- * nil, kind, reason. Validates parameters as running the statement would, but
- * sends nothing. `numbering` is the field of that name from dqlite.core.scan,
- * and describes the expected parameters. */
+/* check_params(numbering, text, ...) -> total size of texts and blobs in
+ * bytes | nil, kind, reason. Validates parameters as running the statement
+ * would, but sends nothing. `numbering` and `text` are the fields of those
+ * names from dqlite.core.scan. */
 static int check_params(lua_State *L)
 {
   struct dql_params params;
-  struct dql_signature signature = {0, 0};
+  struct dql_signature signature = {0, 0, 2};
   if (lua_type(L, 1) == LUA_TNUMBER) {
     signature.count = (size_t)lua_tonumber(L, 1);
   } else {
     signature.count = dql_check_numbering(L, 1)->count;
     signature.numbering = 1;
   }
-  const char *kind = dql_params_of(L, 2, lua_gettop(L), signature, &params);
+  const char *kind = dql_params_of(L, 3, lua_gettop(L), signature, &params);
   if (!kind) {
     lua_pushnumber(L, (lua_Number)size_of(&params));
     return 1;

@@ -12,6 +12,10 @@
 struct dql_params {
   const struct dqc_value *values;
   size_t count;
+  int has_lists;
+  /* If not NULL, the SQL to send instead of the statement's own, because it
+   * has an IN (?) for a list. A value on the stack owns it. */
+  struct dqc_buf *rewritten;
   struct dqc_value inline_values[DQL_INLINE_PARAMS];
 };
 
@@ -20,6 +24,7 @@ struct dql_signature {
   size_t count;
   /* Stack index of its dql_numbering, or 0 if it has no named parameters. */
   int numbering;
+  int text; /* stack index of its SQL */
 };
 
 /* Converts the arguments from index `first` to `last`, which are either

@@ -31,6 +31,8 @@ static enum dql_problem other_value(lua_State *L, int index,
     return DQL_VALUE_OK;
   }
   if (dql_boxed_value(L, index, value)) {
+    *text = "a dqlite.list is not a single value: tostring returns its JSON";
+    if (value->is_list) return DQL_UNSENDABLE;
     *text = "a blob cannot be larger than 1,000,000,000 bytes";
     return value->type == DQC_BLOB && value->as.bytes.len > DQC_VALUE_MAX
                ? DQL_UNSENDABLE

@@ -20,7 +20,9 @@ struct dql_conversion {
 
 /* Converts the Lua value at `index`, inferring its SQL type as for a statement
  * parameter. On failure, *text describes the problem. Strings and blobs are
- * not copied, so the Lua value must stay alive while `value` is in use. */
+ * not copied, so the Lua value must stay alive while `value` is in use.
+ * A dqlite.list is converted but reported as DQL_UNSENDABLE, because only a
+ * caller that knows the statement can accept it. */
 enum dql_problem dql_value_of(lua_State *L, int index, struct dqc_value *value,
                               const char **text);
 
