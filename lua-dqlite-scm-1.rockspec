@@ -45,6 +45,7 @@ build = {
     ["dqlite.client.calls"] = "lua/dqlite/client/calls.lua",
     ["dqlite.client.connection"] = "lua/dqlite/client/connection.lua",
     ["dqlite.client.connection_state"] = "lua/dqlite/client/connection_state.lua",
+    ["dqlite.client.drop_table"] = "lua/dqlite/client/drop_table.lua",
     ["dqlite.client.executemany"] = "lua/dqlite/client/executemany.lua",
     ["dqlite.client.failure"] = "lua/dqlite/client/failure.lua",
     ["dqlite.client.last_insert_id"] = "lua/dqlite/client/last_insert_id.lua",

@@ -59,9 +59,8 @@ local function is_on(value)
   return TRUE_WORDS[value] or number < 2 ^ 31 and number % 256 ~= 0
 end
 
-local function disables_foreign_keys(scanned)
+local function sets_foreign_keys(scanned)
   return scanned.pragma == "foreign_keys" and scanned.value ~= nil and not scanned.explain
-    and not is_on(scanned.value)
 end
 
 -- Returns true or false, or nil if the text does not tell (unknown statements and most PRAGMAs with
@@ -183,7 +182,8 @@ local function examine(text, scanned)
     wide = (scanned.star or scanned.wide) and yields ~= false,
     -- Uses temporary files, so dqlite.client.preflight sets temp_store to MEMORY first.
     temporary = effect == "define" and (scanned.temporary or scanned.verb == "VACUUM"),
-    disables_foreign_keys = disables_foreign_keys(scanned),
+    disables_foreign_keys = sets_foreign_keys(scanned) and not is_on(scanned.value),
+    sets_foreign_keys = sets_foreign_keys(scanned),
     drops_table = effect == "define" and scanned.drops == "table", -- may cascade to other tables
     is_read = false, -- yields rows and writes nothing, so the option `consistency` applies
     is_stateful = false, -- affects only later statements on its connection, so a pool refuses it

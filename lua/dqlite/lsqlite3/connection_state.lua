@@ -7,7 +7,9 @@
 
 local checkout = require "dqlite.pool.checkout"
 local classes = require "dqlite.util.class"
+local Connection = require "dqlite.client.connection".Connection
 local core = require "dqlite.core"
+local drop_table = require "dqlite.client.drop_table"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
 local sql = require "dqlite.client.statement_info"
@@ -43,6 +45,7 @@ function connection_state.of(db)
   end
   states[key] = states[key] or setmetatable({
     pool = db.pool,
+    pragmas = db.pragmas,
     is_per_coroutine = key ~= db,
     conn = false, -- the pinned connection, if any
     has_begun = false, -- a transaction is open on the pinned connection
@@ -82,7 +85,7 @@ local function call_pinned(self, info, method, text, ...)
     self.conn = conn
     -- Lets the pool reclaim the connection if the coroutine dies.
     if self.is_per_coroutine then checkout.run_with(conn) end
-    result, err = conn[method](conn, text, ...)
+    result, err = method(conn, text, ...)
     if not must_stay_pinned(self, conn, info) then self:release() end
     tries = tries - 1
   until result or tries == 0 or not (err.fatal and err.retryable)
@@ -117,10 +120,15 @@ function State:run(text, ...)
   local result, err
   self.runs = self.runs + 1
   if info.kind == "begin" and info.control and not info.mode then text = "BEGIN IMMEDIATE" end
-  if self.conn or info.is_stateful then
-    result, err = call_pinned(self, info, "query", text, ...)
+  if info.drops_table and not self.pragmas.foreign_keys then
+    result, err = call_pinned(self, info, drop_table.run, text, ...)
+  elseif self.conn or info.is_stateful then
+    result, err = call_pinned(self, info, Connection.query, text, ...)
   else
     result, err = self.pool:query(text, ...)
+  end
+  if result and info.sets_foreign_keys and not self.has_begun then
+    self.pragmas.foreign_keys = not info.disables_foreign_keys
   end
   self.status = err or OK
   -- SQLITE_ERROR means that the statement never ran, so the counters keep their values.
@@ -133,7 +141,7 @@ end
 -- @tparam string text
 -- @treturn table|nil the error
 function State:check(text)
-  local _, err = call_pinned(self, sql.examine(text), "prepare", text)
+  local _, err = call_pinned(self, sql.examine(text), Connection.prepare, text)
   return err
 end
 

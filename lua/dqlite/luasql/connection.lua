@@ -5,6 +5,7 @@
 
 local classes = require "dqlite.util.class"
 local cursors = require "dqlite.luasql.cursor"
+local drop_table = require "dqlite.client.drop_table"
 local object = require "dqlite.luasql.class"
 local sql = require "dqlite.client.statement_info"
 
@@ -25,6 +26,7 @@ function connection.new(handle)
     handle = handle,
     cursors = setmetatable({}, WEAK), -- the open cursors, as keys
     autocommit = true,
+    foreign_keys = false, -- the PRAGMA as it would be in SQLite
     begin_pending = false, -- the next statement begins a transaction, unless one is open
     last_id = 0, -- the last inserted rowid; nil: ask the server
   })
@@ -53,8 +55,12 @@ end
 
 local function run(self, info, text, ...)
   if info.kind == "change" then self.last_id = nil end
-  local result, err = self.handle:query(text, ...)
+  local query = info.drops_table and not self.foreign_keys and drop_table.run or self.handle.query
+  local result, err = query(self.handle, text, ...)
   if not result then return object.failed(err) end
+  if info.sets_foreign_keys and not self.handle:in_transaction() then
+    self.foreign_keys = not info.disables_foreign_keys
+  end
   if info.yields_rows then return cursors.new(result, self.cursors, self) end
   self.last_id = result.last_insert_id or self.last_id
   return result.rows_affected or 0
