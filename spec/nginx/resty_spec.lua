@@ -497,6 +497,13 @@ describe("resty.dqlite, on one node,", function()
     end)
   end)
 
+  it("expands a dqlite.list in IN (?), and refuses it elsewhere", function()
+    assert.same({ '[{"a":1}]', "nil" }, run [[
+      db = support.open()
+      local list = require "dqlite".list { 1, 2 }
+      return db:query("SELECT 2 IN (?) AS a", list), (db:query("SELECT ?", list))]])
+  end)
+
   it("returns its version, and that of the server's SQLite", function()
     assert.same({ require "dqlite"._VERSION }, run "return resty._VERSION")
     local version, rows, fresh, why = (table.unpack or unpack)(run [[

@@ -167,7 +167,8 @@ live.each("dqlite.list in IN (?)", function(server)
   it("works in cached reads and watches", function()
     local pool = assert(dqlite.create_pool(server.address, server:options()))
     finally(function() pool:close() end)
-    local function cached(value) return pool:fetchcol(SELECT, { value }, { max_age = 1000 }) end
+    local options = dqlite.options { max_age = 1000 }
+    local function cached(value) return pool:fetchcol(SELECT, value, options) end
     assert.same({ 1 }, cached(list { 1 }))
     assert.equal(cached(list { 1 }), cached(list { 1 }))
     assert.same({ { 2 }, {}, {} }, { cached(list { 2 }), cached "[1]", cached(dqlite.blob "[1]") })

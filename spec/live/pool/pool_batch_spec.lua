@@ -69,6 +69,17 @@ describe("writes that find all connections in use", function()
     assert.equal(MANY / 3, stats.query_errors - before.query_errors)
   end)
 
+  it("expand their own lists, or are refused alone", function()
+    open { nodes = 1 }
+    local results = begin_batch(function(i)
+      local list = dqlite.list { i }
+      return pool:execute("INSERT INTO t (a) SELECT ?1 WHERE ?1 IN (?2)", i == 2 and list or i,
+        i % 2 == 0 and list or i)
+    end)()
+    assert.equal("value", results[2][2].kind)
+    assert.equal(MANY - 1, count())
+  end)
+
   it("raise a mistake in the coroutine that has made it", function()
     open { nodes = 1 }
     local results = begin_batch(function(i) return pcall(insert, i == 2 and print or i) end)()

@@ -57,7 +57,7 @@ live.each("reads that share a connection", function(server)
         assert.same({ { a = 1, b = "one" } }, pool:fetch("SELECT * FROM t WHERE a = ?", { 1 }))
         assert.same({ { 2, "two" } }, pool:fetchall("SELECT a, b FROM t WHERE a = :a", { a = 2 }))
         assert.is_nil(pool:fetchone("SELECT a FROM t WHERE a = ?", 3))
-        assert.same({ 1, 2 }, pool:fetchcol "SELECT a FROM t")
+        assert.same({ 1, 2 }, pool:fetchcol("SELECT a FROM t WHERE a IN (?)", dqlite.list { 1, 2 }))
       end
     end
     until_shared({ max_size = 8 }, function()
