@@ -139,14 +139,13 @@ function calls.run(conn, name, info, ...)
   return run_wrapped(conn, name, info, ...)
 end
 
---- Marks the handle from `conn:begin` as finished if a COMMIT or ROLLBACK statement has ended its
--- transaction.
-function calls.end_handle(conn, info)
+--- Updates the handle from `conn:begin` if the statement was a COMMIT or ROLLBACK. `err` is the
+-- statement's error, if any.
+function calls.end_handle(conn, info, err)
   local level = conn.level
-  if not level or level.scoped or conn.core:transaction() then return end
-  if info.kind == "commit" or info.kind == "rollback" then
-    level:finish()
-  end
+  if not level or level.scoped or info.kind ~= "commit" and info.kind ~= "rollback" then return end
+  if err and err.ambiguous then return level:mark_unknown(err) end
+  if not conn.core:transaction() then level:finish() end
 end
 
 -- ---- running a method such as conn:fetch from start to finish ----
@@ -164,7 +163,7 @@ local function run_after_preflight(conn, name, stmt, ...)
   local ready, err = preflight.send(conn, info, ...)
   if not ready then return nil, err end
   local value, failed = calls.run(conn, name, info, stmt, ...)
-  if info.control then calls.end_handle(conn, info) end
+  if info.control then calls.end_handle(conn, info, failed) end
   return value, failed
 end
 

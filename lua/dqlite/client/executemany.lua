@@ -6,7 +6,6 @@
 local calls = require "dqlite.client.calls"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local failures = require "dqlite.client.failure"
 local window = require "dqlite.client.window"
 local lifecycle = require "dqlite.client.lifecycle"
 local options = require "dqlite.config.options"
@@ -172,11 +171,8 @@ local function read_batch(self, max_rows)
 end
 
 -- True if the transaction is still open after a failure (a full disk, for example, rolls it back).
--- The test is a BEGIN, which the server rejects inside a transaction.
 local function transaction_survived(conn)
-  local began, refused = request.run(conn, "execute", "BEGIN")
-  if began then request.run(conn, "execute", "ROLLBACK") end
-  return not began and failures.is_nested_begin(refused)
+  return savepoints.find_open(conn) and conn.core:transaction()
 end
 
 -- Reruns the rows of a failed multi-row INSERT one at a time to find the offending set. Returns

@@ -4,7 +4,6 @@
 -- @module dqlite.client.preflight
 
 local errors = require "dqlite.error"
-local failures = require "dqlite.client.failure"
 local request = require "dqlite.client.request"
 local savepoints = require "dqlite.client.savepoint"
 local server_features = require "dqlite.client.server_features"
@@ -19,24 +18,20 @@ local preflight = {}
 local IS_ROLLBACK = { rollback = true, rollback_to = true }
 
 -- Verifies after a failure that the transaction is still open; otherwise the next statement would
--- run in autocommit mode. The test is a BEGIN, which fails inside a transaction
--- (docs/internals/server-hazards.md, Transactions and writes).
+-- run in autocommit mode.
 local function confirm_open(conn)
   local level = conn.level
-  if level.gone then return nil, level.gone end
-  local began, err = request.run(conn, "execute", "BEGIN")
-  if not began then
-    if failures.is_nested_begin(err) then return true end
-    return nil, err
-  end
-  request.run(conn, "execute", "ROLLBACK")
+  if level.state ~= "open" then return nil, level.error end
+  local is_known, err = savepoints.find_open(conn)
+  if not is_known then return nil, err end
+  if conn.core:transaction() then return true end
   level:lose(errors.new {
     kind = "sql",
     message = "an earlier failure ended the transaction: all of it was rolled back",
     address = conn.address,
     sql = conn.sql,
   })
-  return nil, level.gone
+  return nil, level.error
 end
 
 local function check_param_count(conn, info)

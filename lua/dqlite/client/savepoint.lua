@@ -26,6 +26,7 @@ end
 
 --- If the client is unsure whether a transaction is open, finds out by sending BEGIN, which
 -- succeeds only if none is, and rolling that back. This updates the connection's transaction flags.
+-- See docs/internals/server-hazards.md, Transactions and writes.
 -- @treturn true|nil
 -- @treturn table|nil the error
 function savepoints.find_open(conn)

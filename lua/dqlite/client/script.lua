@@ -38,14 +38,15 @@ end
 -- Runs one statement. Returns whether a transaction opened by the script is open afterwards, and
 -- the error, if any. `opened` is that flag before the statement.
 local function run_one(conn, info, opened)
-  local ready, done, err = true, nil, nil
+  local ready, err = true, nil
   -- Outside a transaction, SAVEPOINT opens one.
   if info.kind == "savepoint" then ready, err = savepoints.find_open(conn) end
   local was_open = conn.core:transaction()
   if ready then ready, err = preflight.send(conn, info) end
-  if ready then done, err = calls.run(conn, "execute", info, info.text) end
-  if not done then return opened, err end
-  calls.end_handle(conn, info)
+  if not ready then return opened, err end
+  local done, failed = calls.run(conn, "execute", info, info.text)
+  calls.end_handle(conn, info, failed)
+  if not done then return opened, failed end
   if info.kind == "commit" or info.kind == "rollback" then return false end
   return info.kind == "begin" or opened or info.kind == "savepoint" and not was_open
 end

@@ -39,7 +39,12 @@ end
 
 -- ---- nesting levels: the transaction and the savepoints inside it ----
 
--- One nesting level: a transaction or savepoint that the application has opened.
+-- One nesting level: a transaction or savepoint that the application has opened. Only the
+-- connection's current level, `conn.level`, may send a statement or be removed. Its `state` is:
+-- * "open"
+-- * "lost": the server has rolled the transaction back
+-- * "unknown": COMMIT was sent, and no response has shown whether it was applied
+-- * "ended": the application has committed or rolled back
 local Level = {}
 Level.__index = Level
 
@@ -52,37 +57,55 @@ end
 --- Records that the server has rolled back the whole transaction.
 -- @local
 function Level:lose(err)
-  self.gone = err
+  self.state, self.error = "lost", err
+  if self.parent then self.parent:lose(err) end
 end
 
---- Records that a COMMIT or ROLLBACK statement has ended the handle's transaction.
+--- Records that the outcome of COMMIT is unknown.
+-- @local
+function Level:mark_unknown(err)
+  self.state, self.error = "unknown", err
+end
+
+--- Ends the level and, if it is the current one, returns to the enclosing level.
 -- @local
 function Level:finish()
-  self.handle.done = true
-  self.handle.conn:set_level(false)
+  if self.conn.level == self then self.conn:set_level(self.parent) end
+  self.state = "ended"
 end
 
--- Opens a level. Its table is allocated before BEGIN is sent, so that running out of memory cannot
--- leave an untracked transaction open.
-local function enter(conn, mode, handle)
-  local text, parent = BEGIN[mode], conn.level
-  local level = setmetatable({
+-- True if a nested transaction is running inside the level.
+local function has_nested(level)
+  local inner = level.conn.level
+  while inner and inner.parent ~= level do inner = inner.parent end
+  return inner ~= false
+end
+
+-- Creates a level. That precedes BEGIN, so that running out of memory cannot leave an untracked
+-- transaction open.
+local function new_level(conn, mode, scoped)
+  local parent = conn.level
+  return setmetatable({
+    conn = conn,
+    state = "open",
+    error = false, -- why the state is "lost" or "unknown"
     parent = parent, -- the enclosing level
     scope = false, -- "transaction" or a savepoint's name (dqlite.client.savepoint)
-    scoped = not handle, -- true for transaction(fn), false for begin()
-    handle = handle, -- the state of the handle that begin() returned
+    scoped = scoped, -- true for transaction(fn), false for begin()
     owner = loops.running(), -- the coroutine that opened the level
     read_only = mode == "read" or parent and parent.read_only or false,
     -- True if the transaction took the write lock at BEGIN.
-    locks = parent and parent.locks or not parent and text ~= BEGIN.deferred,
+    locks = parent and parent.locks or not parent and BEGIN[mode] ~= BEGIN.deferred,
     failed = nil, -- the first error at this level
-    gone = nil, -- the error to report, if the server has rolled back the transaction
   }, Level)
+end
+
+local function enter(level, mode)
+  local conn, text = level.conn, BEGIN[mode]
   local scope, err =
-    perform(conn, text, savepoints.open, text, handle and "refuse" or "savepoint")
+    perform(conn, text, savepoints.open, text, level.scoped and "savepoint" or "refuse")
   if not scope then return nil, err end
   level.scope = scope
-  if handle then handle.level = level end -- first, because the next call can run out of memory
   conn:set_level(level)
   return level
 end
@@ -94,15 +117,20 @@ end
 
 -- Rolls back a level. If the connection is in use, this raises and the level stays open.
 local function roll_back(conn, level)
-  if conn.channel.stream then check(conn) end
-  conn:set_level(level.parent)
-  if not conn.channel.stream or level.gone then return true end
+  if conn.level == level and conn.channel.stream then check(conn) end
+  local must_send = conn.level == level and conn.channel.stream and level.state ~= "lost"
+  level:finish()
+  if not must_send then return true end
   return perform(conn, "ROLLBACK", savepoints.undo, level.scope)
 end
 
-local function keep_internal(conn, scope)
-  conn.core:set_internal(true)
-  local done, err = savepoints.keep(conn, scope)
+local INTERRUPTED = errors.lost("closed", "COMMIT was interrupted", { write = true })
+
+-- Sends COMMIT or RELEASE. The state stays "unknown" if the call never returns.
+local function keep(conn, level)
+  level:mark_unknown(INTERRUPTED)
+  conn.core:set_internal(level.read_only)
+  local done, err = savepoints.keep(conn, level.scope)
   conn.core:set_internal(false)
   return done, err
 end
@@ -124,9 +152,16 @@ end
 local function commit(conn, level)
   if not conn.channel.stream then return nil, conn.channel:closed_error() end
   if conn.limit and conn.channel.loop.now() >= conn.limit then return nil, late_error(conn) end
-  local keep = level.read_only and keep_internal or savepoints.keep
-  local done, err = perform(conn, "COMMIT", keep, level.scope)
-  if done or level.gone then conn:set_level(level.parent) end
+  local done, err = perform(conn, "COMMIT", keep, level)
+  if done then
+    level:finish()
+  elseif level.state == "lost" then
+    conn:set_level(level.parent)
+  elseif err.ambiguous then
+    level:mark_unknown(err)
+  else
+    level.state = "open"
+  end
   return done, err
 end
 
@@ -135,7 +170,7 @@ end
 -- Forgets any savepoints that were left open inside `level`. Returns true if `level` is then the
 -- innermost one; false if, for example, the connection was closed.
 local function unwind_to(conn, level)
-  while conn.level and conn.level ~= level do conn:set_level(conn.level.parent) end
+  while has_nested(level) do conn.level:finish() end
   if conn.closed or conn.channel:is_inherited() then conn:set_level(false) end
   return conn.level == level
 end
@@ -197,7 +232,7 @@ function transaction.run(conn, fn, opts)
     errors.misuse("a transaction requires a function, not a " .. type(fn))
   end
   local settings = options.transaction(opts)
-  local level, err = enter(conn, settings.mode)
+  local level, err = enter(new_level(conn, settings.mode, true), settings.mode)
   if not level then return lifecycle.reject(conn, err) end
   return leave(conn, level, settings, pcall(fn, conn.public))
 end
@@ -207,16 +242,16 @@ end
 local Transaction = {}
 Transaction.__name = "dqlite.transaction"
 
--- Returns the state of a handle. Raises unless its transaction can be ended now.
+-- Returns the level behind a handle. Raises unless its transaction can be ended now.
 local function check_handle(self, what)
-  local tx = classes.state_of(self)
-  if tx.done then errors.misuse(what .. ": the transaction has ended") end
-  local conn = tx.conn
+  local level = classes.state_of(self)
+  if level.state == "ended" then errors.misuse(what .. ": the transaction has ended") end
+  local conn = level.conn
   lifecycle.check_usable(conn)
-  if conn.level == tx.level or tx.level.gone then return tx end
-  if check(conn) then
+  if conn.channel.stream and check(conn) and has_nested(level) then
     errors.misuse(what .. ": end the nested transaction first")
   end
+  return level
 end
 
 local function check_no_level(conn, what)
@@ -236,26 +271,24 @@ function transaction.begin(conn, mode)
   if level or surely_open and conn.channel.stream then
     errors.misuse "begin: a transaction is already open: end it first, or nest conn:transaction"
   end
-  local tx = {
-    conn = conn,
-    level = false, -- set once BEGIN has succeeded
-    done = false, -- committed or rolled back
-    is_ambiguous = false, -- the response to COMMIT was lost
-    public = nil, -- the handle that the application sees
-  }
-  tx.public = classes.public(tx, Transaction, {})
-  local entered, err = enter(conn, settings.mode, tx)
+  level = new_level(conn, settings.mode, false)
+  local handle = classes.public(level, Transaction, {})
+  local entered, err = enter(level, settings.mode)
   if not entered then return nil, err end
-  return tx.public
+  return handle
 end
 
 --- Commits. If the server rejects the COMMIT, the transaction stays open and must be rolled back.
+-- If the server has rolled it back, or the response was lost, further calls return the same error.
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error; `ambiguous` if the response was lost
 function Transaction:commit()
-  local tx = check_handle(self, "commit")
-  local done, err = commit(tx.conn, tx.level)
-  tx.done, tx.is_ambiguous = done ~= nil, err and err.ambiguous or false
+  local level = check_handle(self, "commit")
+  local conn = level.conn
+  if level.state == "unknown" or conn.level ~= level then
+    return nil, level.state ~= "open" and level.error or conn.channel:closed_error()
+  end
+  local done, err = commit(conn, level)
   if not done then return nil, err end
   return true
 end
@@ -263,55 +296,53 @@ end
 --- Rolls back.
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error, after which the connection is closed. That rolls the
--- transaction back too, unless an earlier `commit` failed as `ambiguous` and was in fact applied
+-- transaction back too. After an `ambiguous` COMMIT, which may have been applied, it is that error
 function Transaction:rollback()
-  local tx = check_handle(self, "rollback")
-  if tx.is_ambiguous then
-    tx.done = true
-    return nil, tx.conn.channel:closed_error()
-  end
-  local back, err = roll_back(tx.conn, tx.level)
-  tx.done = true
+  local level = check_handle(self, "rollback")
+  local is_unknown = level.state == "unknown"
+  local back, err = roll_back(level.conn, level)
+  if is_unknown then return nil, level.error end
   if not back then return nil, err end
   return true
 end
 
 function Transaction:__close()
-  local tx = classes.state_of(self)
-  local conn = tx.conn
-  if tx.done or conn.closed or conn.channel:is_inherited() then return end
-  if conn.level == tx.level then
-    if loops.can_wait(conn.channel.loop) then
-      roll_back(conn, tx.level)
-    else
-      conn.channel:fail("closed", "a transaction was left open where waiting is not possible")
-    end
+  local level = classes.state_of(self)
+  local conn = level.conn
+  if conn.closed or conn.channel:is_inherited() then return end
+  if has_nested(level) then
+    conn.channel:fail("closed", "a transaction was closed before its nested transaction")
+  elseif conn.level == level and not loops.can_wait(conn.channel.loop) then
+    conn.channel:fail("closed", "a transaction was left open where waiting is not possible")
   end
-  tx.done = true
+  roll_back(conn, level)
 end
 
 function Transaction:__tostring()
-  return ("dqlite transaction (%s)"):format(classes.state_of(self).done and "ended" or "open")
+  local level = classes.state_of(self)
+  local is_open = level.state == "open" and level.conn:is_open()
+  return ("dqlite transaction (%s)"):format(is_open and "open" or "ended")
+end
+
+-- Commits or rolls back the connection's transaction, whether or not it has a handle.
+local function finish(conn, method, text)
+  local level = check_no_level(conn, method)
+  if level then return Transaction[method](level) end
+  local done, err = calls.perform(conn, "execute", text)
+  if not done then return nil, err end
+  return true
 end
 
 --- See Connection:commit.
 -- @local
 function transaction.commit(conn)
-  local level = check_no_level(conn, "commit")
-  if level then return level.handle.public:commit() end
-  local done, err = calls.perform(conn, "execute", "COMMIT")
-  if not done then return nil, err end
-  return true
+  return finish(conn, "commit", "COMMIT")
 end
 
 --- See Connection:rollback.
 -- @local
 function transaction.rollback(conn)
-  local level = check_no_level(conn, "rollback")
-  if level then return level.handle.public:rollback() end
-  local back, err = calls.perform(conn, "execute", "ROLLBACK")
-  if not back then return nil, err end
-  return true
+  return finish(conn, "rollback", "ROLLBACK")
 end
 
 classes.lock(Transaction)

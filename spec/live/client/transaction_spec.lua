@@ -2,6 +2,7 @@
 -- (docs/transactions-and-errors.md; docs/internals/server-hazards.md, "Transactions and writes").
 -- spec/unit/client/transaction_spec.lua has what a real server does not do on demand.
 local control_texts = require "spec.vectors.control_texts"
+local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local in_loop = require "spec.support.in_loop"
 local live = require "spec.support.live"
@@ -385,6 +386,73 @@ with_table("a transaction by hand", function()
   end)
 end)
 
+with_table("a handle that has ended", function(server)
+  local pool
+
+  before_each(function()
+    pool = assert(dqlite.create_pool(server.address, server:options { max_size = 1 }))
+    conn = assert(pool:acquire())
+  end)
+  after_each(function() pool:close(0) end)
+
+  local function reacquire(method)
+    return function()
+      conn[method](conn)
+      conn = assert(pool:acquire())
+    end
+  end
+
+  local endings = {
+    { "__close", function(tx) tx:__close() end },
+    { "release", reacquire "release" },
+    { "close", reacquire "close" },
+    { "ROLLBACK in a script", end_by_text("script", "ROLLBACK") },
+    { "a prepared COMMIT", function()
+      local stmt = conn:prepare "COMMIT" -- refused if the transaction is lost
+      if stmt then stmt:execute() end
+    end, commits = true },
+  }
+  for _, ending in ipairs(ENDS) do endings[#endings + 1] = ending end
+
+  local function lose()
+    live.fails("constraint", conn:execute "INSERT OR ROLLBACK INTO t VALUES (1), (1)")
+  end
+
+  -- Uses the old handle in a later transaction, which must keep its state and its restrictions.
+  local function assert_harmless(tx, method)
+    local ok, done = pcall(tx[method], tx)
+    assert.is_falsy(method == "commit" and ok and done)
+    assert.equal("dqlite transaction (ended)", tostring(tx))
+    assert.is_true(conn:in_transaction())
+    live.fails("policy", conn:execute "DELETE FROM t")
+  end
+
+  for _, ending in ipairs(endings) do
+    it("by " .. ending[1] .. " never acts on a later transaction", function()
+      for _, before in ipairs { fail, lose, function() conn:transaction(lose) end } do
+        for _, method in ipairs { "commit", "rollback", "__close" } do
+          for _, managed in pairs(MANAGED) do
+            local tx = assert(conn:begin())
+            before()
+            ending[2](tx)
+            if ending.commits then conn:rollback() end -- needed after a refused COMMIT statement
+            assert(managed(conn, "read", function() assert_harmless(tx, method) end))
+          end
+        end
+      end
+      assert_left {}
+    end)
+  end
+
+  it("by __close inside a nested transaction commits nothing", function()
+    local tx = assert(conn:begin())
+    insert(1)
+    live.fails("closed", conn:transaction(function() tx:__close() end))
+    await_unlock()
+    assert.equal(0, count(other))
+  end)
+end)
+
 with_table("a handle", function()
   local function assert_ended(tx)
     assert.equal("dqlite transaction (ended)", tostring(tx))
@@ -404,6 +472,15 @@ with_table("a handle", function()
       assert_left {}
     end)
   end
+
+  it("leaves its transaction to the connection when it is collected", function()
+    assert(conn:begin())
+    insert(1)
+    collectgarbage()
+    collectgarbage()
+    assert.is_true(conn:commit())
+    assert_left { 1 }
+  end)
 
   it("cannot end while an inner transaction runs", function()
     local tx = assert(conn:begin())

@@ -208,6 +208,27 @@ describe("a transaction whose connection is lost", function()
     fails({ kind = "closed" }, conn:commit())
   end)
 
+  it("during COMMIT stays ambiguous, however it was sent and whatever follows", function()
+    for _, call in ipairs { "commit", "execute", "script" } do
+      local conn, server = open()
+      local tx = assert(conn:begin())
+      server:on("COMMIT", { "close" })
+      fails(IN_DOUBT, conn[call](conn, "COMMIT"))
+      fails(IN_DOUBT, tx:commit())
+      fails(IN_DOUBT, tx:rollback())
+    end
+  end)
+
+  it("by an interrupted commit does not count as rolled back", function()
+    local conn = open()
+    local tx = assert(conn:begin())
+    local stream = state_of(conn).channel.stream
+    stream.recv = function() error "interrupted!" end
+    assert.has_error(function() tx:commit() end)
+    stream.recv = nil
+    fails(IN_DOUBT, tx:rollback())
+  end)
+
   -- begin once raised "a transaction is open already" for ever.
   it("by an interrupted call lets the next calls say so", function()
     local conn = open()
