@@ -277,6 +277,15 @@ function errors.lost(kind, message, about)
   }
 end
 
+--- Returns true if a function's results report a failure: nil or false, followed by a reason.
+-- @param result
+-- @param reason
+-- @treturn boolean
+-- @local
+function errors.is_failure(result, reason)
+  return not result and reason ~= nil
+end
+
 -- ---- raising errors at the application's line ----
 
 local LIBRARY = debug.getinfo(1, "S").source:gsub("error%.lua$", "")

@@ -79,7 +79,7 @@ dqlite.cluster = clusters.new
 dqlite.create_pool = clusters.create_pool
 
 --- One migration: a string of SQL statements, or a function that applies the change and reports
--- failure by returning nil and an error.
+-- failure by returning `nil, err` or `false, err`.
 -- @table Migration
 -- @is string|fun(conn:dqlite.connection):...
 
@@ -102,7 +102,8 @@ dqlite.migrate = migrations.run
 -- @section running
 
 --- Runs a function, and retries it as long as it fails with an error of this library that is
--- `retryable` and not `ambiguous`. The function can return the error after nil, or raise it.
+-- `retryable` and not `ambiguous`. The function can raise the error, or return it after nil or
+-- false.
 -- @function retry
 -- @tparam fun(try:int):T fn called with the attempt number, starting at 1
 -- @tparam[opt] RetryOptions opts
@@ -356,8 +357,8 @@ dqlite.options = options.new
 -- @table PoolOptions
 -- @extends ClusterPoolOptions ClusterOptions
 
---- Options for any pool. If `init` or `setup` raises an error, or returns nil and an error, the
--- call that acquires the connection fails in the same way.
+--- Options for any pool. If `init` or `setup` raises an error, or returns `nil, err` or
+-- `false, err`, the call that acquires the connection fails in the same way.
 -- @table ClusterPoolOptions
 -- @extends ConnectOptions
 -- @tfield[opt=1] int min_size connections that are opened immediately and kept even if idle

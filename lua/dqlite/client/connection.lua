@@ -191,9 +191,9 @@ end
 
 --- Runs a function in a transaction, or in a savepoint if a transaction is already open.
 -- @tparam fun(conn:dqlite.connection):T fn called with the connection. The transaction is rolled
--- back if the function raises an error (which is rethrown), if it returns nil and an error (which
--- are returned), or if one of its calls fails outside a nested transaction (that call's error is
--- returned)
+-- back if the function raises an error (which is rethrown), if it returns `nil, err` or
+-- `false, err` (which are returned), or if one of its calls fails outside a nested transaction
+-- (that call's error is returned)
 -- @tparam[opt] TransactionOptions opts
 -- @tparam[opt="immediate"] TransactionMode opts.mode
 -- @tparam[opt="rollback"] "rollback"|"commit" opts.on_error "commit" commits the statements that

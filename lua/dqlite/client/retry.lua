@@ -73,7 +73,7 @@ function retry.loop(loop, fn, deadline, retries, should_retry, observer)
   local tries, previous_error, try = 0, nil, nil
   local function after_try(ok, ...)
     local problem, second = ...
-    if ok then problem = problem == nil and second or nil end
+    if ok then problem = errors.is_failure(...) and second or nil end
     if previous_error ~= nil and timed_out_before_start(problem) then return nil, previous_error end
     if problem ~= nil and tries <= retries and should_retry(problem)
       and retry.pause(loop, tries, deadline) then

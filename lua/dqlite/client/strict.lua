@@ -15,7 +15,7 @@ local Strict = { __name = "dqlite.strict", __metatable = "dqlite.strict" }
 -- application's line; otherwise returns the call's results.
 local function raise_on_error(ok, first, ...)
   local err = first
-  if ok then err = first == nil and ... or nil end
+  if ok then err = errors.is_failure(first, ...) and ... or nil end
   if errors.is_error(err) then errors.raise(err) end
   if not ok then error(err, 0) end
   return first, ...

@@ -208,12 +208,11 @@ end
 local function leave(conn, level, settings, ok, ...)
   close_if_unusable(conn)
   local inside = unwind_to(conn, level)
-  local first, second = ...
   local failed = settings.on_error ~= "commit" and level.failed or nil
-  if not ok or failed or first == nil and second ~= nil then
+  if not ok or failed or errors.is_failure(...) then
     if inside then roll_back_scoped(conn, level) end
-    if not ok then error(first, 0) end
-    if first == nil and second ~= nil then return ... end
+    if not ok then error((...), 0) end
+    if errors.is_failure(...) then return ... end
     return nil, failed
   end
   conn.channel:check_process()

@@ -127,8 +127,8 @@ end
 
 -- ---- taking a connection ----
 
---- Runs the `init` or `setup` hook, which may fail with `nil, err`. Connection state that the hook
--- sets (a PRAGMA, a temporary table) is kept for later users.
+--- Runs the `init` or `setup` hook, which may fail with `nil, err` or `false, err`. Connection
+-- state that the hook sets (a PRAGMA, a temporary table) is kept for later users.
 -- @tparam table pool
 -- @tparam function fn
 -- @tparam table conn
@@ -138,7 +138,7 @@ end
 function checkout.run_user(pool, fn, conn, deadline)
   conn:set_limit(deadline)
   local done, err = fn(conn.public)
-  if done == nil and err ~= nil then return nil, err end
+  if errors.is_failure(done, err) then return nil, err end
   conn.channel.core:clear_altered()
   if conn.detected.temporary then pool.has_temporary = true end
   return true

@@ -59,7 +59,7 @@ local function apply(conn, id, fn)
   if err then return nil, err end
   if row then return result_of(row, true) end
   local value, failed = fn(conn)
-  if value == nil and failed ~= nil then return nil, failed end
+  if errors.is_failure(value, failed) then return nil, failed end
   local kept, refused = conn:execute(STORE, id, stored(value))
   if not kept then return nil, refused end
   row, err = conn:fetchone(FIND, { id }, READ_OPTIONS)

@@ -165,7 +165,8 @@ end
 -- the first call creates.
 -- @tparam string id chosen by the caller, and unique to the request
 -- @tparam fun(conn:dqlite.connection):... fn called with a connection; returns one value that SQL
--- can store, or nothing. It may run several times, including its side effects
+-- can store, or nothing; `nil, err` or `false, err` rolls back. It may run several times, including
+-- its side effects
 -- @tparam[opt] AcquireOptions opts `timeout` covers all attempts
 -- @treturn OnceAnswer|nil
 -- @treturn dqlite.error|nil the error; if it is `ambiguous`, call again with the same id

@@ -160,7 +160,7 @@ function Step:run_function(conn, fn)
   self.needs_no_keys = found.needs_no_keys
   if self.needs_no_keys and not self.orphans then return nil, NEEDS_NO_KEYS end
   if not ok then error(done, 0) end
-  if done == nil and err ~= nil then return nil, err end
+  if errors.is_failure(done, err) then return nil, err end
   return true
 end
 

@@ -137,7 +137,9 @@ local OUTCOMES = {
     gives = pack(true, true) },
   { "commits and returns all results", function() return 1, nil, "x", nil end, commits = true },
   { "commits and returns a single nil", function() return nil end, commits = true },
-  { "commits and returns false and a text", function() return false, "no" end, commits = true },
+  { "commits and returns a single false", function() return false end, commits = true },
+  { "commits and returns false and nil", function() return false, nil end, commits = true },
+  { "rolls back and returns false and a text", function() return false, "no" end },
   { "rolls back and returns nil and an error", function() return nil, REASON, 3 end },
   { "rolls back and raises the same text", function() error("a text", 0) end },
   { "rolls back and raises the same table", function() error(REASON) end },
@@ -328,6 +330,54 @@ with_table("transaction(fn)", function(server)
     end))
     assert_left { 1, 2 }
   end)
+end)
+
+with_table("`return false, reason` in a pool", function(server)
+  local pool
+
+  local function open(opts)
+    pool = assert(dqlite.create_pool(server.address, server:options(opts)))
+  end
+  after_each(function() pool:close(0) end)
+
+  local function gives_up(db)
+    assert(db:execute "INSERT INTO t VALUES (1)")
+    return false, "no"
+  end
+
+  it("rolls back a transaction, `once` and a migration", function()
+    open()
+    for _, db in ipairs { pool, pool:strict(), (assert(pool:lock "name")) } do
+      assert.same({ false, "no" }, { db:transaction(gives_up) })
+    end
+    assert.same({ nil, "no" }, { pool:once("id", gives_up) })
+    assert.same({ value = false, repeated = false }, pool:once("id", function() return false end))
+    assert.same({ nil, "no" }, { dqlite.migrate(pool, { gives_up }) })
+    assert.equal(0, pool:fetchval "PRAGMA user_version")
+    assert_left {}
+  end)
+
+  it("is retried, and raised by a strict pool", function()
+    open()
+    local lost, tries = require "dqlite.error".lost("closed", "lost", {}), 0
+    local function try()
+      tries = tries + 1
+      return false, lost
+    end
+    local db = pool:strict()
+    local _, raised = pcall(db.transaction, db, try, { retries = 1 })
+    assert.equal(lost, dqlite.error_behind(raised))
+    assert.same({ false, lost }, { dqlite.retry(try, { retries = 1 }) })
+    assert.equal(4, tries)
+  end)
+
+  for _, hook in ipairs { "init", "setup" } do
+    it("fails the call that runs " .. hook, function()
+      open { min_size = 0, [hook] = function() return false, "no" end }
+      assert.same({ nil, "no" }, { pool:execute "INSERT INTO t VALUES (1)" })
+      assert_left {}
+    end)
+  end
 end)
 
 -- ---- transactions without a function ----
