@@ -5,7 +5,8 @@
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 
-local error, ipairs, setmetatable, tostring, type = error, ipairs, setmetatable, tostring, type
+local error, getmetatable, ipairs, setmetatable = error, getmetatable, ipairs, setmetatable
+local tostring, type = tostring, type
 
 local strict = {}
 
@@ -47,21 +48,22 @@ local function raised_to_returned(ok, ...)
   error((...), 0)
 end
 
-local function with_strict(fn)
+--- Wraps a function so that it receives a strict connection. Other values are returned unchanged.
+function strict.callback(fn)
   if type(fn) ~= "function" then return fn end
   return function(conn) return raised_to_returned(coroutines.pcall(fn, strict.new(conn))) end
 end
 
 function methods:transaction(fn, opts)
-  return protected_call(self, "transaction", with_strict(fn), opts)
+  return protected_call(self, "transaction", strict.callback(fn), opts)
 end
 
 function methods:with(fn, opts)
-  return protected_call(self, "with", with_strict(fn), opts)
+  return protected_call(self, "with", strict.callback(fn), opts)
 end
 
 function methods:once(id, fn, opts)
-  return protected_call(self, "once", id, with_strict(fn), opts)
+  return protected_call(self, "once", id, strict.callback(fn), opts)
 end
 
 function methods:rows(...)
@@ -108,6 +110,11 @@ end
 -- @treturn table
 function strict.new(target)
   return setmetatable({ target = target }, Strict)
+end
+
+--- Returns the object behind a strict wrapper. Other values are returned unchanged.
+function strict.unwrap(value)
+  return getmetatable(value) == Strict.__metatable and value.target or value
 end
 
 return strict

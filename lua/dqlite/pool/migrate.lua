@@ -8,6 +8,7 @@ local errors = require "dqlite.error"
 local exactly_once = require "dqlite.pool.exactly_once"
 local migration_text = require "dqlite.pool.migration_text"
 local options = require "dqlite.config.pool_options"
+local strict = require "dqlite.client.strict"
 
 local io, error, getmetatable, ipairs, pcall = io, error, getmetatable, ipairs, pcall
 local setmetatable, tonumber, type = setmetatable, tonumber, type
@@ -218,8 +219,7 @@ local function apply_next(pool, list, names, deadline)
   return nil, errors.with(err, { message = ("%s: %s"):format(name, err.message) })
 end
 
---- See dqlite.migrate.
-function migrations.run(pool, list, opts)
+local function run(pool, list, opts)
   if getmetatable(pool) ~= "dqlite.pool" then
     errors.misuse "migrate takes a pool: see dqlite.create_pool"
   end
@@ -235,6 +235,22 @@ function migrations.run(pool, list, opts)
   until version == nil or version == #found
   if version then return version end
   return nil, err
+end
+
+-- With a strict pool, functions receive a strict connection, and every failure is raised.
+local function run_strict(pool, list, opts)
+  local wrapped = type(list) == "table" and {}
+  for i, each in ipairs(wrapped and list or {}) do wrapped[i] = strict.callback(each) end
+  local version, err = run(pool, wrapped or list, opts)
+  if version then return version end
+  if errors.is_error(err) then errors.raise(err) end
+  error(err, 0)
+end
+
+--- See dqlite.migrate.
+function migrations.run(pool, list, opts)
+  local target = strict.unwrap(pool)
+  return (target == pool and run or run_strict)(target, list, opts)
 end
 
 return migrations

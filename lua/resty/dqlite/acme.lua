@@ -6,6 +6,7 @@
 -- @module resty.dqlite.acme
 
 local classes = require "dqlite.util.class"
+local strict = require "dqlite.client.strict"
 
 local getmetatable, ipairs, setmetatable = getmetatable, ipairs, setmetatable
 local tostring, type = tostring, type
@@ -22,11 +23,11 @@ local function error_of(done, err)
 end
 
 --- Creates a storage object. It sends nothing, so it can be called in any phase.
--- @tparam {pool=dqlite.pool} conf
+-- @tparam {pool=dqlite.pool|Strict} conf errors are returned even with a strict pool
 -- @treturn Storage|nil
 -- @treturn string|nil the error
 function acme.new(conf)
-  local pool = type(conf) == "table" and conf.pool
+  local pool = type(conf) == "table" and strict.unwrap(conf.pool)
   if getmetatable(pool) ~= "dqlite.pool" then
     return nil, "storage_config must be { pool = pool }, with a pool from dqlite.create_pool"
   end

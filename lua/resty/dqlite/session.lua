@@ -14,6 +14,7 @@ local core = require "dqlite.core"
 local entries = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
 local options = require "dqlite.config.options"
+local strict = require "dqlite.client.strict"
 
 local math, getmetatable, ipairs = math, getmetatable, ipairs
 local setmetatable, tostring, type = setmetatable, tostring, type
@@ -41,10 +42,10 @@ end
 
 --- Creates a storage object. It sends nothing, so it can be called in any phase, or once per
 -- request.
--- @tparam {pool=dqlite.pool} conf
+-- @tparam {pool=dqlite.pool|Strict} conf errors are returned even with a strict pool
 -- @treturn Storage
 function session.new(conf)
-  local pool = type(conf) == "table" and conf.pool
+  local pool = type(conf) == "table" and strict.unwrap(conf.pool)
   if getmetatable(pool) ~= "dqlite.pool" then
     errors.misuse "the storage needs { pool = pool }, with a pool from dqlite.create_pool"
   end

@@ -80,6 +80,28 @@ live.each("a strict object", function(server)
     assert.is_nil(dqlite.error_behind(nil))
   end)
 
+  it("can be migrated, and raises if a migration fails", function()
+    local list = { "CREATE TABLE u (a)", function(conn) conn:execute "DROP TABLE u" end }
+    assert.equal(2, dqlite.migrate(db, list))
+    list[3] = "DROP TABLE missing"
+    raises(line(), "sql", function() dqlite.migrate(db, list) end)
+    list[3] = function(conn) return #conn:fetch "SELECT a FROM missing" end
+    raises(line(), "sql", function() dqlite.migrate(db, list) end)
+    list[3] = function() return false, "no" end
+    assert.same({ false, "no" }, { pcall(dqlite.migrate, db, list) })
+    assert.equal(2, db:fetchval "PRAGMA user_version")
+  end)
+
+  it("can store sessions and certificates, whose errors are still returned", function()
+    local sessions = require "resty.dqlite.session".new { pool = db }
+    local certificates = assert(require "resty.dqlite.acme".new { pool = db })
+    assert.is_true((sessions:set("name", "key", "data", 600, 0, "old", 1)))
+    assert.is_nil(certificates:set("key", "data"))
+    db:close(0)
+    assert.matches("closed", (select(2, sessions:get("name", "key"))))
+    assert.matches("closed", certificates:set("key", "data"))
+  end)
+
   it("can be used with dqlite.retry", function()
     local tries = 0
     assert.equal(3, dqlite.retry(function()
