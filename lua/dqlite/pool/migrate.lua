@@ -11,7 +11,7 @@ local options = require "dqlite.config.pool_options"
 local strict = require "dqlite.client.strict"
 
 local io, error, getmetatable, ipairs, pcall = io, error, getmetatable, ipairs, pcall
-local setmetatable, tonumber, type = setmetatable, tonumber, type
+local setmetatable, sort, tonumber, type = setmetatable, table.sort, tonumber, type
 
 local migrations = {}
 
@@ -23,24 +23,44 @@ local VERSION = "PRAGMA user_version"
 
 -- ---- reading migrations from a directory ----
 
+local function refuse_numbering(dir, problem, ...)
+  return refuse("%s: the files must be numbered from 1, such as 001_notes.sql, but " .. problem,
+    dir, ...)
+end
+
+-- Returns `names` if their `numbers` are 1, 2, 3 and so on.
+local function check_sequence(dir, names, numbers)
+  if names[0] then return refuse_numbering(dir, "%s has the number 0", names[0]) end
+  sort(numbers)
+  for i, number in ipairs(numbers) do
+    if number ~= i then
+      return refuse_numbering(dir, "there is no number %d before %s", i, names[number])
+    end
+  end
+  return names
+end
+
 -- Returns the file names indexed by their number. Down migrations, such as 001_notes.down.sql, are
 -- ignored.
 local function find(dir)
   local files, _, reason = core.list_files(dir)
   if not files then return refuse("%s: %s", dir, reason) end
-  local names, count = {}, 0
+  sort(files)
+  local names, numbers, unnumbered = {}, {}, nil
   for _, name in ipairs(files) do
-    local lower = name:lower()
-    local number = not lower:find "%.down%.sql$" and tonumber(lower:match "^(%d+).*%.sql$")
+    local is_sql = name:lower():find "%.sql$" and not name:lower():find "%.down%.sql$"
+    local number = is_sql and tonumber(name:match "^%d*")
     if number and names[number] then
       return refuse("%s: %s and %s have the same number", dir, names[number], name)
     elseif number then
-      names[number], count = name, count + 1
+      names[number], numbers[#numbers + 1] = name, number
+    elseif is_sql then
+      unnumbered = unnumbered or name
     end
   end
-  if #names == count and count > 0 then return names end
-  return refuse("%s: the files must be numbered from 1, such as 001_notes.sql; there is no"
-    .. " number %d", dir, #names + 1)
+  if numbers[1] then return check_sequence(dir, names, numbers) end
+  if unnumbered then return refuse_numbering(dir, "%s does not begin with a number", unnumbered) end
+  return refuse_numbering(dir, "there is no number 1")
 end
 
 -- Uses io.open rather than core.read_file, because directories in containers often consist of

@@ -183,8 +183,10 @@ describe("dqlite.migrate", function()
       { { ["1_a.sql"] = "CREATE TABLE b (n)", ["2.sql"] = "x" }, "^2.sql: near \"x\"" },
       { { ["1.up.sql"] = "-- only a comment", ["1.down.sql"] = "x", ["2.SQL"] = "" }, 2 },
       { { ["1.sql"] = "ROLLBACK" }, "^1.sql: ROLLBACK cannot run" },
-      { { ["1.sql"] = "", ["3.sql"] = "" }, "there is no number 2" },
-      { { ["0.sql"] = "", ["1.sql"] = "" }, "must be numbered from 1," },
+      { { ["1.sql"] = "", ["3.sql"] = "" }, "there is no number 2 before 3.sql" },
+      { { ["0.sql"] = "", ["1.sql"] = "" }, "numbered from 1,.* 0.sql has the number 0" },
+      { { ["20260102_b.sql"] = "", ["20260101_a.sql"] = "" }, "no number 1 before 20260101_a.sql" },
+      { { ["V1__a.sql"] = "" }, "V1__a.sql does not begin with a number" },
       { { ["2.sql"] = "", ["02.sql"] = "" }, "have the same number" },
       { {}, "there is no number 1" },
     }
