@@ -131,6 +131,28 @@ live.each("after a fork", function(server)
     end
   end)
 
+  for ending, finish in pairs {
+    ["closes its connection"] = function(conn) conn:close() end,
+    ["dies"] = function() end,
+  } do
+    it("a child does not keep the write lock of a parent that " .. ending, function()
+      local options = server:options { loop = "blocking" }
+      local parent = fork.fork()
+      if parent == 0 then
+        fork.exit(pcall(function()
+          local conn = assert(dqlite.connect(server.address, options))
+          assert(conn:execute "BEGIN IMMEDIATE")
+          if fork.fork() ~= 0 then return finish(conn) end
+          assert(dqlite.connect(server.address, options)):execute "INSERT INTO t VALUES (4)"
+        end) and 0 or 1)
+      end
+      assert.equal(0, fork.wait(parent))
+      eventually("the child has written", function()
+        return things.pool:fetchval "SELECT max(a) FROM t" == 4
+      end)
+    end)
+  end
+
   it("__close in the child does not affect the parent", function()
     subprocess.fork(function()
       for _, each in ipairs { things.tx, things.stmt, things.conn, things.begun, things.raw,

@@ -14,6 +14,12 @@ int dqc_fork_watch(void);
  * Children created by vfork or by the raw system call are not detected. */
 unsigned dqc_fork_count(void);
 
+/* Makes forked children give up their copy of a socket. A copy would keep the
+ * connection and its write lock alive after this process has closed it or
+ * died. Call dqc_fork_untrack before closing the socket. */
+void dqc_fork_track(int fd);
+void dqc_fork_untrack(int fd);
+
 #pragma GCC visibility pop
 
 #endif

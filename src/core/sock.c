@@ -51,7 +51,10 @@ int dqc_sock_inherited(const struct dqc_sock *sock)
 
 void dqc_sock_close(struct dqc_sock *sock)
 {
-  if (sock->fd >= 0) close(sock->fd);
+  if (sock->fd >= 0) {
+    dqc_fork_untrack(sock->fd);
+    close(sock->fd);
+  }
   dqc_sock_init(sock);
 }
 
@@ -100,6 +103,7 @@ static int open_socket(struct dqc_sock *sock, int family, int timeout_ms)
   sock->fd =
       dqc_adopt_socket(socket(family, SOCK_STREAM | SOCK_CLOEXEC | mode, 0));
   if (sock->fd < 0) return DQC_EOS;
+  dqc_fork_track(sock->fd);
   if (timeout_ms) (void)set_time(sock->fd, SO_SNDTIMEO, timeout_ms);
   return DQC_DONE;
 }
