@@ -396,6 +396,10 @@ round_trips() {
   suite live 'backup round trips' "$(specs lua5.4 "$(files live round_trip)")"
 }
 
+matrix() {
+  with DQLITE_LOOP=luv live_files "statement matrix${CELLS:+, $CELLS cells}" matrix
+}
+
 power_cuts() {
   with ROUNDS=3 suite live 'crash rounds' "$(with_network "$(files faults/crash rounds)")"
 }
@@ -427,6 +431,7 @@ gate() {
   on_other_releases short_node
   on_other_releases leadership
   leadership
+  matrix
   pages
   on_other_releases power_cuts
   power_cuts
@@ -454,6 +459,7 @@ rest() {
   names
   nginx
   live lua5.4 blocking
+  with CELLS=10 matrix
   with ONLY_SERVER=ours live luajit luv
   with ONLY_SERVER=ours live luajit cqueues
   with ONLY_SERVER=ours suite live 'HTTP server' "$(with_servers luajit "$(files live http_server)")"
@@ -480,6 +486,8 @@ long() {
   with EVERYWHERE=1 ROWS=1000000 QUERIES=200000 FAILOVERS=5 RESTARTS=50 on_loops live
   with ROUNDS=500 FLIPS=200 COPIES=200 crash
   on_other_releases node
+  with CELLS=1000 matrix
+  on_other_releases matrix
   with DATABASES=1000 round_trips
   with DATABASES=1000 on_other_releases round_trips
   long_histories

@@ -19,6 +19,7 @@ local ONLY = {
   http_server = { "blocking",
     "it asks a program with a loop of its own, by Debian's lua-http", lua = "LuaJIT" },
   many_coroutines = { "concurrent", AT_ONCE, alone = true },
+  matrix = { "concurrent", AT_ONCE },
   neovim = { "luv", "it starts programs that use luv", lua = "LuaJIT" },
   node_limits = ANY_LOOP,
   notify = { "luv", "it advances the clock under waiting coroutines" },

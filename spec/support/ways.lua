@@ -67,14 +67,19 @@ local function executemany(target, ...)
   return target:executemany(sql, { value }, opts)
 end
 
--- Runs the query of the OpenResty facade on this pool.
-local function query_of_resty(target, sql, value)
+--- Returns an object of the OpenResty facade that uses this pool.
+function ways.resty_on(target)
   local db, find = resty:new(), resty_options.pool
   resty_options.pool = function() return target end
   local ok, wrong = db:connect {}
   resty_options.pool = find
   assert(ok, wrong)
   db:set_timeout(target.settings.timeout * 1000)
+  return db
+end
+
+local function query_of_resty(target, sql, value)
+  local db = ways.resty_on(target)
   local answer, err = db:query(sql, value)
   if answer then return answer end
   return nil, db:last_error() or err
@@ -103,7 +108,7 @@ local CALLS = {
   { name = "resty.dqlite's query", run = query_of_resty, counts = true, of_rows = by_name,
     keeps = true, pooled = true, no_options = true,
     of_counts = function(counts)
-      return { affected_rows = counts.rows_affected, insert_id = counts.last_insert_id or 0 }
+      return { affected_rows = counts.rows_affected or 0, insert_id = counts.last_insert_id or 0 }
     end },
 }
 
@@ -369,7 +374,7 @@ local function difference(expected, found, where)
   end
   local list, keys = {}, {}
   for _, value in ipairs { expected, found } do
-    for key in pairs(value) do keys[key] = true end
+    for key in pairs(value) do keys[key] = expected[key] ~= found[key] or nil end
   end
   for key in pairs(keys) do
     local name = where and where .. "." .. tostring(key) or tostring(key)
@@ -419,5 +424,8 @@ function ways.check(way, world, sql, value, outcome)
   return difference({ answer = expected, err = wrong, state = expected_state(way, wrong) },
     { answer = answer, err = fields_of(err), state = state_of(way, world) })
 end
+
+--- For spec/support/matrix, which takes its expected results from plain SQLite.
+ways.CALLS, ways.answer_of, ways.difference = CALLS, answer_of, difference
 
 return ways

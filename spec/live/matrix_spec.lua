@@ -1,0 +1,94 @@
+-- Every class of statement, through every route, in and outside a transaction, must give the
+-- results and leave the data that plain SQLite does, or be in spec/support/matrix/refusals.lua.
+-- CELLS is the number of combinations of a call and an option for each, and SEED selects them.
+local cells = require "spec.support.matrix.cells"
+local eventually = require "spec.support.eventually"
+local live = require "spec.support.live"
+local random = require "spec.support.random"
+local routes = require "spec.support.matrix.routes"
+local statements = require "spec.support.matrix.statements"
+
+local CELLS, SEED = tonumber(os.getenv "CELLS" or 1), tonumber(os.getenv "SEED" or 1)
+
+-- Most options keep a pool from multiplexing, batching or caching, so those routes always get the
+-- cell without one.
+local function sample(route, group)
+  local chosen, generator = {}, random(SEED + #route.name * 1000 + #group)
+  for _, statement in ipairs(group) do
+    for _, context in ipairs(route.contexts) do
+      local list = cells.of(statement, route, context)
+      if route == routes.SATURATED or route.options then
+        chosen[#chosen + 1] = table.remove(list, 1)
+      end
+      for _ = 1, math.min(CELLS, #list) do
+        chosen[#chosen + 1] = table.remove(list, generator:upto(#list))
+      end
+    end
+  end
+  return chosen
+end
+
+-- Neither a cache nor SQLite's copy of the schema notices a reset at once. A pool is kept after a
+-- change to a connection, which its later users must not see.
+local function needs_new_target(cell, has_changed)
+  if cell.route.is_unreachable then return false end
+  return cell.class == "connection change" and not cell.route.pooled
+    or has_changed and (cell.route.options or cell.class == "schema change")
+end
+
+live.each("the matrix", function(server)
+  local observer, target
+  local opened = {}
+
+  local function own(object)
+    opened[#opened + 1] = object
+    return object
+  end
+
+  local function close()
+    for _, object in ipairs(opened) do object:close(0) end
+    opened, target = {}, nil
+  end
+
+  before_each(function()
+    observer = server:connect()
+    cells.reset(observer)
+  end)
+  after_each(close)
+
+  local function check(cell)
+    local route = cell.route
+    target = target or route.open(server, own)
+    local difference, has_changed = cells.check(cell, target, observer)
+    if difference or needs_new_target(cell, has_changed) then close() end
+    if has_changed then cells.reset(observer) end
+    return difference and cells.name(cell) .. ": " .. difference
+  end
+
+  for _, route in ipairs(routes.all) do
+    for _, group in ipairs(statements.CLASSES) do
+      it(("runs a %s through %s as SQLite does"):format(group.class, route.name), function()
+        local differences = {}
+        for _, cell in ipairs(sample(route, group)) do
+          differences[#differences + 1] = check(cell)
+        end
+        assert(#differences == 0, ("SEED=%d\n%s"):format(SEED, table.concat(differences, "\n")))
+      end)
+    end
+  end
+
+  -- A slow response keeps a statement from being multiplexed again, hence the new pools.
+  it("really multiplexes and batches the statements of a saturated pool", function()
+    local route, texts = routes.SATURATED, { read = routes.multiplexed }
+    if observer:fetch "SHOW NODE" then texts.write = routes.batched end -- only our nodes
+    for _, group in ipairs(statements.CLASSES) do
+      for _, statement in ipairs(texts[group.class] and group or {}) do
+        eventually(statement.sql, function()
+          close()
+          assert.is_nil(check(cells.of(statement, route, route.contexts[1])[1]))
+          return texts[group.class][statement.sql] or statement.sql:find "OR FAIL"
+        end)
+      end
+    end
+  end)
+end)

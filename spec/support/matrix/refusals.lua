@@ -1,0 +1,39 @@
+--- The only ways in which a cell of the matrix may differ from plain SQLite. Each has a pattern for
+-- the message, and a condition on the cell. A refused statement must have no effect.
+local function is_read(cell)
+  return cell.class == "read" or cell.class == "report"
+end
+
+local function is_query_or_write(cell)
+  return cell.class == "read" or cell.class:find "^write"
+end
+
+return {
+  { "PRAGMA optimize cannot be used", function() return true end }, -- see docs/limits.md
+  { "cannot run through a pool", function(cell)
+    return cell.is_pooled
+      and (cell.class == "connection change" or cell.class == "transaction control")
+  end },
+  { "cannot run in a pipeline", function(cell) return cell.class == "transaction control" end },
+  { "cannot be used in a pipeline outside a transaction", function(cell)
+    local sql = cell.statement.sql
+    return not cell.context.ending and (sql:find "OR FAIL" or sql:find "RETURNING")
+  end },
+  { "prepared", function(cell) return cell.route.prepares and not is_query_or_write(cell) end },
+  { "cannot run in a read%-only transaction", function(cell)
+    return cell.context.mode == "read" and not is_read(cell)
+  end },
+  { "option 'max_age' applies only to", function(cell)
+    return cell.call.name == "execute" or not is_read(cell)
+  end },
+  { "option 'consistency' applies only to", function(cell) return not is_read(cell) end },
+  { "a linearizable read cannot run in a transaction", function(cell)
+    return cell.context.ending and cell.option.consistency == "linearizable"
+  end },
+  { "foreign keys cannot be turned off in a transaction", function(cell)
+    return cell.context.ending and cell.statement.disables_keys
+  end },
+  { "PRAGMA foreign_keys", function(cell)
+    return cell.route.driver and cell.statement.cascades
+  end },
+}
