@@ -134,6 +134,8 @@ function calls.run(conn, name, info, ...)
   if wrap == nil then return nil, err end
   if not wrap then
     local answer, failed = request.run(conn, name, ...)
+    -- The server does not report whether a RELEASE has ended the transaction.
+    if answer and info.releases and not conn.level then savepoints.find_open(conn) end
     if not (failed and server_features.needs_transaction(failed)) then return answer, failed end
   end
   return run_wrapped(conn, name, info, ...)

@@ -227,9 +227,9 @@ function Connection:rollback()
   return transaction.rollback(state_of(self))
 end
 
---- Returns true if a transaction may be open. The server does not report when a RELEASE or a
--- failure ends one, so the result then stays true until COMMIT or ROLLBACK. Always false on a
--- closed or lost connection.
+--- Returns true if a transaction may be open. The server does not report when a failure ends
+-- one, so the result then stays true until COMMIT or ROLLBACK. Always false on a closed or lost
+-- connection.
 -- @treturn boolean
 function Connection:in_transaction()
   local conn = state_of(self)

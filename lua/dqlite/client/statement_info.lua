@@ -124,7 +124,7 @@ local ENDS = { commit = true, rollback = true }
 
 -- True if the statement can be sent directly, without the checks in dqlite.client.preflight.
 local function is_plain(info)
-  return not (info.returning or info.fails or info.makes_fail or info.temporary
+  return not (info.returning or info.fails or info.makes_fail or info.temporary or info.releases
     or info.disables_foreign_keys or info.drops_table or info.suspected
     or info.params > statement_info.MAX_PORTABLE_PARAMS)
 end

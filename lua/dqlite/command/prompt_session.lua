@@ -77,8 +77,8 @@ end
 
 -- ---- the transaction ----
 
--- Finds out whether a failure or a RELEASE has ended the transaction. The only way to tell is to
--- send BEGIN and see whether it succeeds.
+-- Finds out whether a failure has ended the transaction. The only way to tell is to send BEGIN
+-- and see whether it succeeds.
 local function probe_transaction(conn)
   if not conn:in_transaction() then return end
   local began, err = conn:execute "BEGIN"
@@ -194,7 +194,6 @@ local function execute(self, text, info, job)
     local result = run(conn, text, self.params)
     job.is_applied = info.writes or info.control
     if info.alters then self.has_settings = true end
-    if info.releases then probe_transaction(conn) end
     self.context:progress()
     print_result(self, result)
   end)

@@ -64,9 +64,6 @@ end
 -- connection counts as open until COMMIT or ROLLBACK, so that its remaining statements fail rather
 -- than run in autocommit mode.
 local function must_stay_pinned(self, conn, info)
-  -- A RELEASE may have ended the transaction, and the server does not say. Test with BEGIN, which
-  -- succeeds only if none is open, then roll that back.
-  if info.releases and conn:query "BEGIN" then conn:query "ROLLBACK" end
   if conn:is_open() or info.ends then self.has_begun = conn:in_transaction() end
   return self.has_begun or conn:is_open() and conn.core:is_altered()
 end

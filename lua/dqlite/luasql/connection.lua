@@ -158,6 +158,10 @@ end
 function Connection:setautocommit(on)
   object.check(Connection, self, "setautocommit")
   on = on and true or false
+  -- A failure may have ended a transaction that a statement began. BEGIN succeeds only if so.
+  if self.autocommit and self.handle:in_transaction() and self.handle:execute "BEGIN" then
+    self.handle:rollback()
+  end
   self.autocommit, self.begin_pending = on, not on
   if on and self.handle:in_transaction() then return finish(self, "rollback") end
   return true

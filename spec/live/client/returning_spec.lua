@@ -133,8 +133,7 @@ describe("RETURNING", function()
       assert(conn:execute "SAVEPOINT mine")
       run()
       assert(conn:execute "RELEASE mine")
-      assert(conn:in_transaction())
-      conn:rollback() -- RELEASE has ended it, so there is nothing to roll back
+      assert.is_false(conn:in_transaction())
     end)
   end)
 

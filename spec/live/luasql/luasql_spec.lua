@@ -17,6 +17,18 @@ live.each("dqlite.luasql on a server", function(server)
     conn:close()
   end)
 
+  it("rolls back even if a RELEASE or a failure has ended an earlier transaction", function()
+    for _, last in ipairs { "RELEASE s", "INSERT OR ROLLBACK INTO t (rowid) VALUES (1), (1)" } do
+      assert(conn:execute "SAVEPOINT s")
+      conn:execute(last)
+      assert(conn:setautocommit(false))
+      assert(conn:execute "INSERT INTO t VALUES (1)")
+      assert(conn:rollback())
+      assert.equal(0, other:fetchval "SELECT count(*) FROM t")
+      assert(conn:setautocommit(true))
+    end
+  end)
+
   it("finds the leader even if other nodes of its list are down", function()
     local source = ("127.0.0.1:1,%s/%s"):format(server.address, server.database)
     local one = assert(luasql.dqlite(nil, live.patient()):connect(source))

@@ -244,7 +244,8 @@ live.each("a pool", function(server)
       assert.matches("end it with COMMIT", message, 1, true)
     end
     assert.equal(3, pool:script "BEGIN; CREATE TABLE u (a); COMMIT")
-    assert.equal(0, pool:fetchval "SELECT count(*) FROM u")
+    assert.equal(3, pool:script "SAVEPOINT s; INSERT INTO u VALUES (1); RELEASE s")
+    assert.equal(1, pool:fetchval "SELECT count(*) FROM u")
   end)
 
   it("refuses transaction control through its own calls", function()

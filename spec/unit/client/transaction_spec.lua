@@ -455,8 +455,10 @@ local STATES = {
     ["executemany"] = { many() },
     ["an executemany that failed"] = { many(STOP) },
     ["a script that failed"] = { script_fails },
+    ["the last RELEASE"] = { "SAVEPOINT a", "RELEASE a" },
   },
   surely = {
+    ["an inner RELEASE"] = { "BEGIN", "SAVEPOINT a", "RELEASE a" },
     ["BEGIN"] = { "BEGIN" },
     ["BEGIN IMMEDIATE"] = { "begin immediate" },
     ["SAVEPOINT"] = { "SAVEPOINT a" },
@@ -473,8 +475,6 @@ local STATES = {
     ["an executemany that failed"] = { "BEGIN", many(STOP) },
   },
   maybe = {
-    ["an inner RELEASE"] = { "BEGIN", "SAVEPOINT a", "RELEASE a" },
-    ["the last RELEASE"] = { "SAVEPOINT a", "RELEASE a" },
     ["a read that failed"] = { "BEGIN", failing("SELECT a FROM t", STOP) },
     ["a refused COMMIT"] = { "BEGIN", failing("COMMIT", KEY) },
     ["a ROLLBACK that failed"] = { "SAVEPOINT a", failing("ROLLBACK", failure(1, "disk full")) },
