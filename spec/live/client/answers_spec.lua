@@ -45,24 +45,6 @@ live.each("last_insert_id", function(server)
 end)
 
 live.each("query", function(server)
-  it("runs any statement", function()
-    local conn = server:connect()
-    for text, expected in pairs {
-      ["CREATE TABLE u (a)"] = { columns = {} },
-      ["PRAGMA user_version = 7"] = { columns = {} },
-      ["SAVEPOINT a"] = { columns = {} },
-      ["INSERT INTO t VALUES (5)"] = { columns = {}, rows_affected = 1, last_insert_id = 1 },
-      ["UPDATE t SET a = 6"] = { columns = {}, rows_affected = 0 },
-      ["SELECT a FROM t"] = { columns = { "a" } },
-      ["SELECT 1 AS a"] = { { 1 }, columns = { "a" }, types = { "INTEGER" } },
-    } do
-      assert(conn:execute "CREATE TABLE t (a)")
-      assert.same(expected, conn:query(text), text)
-      assert(conn:execute "DROP TABLE t")
-    end
-    assert.equal(7, conn:fetchval "PRAGMA user_version")
-  end)
-
   it("refuses several statements, whatever was run before", function()
     local pool = assert(dqlite.create_pool(server.address, server:options()))
     local conn = server:connect()

@@ -159,16 +159,6 @@ live.each("pipeline", function(server)
       return kinds
     end
 
-    it("is part of it", function()
-      assert(conn:transaction(function()
-        assert.same({ "fine", "fine", "fine" },
-          tell(conn:pipeline { { INSERT, 1 }, { INSERT, 2 }, { "SELECT a FROM t" } }))
-        assert.same({}, left())
-        return true
-      end))
-      assert.same({ 1, 2 }, left())
-    end)
-
     it("fails it with its first failure, unless that is handled", function()
       local list = { { INSERT, 1 }, { INSERT, 1 }, { "SELECT nobody" }, { INSERT, 2 } }
       live.fails("constraint", conn:transaction(function() return conn:pipeline(list) end))

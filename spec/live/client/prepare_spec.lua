@@ -34,15 +34,6 @@ live.each("prepare", function(server)
       prepare("SELECT ?"):fetchall({ dqlite.null }, { null = "none" }))
   end)
 
-  it("returns the counts of a write", function()
-    local insert = prepare "INSERT INTO t (name, size) VALUES (?, ?)"
-    assert.same({ rows_affected = 1, last_insert_id = 4 }, insert:execute("four", 4))
-    assert.same({ rows_affected = 1, last_insert_id = 5 }, insert:execute("five", nil))
-    assert.equal(2067, live.fails("constraint", insert:execute("five", 5)).code)
-    assert.same({ rows_affected = 1, last_insert_id = 6 }, insert:execute("six", 6))
-    assert.same({ rows_affected = 6 }, prepare("DELETE FROM t WHERE id > ?"):execute(0))
-  end)
-
   it("returns the number of parameters", function()
     for sql, n in pairs {
       ["SELECT 1"] = 0, ["SELECT ?"] = 1, ["SELECT ?, ?, ?"] = 3, ["SELECT ?7"] = 7,

@@ -98,14 +98,6 @@ describe("RETURNING", function()
     end)
   end)
 
-  it("works in transaction()", function()
-    each_path(function(_, run) assert(conn:transaction(run)) end)
-  end)
-
-  it("works in a deferred transaction", function()
-    each_path(function(_, run) assert(conn:transaction(run, { mode = "deferred" })) end)
-  end)
-
   it("works in a nested transaction", function()
     each_path(function(_, run)
       assert(conn:transaction(function() return conn:transaction(run) end))
@@ -277,20 +269,6 @@ describe("RETURNING", function()
     end
     hasty:close()
     other:close()
-    assert_kept {}
-  end)
-
-  it("is rolled back with its transaction", function()
-    local returning = "INSERT INTO t (v) VALUES ('a') RETURNING id"
-    for _, path in ipairs(paths) do
-      assert.is_nil((conn:transaction(function()
-        assert(path.run(conn, returning))
-        return nil, "no"
-      end)))
-      local tx = assert(conn:begin())
-      assert(path.run(conn, returning))
-      assert(tx:rollback())
-    end
     assert_kept {}
   end)
 

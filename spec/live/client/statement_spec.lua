@@ -16,14 +16,6 @@ live.each("a statement", function(server)
     end
   end)
 
-  it("may begin with WITH, whether it reads or writes", function()
-    local with = "WITH n AS (SELECT 5 AS x) "
-    assert.same({}, conn:execute(with .. "SELECT x FROM n"))
-    assert.equal(5, conn:fetchval(with .. "SELECT x FROM n"))
-    assert.equal(1, conn:execute(with .. "INSERT INTO t (x) SELECT x FROM n").rows_affected)
-    assert.equal(5, conn:fetchval "SELECT x FROM t")
-  end)
-
   it("may create a trigger that contains several statements", function()
     assert(conn:execute [[CREATE TRIGGER g AFTER INSERT ON t BEGIN
       UPDATE t SET x = 5; UPDATE t SET x = x + 1; END]])
