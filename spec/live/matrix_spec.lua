@@ -6,6 +6,8 @@ local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"
 local random = require "spec.support.random"
 local routes = require "spec.support.matrix.routes"
+local server_features = require "dqlite.client.server_features"
+local state_of = require "dqlite.util.class".state_of
 local statements = require "spec.support.matrix.statements"
 
 local CELLS, SEED = tonumber(os.getenv "CELLS" or 1), tonumber(os.getenv "SEED" or 1)
@@ -80,7 +82,7 @@ live.each("the matrix", function(server)
   -- A slow response keeps a statement from being multiplexed again, hence the new pools.
   it("really multiplexes and batches the statements of a saturated pool", function()
     local route, texts = routes.SATURATED, { read = routes.multiplexed }
-    if observer:fetch "SHOW NODE" then texts.write = routes.batched end -- only our nodes
+    if server_features.group_commit(state_of(observer)) then texts.write = routes.batched end
     for _, group in ipairs(statements.CLASSES) do
       for _, statement in ipairs(texts[group.class] and group or {}) do
         eventually(statement.sql, function()

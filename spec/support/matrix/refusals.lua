@@ -10,6 +10,7 @@ end
 
 return {
   { "PRAGMA optimize cannot be used", function() return true end }, -- see docs/limits.md
+  { "VACUUM would destroy the database with this version", function() return true end },
   { "cannot run through a pool", function(cell)
     return cell.is_pooled
       and (cell.class == "connection change" or cell.class == "transaction control")
@@ -19,7 +20,7 @@ return {
     local sql = cell.statement.sql
     return not cell.context.ending and (sql:find "OR FAIL" or sql:find "RETURNING")
   end },
-  { "prepared", function(cell) return cell.route.prepares and not is_query_or_write(cell) end },
+  { "be prepared", function(cell) return cell.route.prepares and not is_query_or_write(cell) end },
   { "cannot run in a read%-only transaction", function(cell)
     return cell.context.mode == "read" and not is_read(cell)
   end },

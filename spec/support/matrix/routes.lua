@@ -5,7 +5,7 @@
 -- `call` (of spec/support/ways.lua), `sql`, `values`, `options` and `number`.
 -- `enter(target, context, use)` calls `use` with the target for statements in that context.
 -- `pooled`: outside a transaction, each statement may get another connection. `options` are added
--- to those of each call that returns rows. `calls` replaces the usual methods. `driver`: it has the
+-- to those of each call. `calls` replaces the usual methods. `driver`: it has the
 -- API of another driver.
 local batches = require "dqlite.pool.batch"
 local dqlite = require "dqlite"
