@@ -64,10 +64,10 @@ end
 calls.rows_by_name, calls.rows_by_position = read "fetch", read "fetchall"
 
 function calls.rows_streamed(n)
+  local opts = dqlite.options { arrays = true, reuse = true }
   local conn = canned.open(WIDE, for_each_set(wide))
   for _ = 1, n, ROWS do
     local rows = 0
-    local opts = dqlite.options { arrays = true, reuse = true }
     for _ in conn:rows(WIDE, opts) do rows = rows + 1 end
     assert(rows == ROWS)
   end

@@ -345,7 +345,6 @@ end
 -- @tparam StatementOptions opts raises for an unknown name or an invalid value. A call raises if an
 -- option does not apply to it
 -- @treturn Options a copy
-dqlite.options = options.new
 
 --- Options for `pipeline`.
 -- @table PipelineOptions
@@ -417,6 +416,12 @@ end
 
 for name, fn in pairs(dqlite) do
   if type(fn) == "function" and fn ~= core[name] then dqlite[name] = refuse_colon(name, fn) end
+end
+
+-- This may run for every cached read, where the varargs of `refuse_colon` would slow LuaJIT down.
+function dqlite.options(opts)
+  if opts == dqlite then errors.misuse "write dqlite.options with a dot, not with a colon" end
+  return (options.new(opts))
 end
 
 return setmetatable(dqlite, {

@@ -10,7 +10,7 @@ local policy = require "dqlite.policy"
 local tls = require "dqlite.config.tls"
 
 local math, pairs, select, setmetatable, type = math, pairs, select, setmetatable, type
-local getmetatable, loaded = getmetatable, package.loaded
+local getmetatable, next, loaded = getmetatable, next, package.loaded
 
 local options = {}
 
@@ -136,13 +136,15 @@ local AMBIGUOUS = "parameter 1: a table is not an SQL value; if it holds both pa
 --- Implements dqlite.options: returns a validated copy that cannot be mistaken for a parameter.
 function options.new(given)
   if type(given) ~= "table" then errors.misuse(check.problem(given, ANY_CALL)) end
-  local copy = {}
-  for name, value in pairs(given) do
-    local problem = ANY_CALL[name]
-    if not problem or problem(value) then check.options(given, ANY_CALL) end
-    copy[name] = value
+  -- A cached read is so cheap that a loop, which ends LuaJIT's trace, would slow it noticeably.
+  local first, max_age = next(given)
+  local copy = setmetatable({ max_age = nil }, Options)
+  if first == "max_age" and next(given, first) == nil and not check.seconds(max_age) then
+    copy.max_age = max_age
+    return copy
   end
-  return setmetatable(copy, Options)
+  for name, value in pairs(check.options(given, ANY_CALL)) do copy[name] = value end
+  return copy
 end
 
 --- Returns the options among the arguments that follow a statement, if any, without validation.

@@ -241,7 +241,7 @@ for _, name in ipairs(calls.NAMES) do
     local info, params, opts = examined[text], ...
     if info.is_stateful then refuse_stateful(info) end
     local count = info.params
-    if (opts ~= nil or count > 1 or count == 0 and params) -- spares most calls the next tests
+    if (opts ~= nil or count ~= 1 and (count > 1 or params)) -- spares most calls the next tests
       and (type(params) == "table" or select(count + 1, ...)) then
       params, opts = split(count, ...)
       if type(opts) == "table" and opts.max_age ~= nil then

@@ -91,6 +91,7 @@ live.each("the options of a call", function(server)
   it("are validated and copied when they are created", function()
     raises("unknown option 'timeuot'", dqlite.options, { timeuot = 1 })
     raises("option 'timeout' must be", dqlite.options, { timeout = -1 })
+    raises("option 'max_age' must be", dqlite.options, { max_age = "1" })
     raises("must be a table", dqlite.options)
     local given = { null = 1 }
     local opts = dqlite.options(given)
