@@ -308,7 +308,6 @@ function lsqlite3.open(name, flags)
     accepted = databases[name].accepted, -- statement info -> true once the server has compiled it
     -- Transaction and error state, keyed by coroutine (on the blocking loop, by this object).
     states = setmetatable({}, WEAK),
-    pragmas = { foreign_keys = false }, -- as they would be in SQLite; the states share this table
     closed = false,
   }, Database)
 end

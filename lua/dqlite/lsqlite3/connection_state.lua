@@ -26,6 +26,9 @@ local MESSAGES = {
 
 local MAX_ATTEMPTS = 3 -- per statement, when pooled connections turn out to be lost
 
+-- Database object -> true if the program itself has turned foreign keys on.
+local wants_foreign_keys = setmetatable({}, { __mode = "k" })
+
 local State = {}
 State.__index = State
 
@@ -45,7 +48,7 @@ function connection_state.of(db)
   end
   states[key] = states[key] or setmetatable({
     pool = db.pool,
-    pragmas = db.pragmas,
+    db = db,
     is_per_coroutine = key ~= db,
     conn = false, -- the pinned connection, if any
     has_begun = false, -- a transaction is open on the pinned connection
@@ -117,7 +120,7 @@ function State:run(text, ...)
   local result, err
   self.runs = self.runs + 1
   if info.kind == "begin" and info.control and not info.mode then text = "BEGIN IMMEDIATE" end
-  if info.drops_table and not self.pragmas.foreign_keys then
+  if info.drops_table and not wants_foreign_keys[self.db] then
     result, err = call_pinned(self, info, drop_table.run, text, ...)
   elseif self.conn or info.is_stateful then
     result, err = call_pinned(self, info, Connection.query, text, ...)
@@ -125,7 +128,7 @@ function State:run(text, ...)
     result, err = self.pool:query(text, ...)
   end
   if result and info.sets_foreign_keys and not self.has_begun then
-    self.pragmas.foreign_keys = not info.disables_foreign_keys
+    wants_foreign_keys[self.db] = not info.disables_foreign_keys
   end
   self.status = err or OK
   -- SQLITE_ERROR means that the statement never ran, so the counters keep their values.
