@@ -180,6 +180,20 @@ live.each("a cached read", function(server)
     end
   end)
 
+  it("does not fail because the caller whose run it shares times out", function()
+    if not live.is_concurrent then return pending "needs a concurrent loop" end
+    assert(pool:fetchval("SELECT 1", MINUTE))
+    local held, tasks = {}, {}
+    for i = 1, pool:stats().max_size do held[i] = assert(pool:acquire()) end
+    for i, timeout in ipairs { 0.05, 0.01, 3600 } do
+      local opts = dqlite.options { max_age = 3600, timeout = timeout }
+      tasks[i] = dqlite.spawn(function() return pool:fetchval("SELECT 2", opts) end)
+    end
+    for i = 1, 2 do assert.is_nil((tasks[i]:wait())) end
+    for _, conn in ipairs(held) do conn:release() end
+    assert.equal(2, tasks[3]:wait())
+  end)
+
   it("counts `stale` from the last run if the query reads the clock", function()
     local opts = dqlite.options { max_age = 60, stale = 600 }
     assert(pool:fetchval("SELECT 1", {}, opts))
