@@ -35,6 +35,14 @@ Cache.__index = Cache
 -- the first caller's coroutine has died.
 local TAKEOVER_SECONDS = 1
 
+local function new_version(seen)
+  return {
+    seen = seen, -- when it was last confirmed
+    needs_catalog = false, -- true once a call depends on whether its query is volatile
+    catalog = nil, -- from dqlite.pool.volatility; nil until it has been read
+  }
+end
+
 --- Creates an empty cache.
 -- @tparam table pool
 -- @tparam function run_until runs a statement on the pool, bypassing the cache (dqlite.pool.calls)
@@ -49,9 +57,7 @@ function caches.new(pool, run_until)
     conn = false, -- the connection for reading `data_version`; false while it is in use
     data_version = false, -- the last result of PRAGMA data_version
     reader = false, -- the connection that read `data_version`; the value is per connection
-    -- Replaced when a commit is detected. `seen` is when it was last confirmed. Its `catalog`
-    -- (dqlite.pool.volatility) is read only if a call has set `needs_catalog`.
-    version = {},
+    version = new_version(-math.huge), -- replaced when a commit is detected
     checked_at = -math.huge, -- when the last successful `data_version` query began
     written_at = -math.huge, -- when the pool itself last wrote
     checking_since = false, -- when the `data_version` query in progress began
@@ -205,7 +211,9 @@ local function check_version(self, now, deadline, cutoff)
   if not ok then error(conn, 0) end
   if not conn then return nil, data_version end
   local other = self.conn -- during an outage, several callers may have checked at once
-  if self.data_version ~= data_version or self.reader ~= conn then self.version = { seen = now } end
+  if self.data_version ~= data_version or self.reader ~= conn then
+    self.version = new_version(now)
+  end
   self.conn, self.reader, self.data_version = conn, conn, data_version
   self.version.seen = math.max(self.version.seen, now)
   self.checked_at = math.max(self.checked_at, now)
@@ -312,7 +320,8 @@ end
 -- Runs the statement, stores its result, and wakes the callers that wait for it.
 local function refresh(self, entry, call, cutoff)
   local version, began = self.version, self.pool.loop.now()
-  local run = entry.run and entry.run.version == version and entry.run or { version = version }
+  local run = entry.run and entry.run.version == version and entry.run
+    or { version = version, began = began, done = false, outcome = false }
   entry.run, run.began = run, began
   local ok, value, err = pcall(self.run_until, self.pool, call.deadline, cutoff, call.name,
     entry.text, call.params, call.opts)
