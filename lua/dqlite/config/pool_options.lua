@@ -102,8 +102,8 @@ pool_options.until_commit = setmetatable({}, { __mode = "k" })
 -- @treturn number the `stale` option in seconds; -1 if it is not given
 -- @treturn boolean true if the options allow the result to be cached for other calls
 function pool_options.cached(given, settings)
-  local own, others, is_shareable = {}, {}, true
-  if settings.consistency ~= "leader" then others.consistency = "leader" end
+  local own, is_shareable = {}, true
+  local others = { consistency = settings.consistency ~= "leader" and "leader" or nil }
   for name, value in pairs(given) do
     if CACHED[name] then
       own[name] = value
