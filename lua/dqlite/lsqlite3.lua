@@ -24,7 +24,7 @@ local sql = require "dqlite.client.statement_info"
 local statements = require "dqlite.lsqlite3.statement"
 
 local assert, ipairs, math, pairs, setmetatable = assert, ipairs, math, pairs, setmetatable
-local select, tonumber, type = select, tonumber, type
+local getmetatable, select, tonumber, type = getmetatable, select, tonumber, type
 local unpack = table.unpack or rawget(_G, "unpack")
 
 -- The constants of lsqlite3. This table starts with the value types and the flags of `open`. The
@@ -155,7 +155,9 @@ end
 for _, name in ipairs { "nrows", "rows", "urows" } do
   Database[name] = function(self, text, ...)
     local statement = statements.new(self, text, true)
-    if type((...)) == "table" then
+    if getmetatable((...)) == "dqlite.options" then
+      errors.misuse "the lsqlite3 API takes no dqlite.options"
+    elseif type((...)) == "table" and select("#", ...) == 1 then
       statement:bind_names((...))
     elseif select("#", ...) > 0 then
       statement:bind_values(...)

@@ -126,6 +126,19 @@ live.each("the options of a call", function(server)
     luasql:close()
   end)
 
+  it("do not exist in lsqlite3, where only a lone table holds all parameters", function()
+    local sqlite3 = require "dqlite.lsqlite3"
+    sqlite3.configure(server.address, live.patient())
+    local db = sqlite3.open(server.database)
+    finally(function() db:close() end)
+    for _, rows in ipairs { db.rows, db.nrows, db.urows } do
+      raises("a table cannot be bound", rows, db, TWO, { "a", "b" }, "c")
+      raises("a table cannot be bound", rows, db, NAMED, { a = "a", b = "b" }, nil)
+      raises("takes no dqlite.options", rows, db, ONE, OPTIONS)
+    end
+    assert.equal("ab", db:urows(TWO, { "a", "b" })())
+  end)
+
   it("follow a pipeline, whose entries name a table of several parameters", function()
     for _, db in ipairs { conn, pool } do
       raises("params = { a, b }", db.pipeline, db, { { TWO, { "a", "b" }, nil } })
