@@ -226,7 +226,11 @@ local function fetch_cached(self, name, text, params, opts)
   local cache = self.cache
   local entry = cache and cache:find_valid(name, text, params, opts)
   if entry then return entry.value end
-  if name == "execute" or not examined[text].is_read then
+  local info = examined[text]
+  if info.problem or info.kind == "unknown" then -- let the call report what is wrong with the SQL
+    local deadline, cutoff = limits_of(self, opts)
+    return run(self, deadline, cutoff, nil, true, false, Connection[name], text, params)
+  elseif name == "execute" or not info.is_read then
     errors.misuse "option 'max_age' applies only to fetch calls whose statement writes nothing"
   end
   self:bind()

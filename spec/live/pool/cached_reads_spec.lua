@@ -270,6 +270,11 @@ live.each("a cached read", function(server)
     assert.equal(2, pool:fetchval "SELECT count(*) FROM t")
   end)
 
+  it("returns the error of an invalid statement", function()
+    assert.matches("syntax error", live.fails("sql", pool:fetch("SELEC 1", {}, LONG)).message)
+    live.fails("value", pool:fetch("", {}, LONG))
+  end)
+
   it("raises for invalid options", function()
     local aged = { max_age = 1 }
     assert.matches("max_age", live.raises(function() pool:execute("DELETE FROM t", {}, aged) end))
