@@ -90,9 +90,9 @@ end
 local function text_of_all(params)
   local parts = {}
   for name, value in pairs(params) do
-    local text = text_of(value)
-    if not text then return nil end
-    parts[#parts + 1] = name .. "=" .. text
+    local key, text = type(name) == "number" and name or text_of(name), text_of(value)
+    if not (key and text) then return nil end
+    parts[#parts + 1] = key .. "=" .. text
   end
   table.sort(parts)
   return table.concat(parts, "\1")

@@ -275,6 +275,12 @@ live.each("a cached read", function(server)
     live.fails("value", pool:fetch("", {}, LONG))
   end)
 
+  it("does not serve a result for keys that only resemble those of its parameters", function()
+    local text, cached = "SELECT :a || :b", dqlite.options { max_age = 3600 }
+    assert.equal("xy", pool:fetchval(text, { a = "", b = "xy" }, cached))
+    live.fails("value", pool:fetchval(text, { ["a=0:\1b"] = "xy" }, cached))
+  end)
+
   it("raises for invalid options", function()
     local aged = { max_age = 1 }
     assert.matches("max_age", live.raises(function() pool:execute("DELETE FROM t", {}, aged) end))
