@@ -11,7 +11,7 @@ local options = require "dqlite.config.pool_options"
 local strict = require "dqlite.client.strict"
 
 local io, error, getmetatable, ipairs, pcall = io, error, getmetatable, ipairs, pcall
-local setmetatable, sort, tonumber, type = setmetatable, table.sort, tonumber, type
+local pairs, setmetatable, sort, tonumber, type = pairs, setmetatable, table.sort, tonumber, type
 
 local migrations = {}
 
@@ -91,8 +91,11 @@ local function check_list(list)
   if type(list) ~= "table" then
     errors.misuse("migrations must be a list of SQL strings and functions, not a " .. type(list))
   end
-  for i, each in ipairs(list) do
-    if type(each) ~= "string" and type(each) ~= "function" then
+  for i, each in pairs(list) do
+    if type(i) ~= "number" or i ~= 1 and list[i - 1] == nil then
+      errors.misuse("migrations must be a list without gaps or named fields; for a directory,"
+        .. " write migrate(pool, nil, { dir = path })")
+    elseif type(each) ~= "string" and type(each) ~= "function" then
       errors.misuse(("migration %d must be an SQL string or a function, not a %s"):format(i,
         type(each)))
     end
@@ -260,7 +263,7 @@ end
 -- With a strict pool, functions receive a strict connection, and every failure is raised.
 local function run_strict(pool, list, opts)
   local wrapped = type(list) == "table" and {}
-  for i, each in ipairs(wrapped and list or {}) do wrapped[i] = strict.callback(each) end
+  for i, each in pairs(wrapped and list or {}) do wrapped[i] = strict.callback(each) end
   local version, err = run(pool, wrapped or list, opts)
   if version then return version end
   if errors.is_error(err) then errors.raise(err) end

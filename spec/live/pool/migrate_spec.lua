@@ -213,6 +213,10 @@ describe("dqlite.migrate", function()
     raises("takes a pool", function() dqlite.migrate(nil, {}) end)
     raises("not a nil", function() dqlite.migrate(pool) end)
     raises("migration 2 must be", function() dqlite.migrate(pool, { "x", 5 }) end)
+    for _, list in ipairs { { dir = "x" }, { "x", nil, "x" }, { [0] = "x", "x" }, { [2] = "x" } } do
+      raises("without gaps", function() dqlite.migrate(pool, list) end)
+      raises("without gaps", function() dqlite.migrate(pool:strict(), list) end)
+    end
     raises("not both", function() dqlite.migrate(pool, {}, { dir = "x" }) end)
     raises("unknown option", function() dqlite.migrate(pool, {}, { path = "x" }) end)
     local function commit(conn) return conn:execute "COMMIT" end
