@@ -78,6 +78,7 @@ live.each("the options of a call", function(server)
         raises("dqlite.options", value, text, { "a", "b" }, nil, OPTIONS)
         raises("not an SQL value", value, text, "a", { max_age = 1 })
       end
+      raises("without its prefix", value, NAMED, { a = "a", b = "b", [":b"] = "c" })
       raises("only options", value, THREE, { "a", "b", "c" }, nil, nil)
       raises("only options", value, THREE, { "a", "b", "c" }, { max_age = 1 }, nil)
     end)

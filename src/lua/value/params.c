@@ -192,17 +192,39 @@ static const char *check_names(lua_State *L, const struct source *from,
   return "value";
 }
 
-/* Pushes the value of a named parameter from the caller's table, trying the
- * full name (":id") first and then the bare name ("id"). */
-static void push_named(lua_State *L, const struct source *from, int name)
+/* True if a bare name is also a key for another parameter, as in ":a, @a". */
+static int is_shared(lua_State *L, const struct source *from, int name)
+{
+  int uses = 0;
+  lua_rawgeti(L, from->names, 2 * name);
+  for (int i = (int)lua_rawlen(L, from->names); i > 0; i--) {
+    lua_rawgeti(L, from->names, i);
+    uses += lua_rawequal(L, -1, -2);
+    lua_pop(L, 1);
+  }
+  lua_pop(L, 1);
+  return uses > 1;
+}
+
+/* Pushes the value of a named parameter from the caller's table, where its key
+ * is the full name (":id") or the bare name ("id"). Returns 0 if it has both:
+ * a key from a request must not override the one that the program has set. */
+static int push_named(lua_State *L, const struct source *from, int name)
 {
   lua_rawgeti(L, from->names, 2 * name - 1);
   lua_rawget(L, from->first);
-  if (!lua_isnil(L, -1)) return;
-  lua_pop(L, 1);
+  int has_full = !lua_isnil(L, -1);
+  if (!has_full) lua_pop(L, 1);
   lua_rawgeti(L, from->names, 2 * name);
   lua_rawget(L, from->first);
+  if (!has_full) return 1;
+  int is_unique = lua_isnil(L, -1) || is_shared(L, from, name);
+  lua_pop(L, 1);
+  return is_unique;
 }
+
+static const char given_twice[] =
+    "it is given both with and without its prefix: remove one of the keys";
 
 /* One pass over the parameter table: converts only LuaJIT cdata values if
  * `cdata` is 1, and all other values if it is 0. */
@@ -214,7 +236,8 @@ static const char *read_values(lua_State *L, const struct source *from,
   for (size_t number = 1; number <= params->count; number++) {
     size_t name = name_of(from, number);
     if (name) {
-      push_named(L, from, (int)name);
+      if (!push_named(L, from, (int)name))
+        return problem_kind(L, from, DQL_UNSENDABLE, number, given_twice);
     } else {
       lua_rawgeti(L, from->first, (int)number);
     }
