@@ -103,7 +103,7 @@ function Statement:bind_values(...)
   return OK
 end
 
---- Binds all parameters: `:id` and `$id` by name, `?` by number, `@id` by number or name. Values
+--- Binds all parameters: `:id` and `$id` by name, `?` by number, `@id` by name or number. Values
 -- missing from the table are NULL.
 -- @tparam Parameters values
 -- @treturn int code
@@ -111,8 +111,8 @@ function Statement:bind_names(values)
   check(self)
   for i = 1, self.info.params do
     local name = self:bind_parameter_name(i)
-    local value = values[name and name:match "^[:$](.*)" or i]
-    if value == nil and name then value = values[name:sub(2)] end
+    local value = name and values[name:sub(2)]
+    if value == nil and not (name and name:find "^[:$]") then value = values[i] end
     self:bind(i, value)
   end
   return OK

@@ -138,6 +138,7 @@ live.each("the options of a call", function(server)
       raises("takes no dqlite.options", rows, db, ONE, OPTIONS)
     end
     assert.equal("ab", db:urows(TWO, { "a", "b" })())
+    assert.equal("ann", db:urows("SELECT @user", { "from a request", user = "ann" })())
   end)
 
   it("follow a pipeline, whose entries name a table of several parameters", function()
