@@ -173,7 +173,7 @@ end
 
 local function short_timeout(op)
   op.timeout = 0.5 + 2 * random()
-  return { timeout = op.timeout }
+  return dqlite.options { timeout = op.timeout }
 end
 
 function kinds.hurried_append(op, pool)
