@@ -45,7 +45,8 @@ local function each_number(check)
 end
 
 -- The client may ask whether the table has rowids; the answer is yes.
-local GIVES_IDS = fake.rows { columns = { "gives" }, { 1 } }
+local GIVES_IDS = fake.rows { columns = { "schema", "name", "type", "ncol", "wr", "strict" },
+  { "main", "t", "table", 1, 0, 0 } }
 local WELL = fake.rows { columns = { "a" }, { 42 } }
 
 -- Returns a connection whose first requests get these answers, and the next one a valid one.
