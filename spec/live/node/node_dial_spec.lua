@@ -33,6 +33,7 @@ describe("a leader whose standbys never respond", function()
     local listeners, ports = {}, {}
     finally(function()
       for _, listener in ipairs(listeners) do listener:close() end
+      uv.run "nowait" -- luv crashes at exit if a handle is still closing
     end)
     for i = 1, 2 * POOL_THREADS do
       listeners[i] = uv.new_tcp()
