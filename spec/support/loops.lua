@@ -65,6 +65,7 @@ end
 --- A single controller for all specs. Coroutines that a function has started do not run after it.
 function loops.cqueues()
   local controller, core = require "cqueues".new(), require "dqlite.core"
+  local monotime = require "cqueues".monotime -- specs may advance the library's clock
   controller:alert() -- opens its descriptors now
   controller:step(0)
 
@@ -85,9 +86,9 @@ function loops.cqueues()
       local function note(...) outcome = { n = select("#", ...), ... } end
       controller:wrap(function() note(pcall(fn, unpack(args, 1, args.n))) end)
       repeat
-        local began = core.now()
+        local began = monotime()
         step(watchdog.SECONDS)
-        if not outcome and core.now() - began >= watchdog.SECONDS then
+        if not outcome and monotime() - began >= watchdog.SECONDS then
           error("the function waits, and nothing happens", 0)
         end
       until outcome

@@ -209,6 +209,8 @@ live.each("a cached read", function(server)
     assert.equal(1, pool:fetchval("SELECT 1", {}, opts))
     assert(pool:fetchval("SELECT time()", {}, opts))
     live.fails("no_leader", pool:fetchval("SELECT date()", {}, opts))
+    pool:close()
+    if live.is_concurrent then dqlite.sleep(1) end -- the probe must end before the clock is reset
   end)
 
   it("is not run again for a dictionary, which tracks expiry itself", function()
