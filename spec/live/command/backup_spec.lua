@@ -485,7 +485,7 @@ describe("luadqlite", function()
     for _, line in ipairs {
       command("backup", "shop", place .. "/shop.db"),
       command("backup", "--dir", node.dir, "--all", place),
-      command("restore", "--replace", "copy", place .. "/shop.db"),
+      command("restore", "--replace", "--no-save", "copy", place .. "/shop.db"),
       command("check", "shop"),
       command("sql", "shop") .. " <" .. place .. "/sql",
       command("sql", "shop", "--insert-into", "n", place .. "/csv"),

@@ -206,7 +206,7 @@ status 1
     "copy: restored\nluadqlite: the database has tables or views: restore into a new one, or use"
       .. " the option `replace` (--replace)\nstatus 1\n" },
   { [[luadqlite sql copy "DROP TABLE t; CREATE TABLE u (a)"
-      luadqlite restore --replace --no-save copy $HOME/shop.db
+      luadqlite restore --replace copy $HOME/shop.db
       luadqlite sql copy "SELECT name, (SELECT count(*) FROM t) AS rows FROM sqlite_schema"]],
     "copy: restored\nname  rows\nt     2\n" },
   { [[luadqlite sql copy "CREATE TABLE u (a INTEGER PRIMARY KEY AUTOINCREMENT)"
