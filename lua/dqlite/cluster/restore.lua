@@ -12,11 +12,10 @@ local insert = require "dqlite.cluster.bulk_insert"
 local loops = require "dqlite.loop"
 local schemas = require "dqlite.cluster.restore_schema"
 local source = require "dqlite.cluster.restore_source"
-local statement_info = require "dqlite.client.statement_info"
 
 local error, math, ipairs, pairs, setmetatable, type =
   error, math, ipairs, pairs, setmetatable, type
-local refuse = errors.refuse
+local for_each, refuse = schemas.for_each, errors.refuse
 
 -- The size limits of a step (one transaction of the restore). If a step blocks other writers for
 -- longer than STEP_SECONDS, the next is smaller. Size alone does not predict the time: with a
@@ -66,23 +65,7 @@ local function check_indexes(cluster, file, bytes)
     size / 1e6, MAX_INDEX_BYTES / 1e6)
 end
 
--- ---- statements ----
-
--- Calls fn(context, entry) for each entry, until it returns an error as its second result.
-local function for_each(context, entries, fn)
-  for _, entry in ipairs(entries) do
-    local _, err = fn(context, entry)
-    if err then return nil, err end
-  end
-  return true
-end
-
-local function create_tables(conn, schema, id)
-  local done, err = contents.execute_all(conn, schema.before_rows)
-  if not done then return nil, err end
-  return contents.execute_all(conn, { "CREATE TABLE dqlite_restoring (id TEXT, step INTEGER)",
-    ("INSERT INTO dqlite_restoring VALUES ('%s', 0)"):format(id) })
-end
+-- ---- rows ----
 
 local function insert_rows(conn, entry, rows, odd)
   local target = ("%s (%s)"):format(entry.name, entry.columns)
@@ -101,60 +84,8 @@ local function empty(conn, entry)
   return conn:execute("DELETE FROM " .. entry.name)
 end
 
-local function create(conn, entry)
-  return conn:execute(entry.sql)
-end
-
 local function query_rows(file, entry)
   return file:query(("SELECT %s FROM %s NOT INDEXED"):format(entry.columns, entry.name))
-end
-
-local COUNT = "SELECT count(*) FROM main."
-
-local function count_rows(conn, entry)
-  return conn:fetchval(COUNT .. entry.name)
-end
-
-local function lacks_extension(message)
-  return message:find "no such module" or message:find "no such tokenizer"
-    or message:find "unknown tokenizer"
-end
-
--- A virtual table that fails for another reason than a missing extension is equally broken in the
--- file, for example because its content table was dropped. It is restored as it is.
-local function create_virtual_table(conn, entry)
-  local name = errors.visible(entry.name)
-  local _, err = contents.edit_schema(conn, entry.sql)
-  if err and err.message:find "may not be modified" then
-    return refuse("restoring the virtual table %s requires a certificate with --admin", name)
-  end
-  if err then return nil, err end
-  _, err = conn:transaction(function()
-    return conn:fetchval(("SELECT 1 FROM main.%s LIMIT 0"):format(entry.name))
-  end)
-  if not err or err.kind ~= "sql" then return not err, err end
-  if not lacks_extension(err.message) then return true end
-  return refuse("the virtual table %s needs an SQLite extension that the nodes lack (%s)", name,
-    err.message)
-end
-
--- Creates triggers last, so that none fires during the copy. The final DROP also changes the schema
--- version, which makes other connections load the virtual tables.
-local function finish(conn, schema)
-  local done, err = for_each(conn, schema.virtual_tables, create_virtual_table)
-  if done then done, err = contents.execute_all(conn, schema.after_rows) end
-  if not done then return nil, err end
-  return conn:execute "DROP TABLE dqlite_restoring"
-end
-
--- Restores everything but the rows into an empty database. Calls fill(conn, entry) for each table.
-local function rehearse(conn, schema, fill)
-  local done, err = create_tables(conn, schema, "")
-  if done then done, err = for_each(conn, schema.tables, fill) end
-  if done then done, err = for_each(conn, schema.tables, count_rows) end
-  if done then done, err = for_each(conn, schema.indexes, create) end
-  if not done then return nil, err end
-  return finish(conn, schema)
 end
 
 -- ---- transactions ----
@@ -298,7 +229,7 @@ function Restore:rehearse()
   return self:try(function(conn, mark)
     local cleared, err = self:clear(conn, mark)
     if not cleared then return nil, err end
-    return rehearse(conn, self.schema, copy_one_row)
+    return schemas.rehearse(conn, self.schema, copy_one_row)
   end)
 end
 
@@ -321,7 +252,7 @@ end
 function Restore:create_index(entry)
   local size = self.indexes[entry.name] or self.size
   return self:add(size, function(conn)
-    local done, err = create(conn, entry)
+    local done, err = conn:execute(entry.sql)
     if size > YIELD_BYTES then loops.pause(self.loop, YIELD_SECONDS) end
     return done, err
   end)
@@ -329,10 +260,10 @@ end
 
 -- Counts the rows in the file now, and queues the comparison with the database.
 function Restore:compare_count(entry)
-  local rows, err = self.file:select(COUNT .. entry.name)
+  local rows, err = self.file:select(schemas.COUNT .. entry.name)
   if not rows then return nil, err end
   return self:add(0, function(conn)
-    local wanted, found, failed = rows[1][1], count_rows(conn, entry)
+    local wanted, found, failed = rows[1][1], schemas.count_rows(conn, entry)
     if not found or found == wanted then return found, failed end
     return refuse("the table %s has %.0f rows, but %.0f in the file. Stop all programs that write"
       .. " to the database, and restore it again", errors.visible(entry.name), found, wanted)
@@ -345,13 +276,13 @@ function Restore:write(is_atomic)
   self.id, self.steps, self.copied = ("%.0f"):format(core.random() * 2 ^ 53), 0, 0
   self.actions, self.bytes, self.step_bytes = {}, 0, is_atomic and math.huge or self.max_bytes
   self:add(0, function(conn, mark) return self:clear(conn, mark) end)
-  self:add(0, function(conn) return create_tables(conn, schema, self.id) end)
+  self:add(0, function(conn) return schemas.create_tables(conn, schema, self.id) end)
   local done, err = for_each(self, schema.tables, self.copy)
   if done then done, err = for_each(self, schema.indexes, self.create_index) end
   if done and not is_atomic and self.actions[1] then done, err = self:commit() end
   if done then done, err = for_each(self, schema.tables, self.compare_count) end
   if not done then return nil, err end
-  self:add(0, function(conn) return finish(conn, schema) end)
+  self:add(0, function(conn) return schemas.finish(conn, schema) end)
   return self:commit(true)
 end
 
@@ -466,38 +397,6 @@ function restore.run(cluster, database, files, settings)
   local done, failed = run(cluster, database, file, settings)
   file:close()
   return done, failed
-end
-
--- ---- the local rehearsal ----
-
--- Returns the calls of a connection that `rehearse` needs, for a local database. They refuse what
--- the client would not send, and return no rows.
-local function local_connection(database)
-  local function execute(_, text)
-    local reason = statement_info.examine(text).reason
-    if reason then return refuse("%s", reason) end
-    local rows, err = database:select(text)
-    if rows then return true end
-    return nil, errors.new { kind = "sql", message = err.message:gsub("^.-: ", ""), sql = text }
-  end
-  return { execute = execute, fetchval = execute, transaction = function(_, fn) return fn() end }
-end
-
---- Restores the schema of a file into a database in memory, to find out if the file is restorable.
--- @tparam string|int path a file name or a descriptor
--- @treturn true|nil
--- @treturn dqlite.error|nil why a restore would fail
-function restore.rehearse(path)
-  local file, err = source.open(path)
-  if not file then return nil, err end
-  local schema, target, done
-  schema, err = schemas.read(file)
-  file:close()
-  if schema then target, err = source.open ":memory:" end
-  if not target then return nil, err end
-  done, err = rehearse(local_connection(target), schema, function() end)
-  target:close()
-  return done, err
 end
 
 return restore

@@ -1,4 +1,4 @@
---- Translates the schema of an SQLite file into the statements that recreate it.
+--- Reads the schema of an SQLite file, and recreates it in a cluster or, as a rehearsal, in memory.
 --
 -- As in SQLite's own VACUUM, a virtual table is only a row in sqlite_schema, and its shadow tables
 -- are ordinary tables. No module runs, so it does not matter which tables a module would create or
@@ -7,11 +7,17 @@
 -- A user's table hides a table-valued function of the same name, so this uses PRAGMA statements.
 -- @module dqlite.cluster.restore_schema
 
+local contents = require "dqlite.cluster.database"
 local errors = require "dqlite.error"
+local source = require "dqlite.cluster.restore_source"
+local statement_info = require "dqlite.client.statement_info"
 
 local ipairs, table = ipairs, table
+local refuse = errors.refuse
 
-local schema = {}
+local schemas = {}
+
+-- ---- reading ----
 
 local MAX_COLUMNS = 2000 -- SQLite's limit for a table, and for a result
 local ROWID_ALIASES = { "rowid", "_rowid_", "oid" }
@@ -86,14 +92,14 @@ end
 -- `columns`, `is_internal`), `indexes` and `virtual_tables` (`name`, `sql`), and `after_rows`
 -- (statements for views, triggers and the header). A restore processes them in this order
 -- @treturn dqlite.error|nil
-function schema.read(file)
+function schemas.read(file)
   local rows, err = file:select(OBJECTS)
   if not rows then return nil, err end
   local result =
     { before_rows = {}, tables = {}, indexes = {}, virtual_tables = {}, after_rows = {} }
   for _, row in ipairs(rows) do
     if row[2] == '"dqlite_restoring"' then
-      return errors.refuse "the file is a copy of a database whose own restore was unfinished"
+      return refuse "the file is a copy of a database whose own restore was unfinished"
     end
     err = add_object(result, file, row)
     if err then return nil, err end
@@ -104,4 +110,109 @@ function schema.read(file)
   return result
 end
 
-return schema
+-- ---- creating ----
+
+--- Calls fn(context, entry) for each entry, until it returns an error as its second result.
+function schemas.for_each(context, entries, fn)
+  for _, entry in ipairs(entries) do
+    local _, err = fn(context, entry)
+    if err then return nil, err end
+  end
+  return true
+end
+
+--- Creates the tables, and the mark of the restore with this id.
+function schemas.create_tables(conn, schema, id)
+  local done, err = contents.execute_all(conn, schema.before_rows)
+  if not done then return nil, err end
+  return contents.execute_all(conn, { "CREATE TABLE dqlite_restoring (id TEXT, step INTEGER)",
+    ("INSERT INTO dqlite_restoring VALUES ('%s', 0)"):format(id) })
+end
+
+local function create(conn, entry)
+  return conn:execute(entry.sql)
+end
+
+--- The start of a query that counts the rows of a table.
+schemas.COUNT = "SELECT count(*) FROM main."
+
+--- Returns the number of rows in a table, or nil and an error.
+function schemas.count_rows(conn, entry)
+  return conn:fetchval(schemas.COUNT .. entry.name)
+end
+
+local function lacks_extension(message)
+  return message:find "no such module" or message:find "no such tokenizer"
+    or message:find "unknown tokenizer"
+end
+
+-- A virtual table that fails for another reason than a missing extension is equally broken in the
+-- file, for example because its content table was dropped. It is restored as it is.
+local function create_virtual_table(conn, entry)
+  local name = errors.visible(entry.name)
+  local _, err = contents.edit_schema(conn, entry.sql)
+  if err and err.message:find "may not be modified" then
+    return refuse("restoring the virtual table %s requires a certificate with --admin", name)
+  end
+  if err then return nil, err end
+  _, err = conn:transaction(function()
+    return conn:fetchval(("SELECT 1 FROM main.%s LIMIT 0"):format(entry.name))
+  end)
+  if not err or err.kind ~= "sql" then return not err, err end
+  if not lacks_extension(err.message) then return true end
+  return refuse("the virtual table %s needs an SQLite extension that the nodes lack (%s)", name,
+    err.message)
+end
+
+--- Creates triggers last, so that none fires during the copy. The final DROP also changes the
+-- schema version, which makes other connections load the virtual tables.
+function schemas.finish(conn, schema)
+  local done, err = schemas.for_each(conn, schema.virtual_tables, create_virtual_table)
+  if done then done, err = contents.execute_all(conn, schema.after_rows) end
+  if not done then return nil, err end
+  return conn:execute "DROP TABLE dqlite_restoring"
+end
+
+--- Restores everything but the rows into an empty database. Calls fill(conn, entry) per table.
+function schemas.rehearse(conn, schema, fill)
+  local done, err = schemas.create_tables(conn, schema, "")
+  if done then done, err = schemas.for_each(conn, schema.tables, fill) end
+  if done then done, err = schemas.for_each(conn, schema.tables, schemas.count_rows) end
+  if done then done, err = schemas.for_each(conn, schema.indexes, create) end
+  if not done then return nil, err end
+  return schemas.finish(conn, schema)
+end
+
+-- ---- the local rehearsal ----
+
+-- Returns the calls of a connection that `rehearse` needs, for a local database. They refuse what
+-- the client would not send, and return no rows.
+local function local_connection(database)
+  local function execute(_, text)
+    local reason = statement_info.examine(text).reason
+    if reason then return refuse("%s", reason) end
+    local rows, err = database:select(text)
+    if rows then return true end
+    return nil, errors.new { kind = "sql", message = err.message:gsub("^.-: ", ""), sql = text }
+  end
+  return { execute = execute, fetchval = execute, transaction = function(_, fn) return fn() end }
+end
+
+--- Restores the schema of a file into a database in memory, to find out if the file is restorable.
+-- @tparam string|int path a file name or a descriptor
+-- @treturn true|nil
+-- @treturn dqlite.error|nil why a restore would fail
+function schemas.rehearse_file(path)
+  local file, err = source.open(path)
+  if not file then return nil, err end
+  local schema, target, done
+  schema, err = schemas.read(file)
+  file:close()
+  if schema then target, err = source.open ":memory:" end
+  if not target then return nil, err end
+  done, err = schemas.rehearse(local_connection(target), schema, function() end)
+  target:close()
+  return done, err
+end
+
+return schemas

@@ -14,7 +14,7 @@
 local core = require "dqlite.core"
 local database_files = require "dqlite.util.database_files"
 local native = require "dqlite.util.native"
-local restore = require "dqlite.cluster.restore"
+local schemas = require "dqlite.cluster.restore_schema"
 
 local error, io, ipairs, os, pcall, string, table, tonumber =
   error, io, ipairs, os, pcall, string, table, tonumber
@@ -326,7 +326,8 @@ local function find_good_entry(set, database, progress)
   local ok, entries = pcall(backup_set.read, set)
   for _, entry in ipairs(ok and entries or {}) do
     if entry.database == database then
-      return not backup_set.find_fault(entry, progress) and restore.rehearse(entry.path) and entry
+      return not backup_set.find_fault(entry, progress)
+        and schemas.rehearse_file(entry.path) and entry
     end
   end
 end

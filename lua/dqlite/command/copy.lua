@@ -7,7 +7,7 @@ local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local requests = require "dqlite.protocol.requests"
-local restore = require "dqlite.cluster.restore"
+local schemas = require "dqlite.cluster.restore_schema"
 local source = require "dqlite.cluster.restore_source"
 local write_probe = require "dqlite.command.write_probe"
 local views = require "dqlite.cluster.node"
@@ -148,7 +148,7 @@ function copy.verify(file, origin, database, path)
       .. " the table dqlite_restoring, whose name is reserved)"
   end
   if violation then return keep_unrestorable(file, path, violation) end
-  local is_restorable, failed = restore.rehearse(file)
+  local is_restorable, failed = schemas.rehearse_file(file)
   return not is_restorable and keep_unrestorable(file, path, failed) or nil
 end
 
