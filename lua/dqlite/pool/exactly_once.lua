@@ -8,7 +8,6 @@
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local options = require "dqlite.config.pool_options"
-local pool_calls = require "dqlite.pool.calls"
 
 local math, rawequal, type = math, rawequal, type
 
@@ -108,7 +107,7 @@ function exactly_once.until_known(pool, fn, seconds, should_retry, prepare)
     applied, is_ambiguous = false, is_ambiguous or lost
     return lost or should_retry(problem) or problem.retryable and problem.kind ~= "pool"
   end
-  local done, err = pool_calls.transact(pool, run, seconds, math.huge, may_repeat)
+  local done, err = pool:transact(run, seconds, math.huge, may_repeat)
   -- An earlier attempt may have been applied, whatever made the last one fail.
   if is_ambiguous and errors.is_error(err) then return nil, as_ambiguous(err) end
   if done ~= nil then return done end

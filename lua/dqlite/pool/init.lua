@@ -153,6 +153,12 @@ function Pool:transaction(fn, opts)
   return pool_calls.transaction(self, fn, opts)
 end
 
+--- Runs a function with retries, for `once` and migrations. See dqlite.pool.calls.
+-- @local
+function Pool:transact(fn, seconds, retries, should_retry)
+  return pool_calls.transact(self, fn, seconds, retries, should_retry)
+end
+
 --- The result of `once`.
 -- @table OnceAnswer
 -- @tfield any value what the function returned, nil for NULL; the same on every call
