@@ -16,7 +16,7 @@ local core = native.load "dqlite.core" -- first, to explain a broken installatio
 
 local clusters = require "dqlite.cluster"
 local errors = require "dqlite.error"
-local migrations = require "dqlite.pool.migrate"
+local migrations = require "dqlite.shared.migrate"
 local options = require "dqlite.config.options"
 local policy = require "dqlite.policy"
 local retry = require "dqlite.client.retry"

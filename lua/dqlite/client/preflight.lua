@@ -117,7 +117,7 @@ end
 
 --- Rejects turning foreign keys off inside a transaction. SQLite would silently ignore the PRAGMA,
 -- and a DROP TABLE would then cascade to other tables. Either one also sets `needs_no_keys`,
--- which tells dqlite.pool.migrate to rerun the migration with foreign keys off.
+-- which tells dqlite.shared.migrate to rerun the migration with foreign keys off.
 -- @tparam table conn a connection with a call in progress
 -- @tparam table info from dqlite.client.statement_info
 -- @treturn true|nil

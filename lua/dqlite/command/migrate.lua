@@ -1,7 +1,7 @@
---- `luadqlite migrate`: applies the schema migrations in a directory (dqlite.pool.migrate).
+--- `luadqlite migrate`: applies the schema migrations in a directory (dqlite.shared.migrate).
 -- @module dqlite.command.migrate
 
-local migrations = require "dqlite.pool.migrate"
+local migrations = require "dqlite.shared.migrate"
 local output = require "dqlite.command.output"
 
 local migrate = { summary = "Apply schema migrations from numbered files." }

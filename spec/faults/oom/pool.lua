@@ -3,7 +3,7 @@ local calls = require "spec.faults.oom.calls"
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local metrics = require "dqlite.pool.metrics"
-local exactly_once = require "dqlite.pool.exactly_once"
+local exactly_once = require "dqlite.shared.exactly_once"
 
 local scenario = calls.scenario
 

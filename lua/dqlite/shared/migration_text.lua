@@ -3,7 +3,7 @@
 -- Files written for other tools may also contain a down migration, after a marker comment such as
 -- `-- migrate:down`, `-- +goose Down` or `/* Down */`. The part to run follows the matching "up"
 -- marker. A marker must be on its own line, outside parentheses.
--- @module dqlite.pool.migration_text
+-- @module dqlite.shared.migration_text
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"

@@ -1,12 +1,12 @@
 --- Schema migrations. The number of migrations applied is stored in the database's `PRAGMA
 -- user_version`, which changes in the same transaction as the schema.
--- @module dqlite.pool.migrate
+-- @module dqlite.shared.migrate
 
 local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local exactly_once = require "dqlite.pool.exactly_once"
-local migration_text = require "dqlite.pool.migration_text"
+local exactly_once = require "dqlite.shared.exactly_once"
+local migration_text = require "dqlite.shared.migration_text"
 local options = require "dqlite.config.pool_options"
 local strict = require "dqlite.client.strict"
 

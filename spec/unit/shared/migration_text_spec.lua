@@ -1,6 +1,6 @@
 -- Which statements of a migration's text are to run.
 
-local read = require "dqlite.pool.migration_text".read
+local read = require "dqlite.shared.migration_text".read
 
 -- What each text comes to; false: it is refused. Of files with two parts, only A is to run.
 local CASES = {

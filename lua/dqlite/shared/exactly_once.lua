@@ -3,7 +3,7 @@
 -- the id shows whether the transaction was applied.
 --
 -- The table `dqlite_once` holds each id, the function's result, and the Unix time.
--- @module dqlite.pool.exactly_once
+-- @module dqlite.shared.exactly_once
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
