@@ -134,6 +134,7 @@ build = {
     ["dqlite.loop.backend.host"] = "lua/dqlite/loop/backend/host.lua",
     ["dqlite.loop.backend.luv"] = "lua/dqlite/loop/backend/luv.lua",
     ["dqlite.loop.condition"] = "lua/dqlite/loop/condition.lua",
+    ["dqlite.loop.defaults"] = "lua/dqlite/loop/defaults.lua",
     ["dqlite.loop.detect"] = "lua/dqlite/loop/detect.lua",
     ["dqlite.loop.dial"] = "lua/dqlite/loop/dial.lua",
     ["dqlite.loop.external_scheduler"] = "lua/dqlite/loop/external_scheduler.lua",

@@ -347,7 +347,7 @@ local function host_of(conn, name)
   local loop = conn.channel.loop
   if loop.step then return loop end
   errors.misuse(("%s works only for connections on a host loop (dqlite.host), but this one is on"
-    .. " another loop: %s"):format(name, loop.name or "a custom loop"))
+    .. " another loop: %s"):format(name, loop.name))
 end
 
 --- Returns the connection's file descriptor, for polling.

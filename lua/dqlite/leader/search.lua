@@ -266,7 +266,7 @@ local function new(cluster, settings, opens, outage)
   return {
     cluster = cluster,
     loop = loop,
-    home = loop.home and loop.home(), -- the cqueues controller that runs the search
+    home = loop.home(), -- the cqueues controller that runs the search
     settings = settings, -- the connection settings of the caller that started the search
     opens = opens,
     began = loop.now(),
@@ -333,7 +333,7 @@ local function wait(waiter, list, first)
       record_result(self, self.nodes[1], first.err, first.named)
     end
     -- Under nginx, a search that dies with its request cannot be shared.
-    local is_shared = loop.start and not (loop.is_per_request and loop.is_per_request())
+    local is_shared = loop.start and not loop.is_per_request()
     if self.is_over then return end
     if is_shared then active[self.cluster] = self end
     start(self, run)

@@ -6,6 +6,7 @@ local coroutines = require "dqlite.util.coroutine"
 local detect = require "dqlite.loop.detect"
 local errors = require "dqlite.error"
 local phases = require "dqlite.nginx.phases"
+local with_defaults = require "dqlite.loop.defaults"
 
 local pcall, require, setmetatable, type = pcall, require, setmetatable, type
 local loaded = package.loaded
@@ -47,7 +48,17 @@ end
 -- @tparam thread thread
 -- @treturn boolean
 function loops.is_lost(loop, thread)
-  return loops.is_dead(thread) or loop.is_lost ~= nil and loop.is_lost(thread)
+  return loops.is_dead(thread) or loop.is_lost(thread)
+end
+
+--- Returns true if a coroutine that waits on a condition will never resume. Ask before signalling
+-- the condition: under nginx, a waiter that was just woken looks the same.
+-- @tparam table loop
+-- @tparam thread thread
+-- @tparam table cond on which no other coroutine waits
+-- @treturn boolean
+function loops.is_waiter_gone(loop, thread, cond)
+  return loops.is_lost(loop, thread) or cond.is_abandoned ~= nil and cond:is_abandoned()
 end
 
 local luv_loop = nil -- the luv loop, once it has been loaded
@@ -111,21 +122,24 @@ local function load_nginx()
   return nginx_loop
 end
 
---- Returns the loop named by the option `loop`, or the default for the calling context.
--- @tparam[opt] string|table name "blocking", "luv", "cqueues", "nginx", or a loop that the program
--- provides. Default: nginx in its workers; in a coroutine, the host loop that is taking a step,
--- cqueues under one of its controllers, or luv while its loop runs; otherwise blocking
--- @treturn table the loop
-function loops.select(name)
-  -- Called even if `name` is given: it also records which process owns luv's loop, so that a forked
-  -- child can refuse to use it.
-  local is_luv = detect.luv()
-  name = name or default_loop(is_luv)
+local function load_loop(name, is_luv)
   if type(name) == "table" then return name end
   if name == "luv" then return is_luv and luv_loop or load_luv() end
   if name == "blocking" then return require "dqlite.loop.backend.blocking" end
   if name == "cqueues" then return load_cqueues() end
   return load_nginx()
+end
+
+--- Returns the loop named by the option `loop`, or the default for the calling context.
+-- @tparam[opt] string|table name "blocking", "luv", "cqueues", "nginx", or a loop that the program
+-- provides. Default: nginx in its workers; in a coroutine, the host loop that is taking a step,
+-- cqueues under one of its controllers, or luv while its loop runs; otherwise blocking
+-- @treturn table the loop, with defaults for its optional members
+function loops.select(name)
+  -- Called even if `name` is given: it also records which process owns luv's loop, so that a forked
+  -- child can refuse to use it.
+  local is_luv = detect.luv()
+  return with_defaults(load_loop(name or default_loop(is_luv), is_luv))
 end
 
 --- Returns a loop that can run functions concurrently: the running loop, or else luv's.
@@ -146,14 +160,14 @@ end
 -- @tparam table loop
 -- @treturn boolean
 function loops.can_wait(loop)
-  return not loop.refusal or not loop.refusal()
+  return not loop.refusal()
 end
 
 --- Raises a misuse error if the caller may not block or yield here to wait for I/O. Call this
 -- before sending a request, whose response could not be awaited.
 -- @tparam table loop
 function loops.check_wait(loop)
-  local refused = loop.refusal and loop.refusal()
+  local refused = loop.refusal()
   if refused then errors.misuse(refused) end
 end
 
@@ -162,7 +176,7 @@ end
 -- @tparam table loop
 -- @treturn boolean
 function loops.can_spawn(loop)
-  return loop.start ~= nil and coroutines.yields_in_pcall
+  return loop.start and coroutines.yields_in_pcall
 end
 
 -- ---- helpers that work on any loop, including a minimal custom one ----

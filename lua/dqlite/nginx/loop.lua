@@ -107,6 +107,11 @@ end
 -- case in the first request of a Lua VM, which must not start the timers that would own them.
 worker.is_per_request = in_first_request
 
+--- Returns true if a function passed to `start` would outlive the current request.
+function worker.can_run_background()
+  return not in_first_request()
+end
+
 -- ---- jobs that run in the worker ----
 -- All jobs run in light threads of a single timer, since nginx allows few timers
 -- (lua_max_running_timers). A light thread's memory is freed only when its timer ends, so a new

@@ -269,7 +269,7 @@ end
 local function is_wanted(self, prober)
   local pool, loop = self.pool, self.loop
   if self.prober ~= prober or pool.outage ~= self or pool.slots.closed then return false end
-  if loop.is_ending and loop.is_ending() then return false end
+  if loop.is_ending() then return false end
   local max_idle = loop.sleep_detached and pool.options.idle_timeout or MIN_GAP_SECONDS
   return loop.now() - self.rejected_at < max_idle
 end
@@ -293,7 +293,7 @@ local function keep_searching(self)
   -- may have had no timer to run it.
   local is_running = self.prober and now < self.prober.probing_until + MIN_GAP_SECONDS
   if is_running or not self.since then return end
-  if not loop.start or loop.is_blocking or loop.is_per_request and loop.is_per_request() then
+  if not loop.can_run_background() then
     return
   end
   local prober = { probing_until = now }

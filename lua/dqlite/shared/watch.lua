@@ -77,7 +77,7 @@ end
 -- Returns the log level and the reason if the watch has to end without an error.
 local function reason_to_end(pool)
   local loop = pool.loop
-  if loop and loop.is_ending and loop.is_ending() then
+  if loop and loop.is_ending() then
     return "NOTICE", "the worker is shutting down"
   end
   if not pool:is_open() then return "WARN", "its pool was closed" end

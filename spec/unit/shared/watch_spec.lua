@@ -8,6 +8,7 @@ local MISSING = errors.new { kind = "sql", message = "no such table: t" }
 local function start(rows_at)
   local time = 0
   local loop = { now = function() return time end, sleep = function(s) time = time + s end }
+  require "dqlite.loop".select(loop)
   local pool = { loop = loop, bind = function() end, is_open = function() return true end }
   pool.settings = {}
   pool.listener = { generation = 0, wait = function(_, _, deadline) time = deadline end }

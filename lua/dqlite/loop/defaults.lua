@@ -1,0 +1,50 @@
+--- The defaults of a loop's optional members, which docs/internals/loops.md describes.
+-- @module dqlite.loop.defaults
+
+local pairs, rawset, setmetatable = pairs, rawset, setmetatable
+
+local function nothing() end
+
+local function never()
+  return false
+end
+
+-- A function that has no useful default is false.
+local DEFAULTS = {
+  name = "a custom loop",
+  is_blocking = false,
+  is_per_worker = false,
+  has_io_threads = false,
+  speaks_tls = false,
+  max_waiting = false,
+  refusal = nothing,
+  home = nothing,
+  is_over = never,
+  is_ending = never,
+  is_lost = never,
+  is_per_request = never,
+  start = false,
+  cond = false,
+  background = false,
+  later_finalize = false,
+  sleep_detached = false,
+  every_tick = false,
+  watch_request = false,
+}
+
+local completed = setmetatable({}, { __mode = "k" })
+
+--- Adds the members that a loop lacks.
+-- @tparam table loop
+-- @treturn table the same loop
+return function(loop)
+  if completed[loop] then return loop end
+  for name, value in pairs(DEFAULTS) do
+    if loop[name] == nil then rawset(loop, name, value) end
+  end
+  rawset(loop, "can_run_background", loop.can_run_background or function()
+    return loop.start and not loop.is_blocking
+  end)
+  completed[loop] = true
+  return loop
+end
