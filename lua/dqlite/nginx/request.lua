@@ -1,0 +1,52 @@
+--- Detects the end of an nginx request or timer, which nginx does not report.
+-- @module dqlite.nginx.request
+
+local jobs = require "dqlite.nginx.jobs"
+local phases = require "dqlite.nginx.phases"
+
+local ngx, pcall, setmetatable = ngx, pcall, setmetatable
+
+local requests = {}
+
+local Request = {}
+Request.__index = Request
+
+--- Returns an object that detects the end of the current request.
+-- @treturn table|nil with `has_ended()` and `close()`; nil if nginx cannot open a socket
+function requests.watch()
+  local self = setmetatable({ sentinel = ngx.socket.udp(), is_open = false }, Request)
+  self:open()
+  jobs.tick_faster()
+  return self.is_open and self or nil
+end
+
+function Request:open()
+  self.is_open = self.sentinel:setpeername("127.0.0.1", 9) == 1
+end
+
+--- Returns true if the watched request has ended. nginx has no notification for that, but it does
+-- close a request's sockets, so each watched request holds an unused UDP socket. This function
+-- tries to close it. That raises if the request is alive but is not the caller; succeeds if the
+-- request is the caller, which then reopens the socket; and returns nil if nginx has already closed
+-- it.
+function Request:has_ended()
+  if not self.is_open then return false end -- an earlier reopen failed, so we cannot tell
+  if phases.refusal() then return false end -- this nginx phase could not reopen the socket
+  local is_ours, closed = pcall(self.sentinel.close, self.sentinel)
+  if not is_ours then return false end
+  -- Other requests may be ending too, so keep the checks frequent.
+  if closed then self:open() else jobs.tick_faster() end
+  return not closed
+end
+
+--- Closes the socket, once `has_ended` is no longer needed.
+function Request:close()
+  pcall(self.sentinel.close, self.sentinel)
+end
+
+--- Returns a value that identifies the current request or timer.
+function requests.context()
+  return ngx.ctx
+end
+
+return requests
