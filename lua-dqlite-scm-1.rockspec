@@ -178,6 +178,7 @@ build = {
     ["dqlite.pool.cache"] = "lua/dqlite/pool/cache.lua",
     ["dqlite.pool.calls"] = "lua/dqlite/pool/calls.lua",
     ["dqlite.pool.checkout"] = "lua/dqlite/pool/checkout.lua",
+    ["dqlite.pool.dedicated"] = "lua/dqlite/pool/dedicated.lua",
     ["dqlite.pool.eviction"] = "lua/dqlite/pool/eviction.lua",
     ["dqlite.pool"] = "lua/dqlite/pool/init.lua",
     ["dqlite.pool.lifecycle"] = "lua/dqlite/pool/lifecycle.lua",

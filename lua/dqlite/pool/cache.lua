@@ -14,6 +14,7 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
+local new_dedicated = require "dqlite.pool.dedicated"
 local options = require "dqlite.config.pool_options"
 local outages = require "dqlite.pool.outage"
 local retry = require "dqlite.client.retry"
@@ -54,7 +55,7 @@ function caches.new(pool, run_until)
     order = {}, -- the same entries, oldest first, at the indexes `first` to `last`
     first = 1,
     last = 0,
-    conn = false, -- the connection for reading `data_version`; false while it is in use
+    dedicated = new_dedicated(pool), -- keeps the channel of `reader`
     data_version = false, -- the last result of PRAGMA data_version
     reader = false, -- the connection that read `data_version`; the value is per connection
     version = new_version(-math.huge), -- replaced when a commit is detected
@@ -136,14 +137,6 @@ end
 
 local READ_VERSION = "PRAGMA data_version"
 
--- True if the connection is open, goes to the current leader, and can be used here. Under nginx,
--- one that was opened by a worker's first request is usable only in that request.
-local function is_usable(conn, leader)
-  local stream = conn.channel.stream
-  return conn:is_open() and (not leader or conn.channel.name == leader)
-    and (not stream.is_usable or stream:is_usable())
-end
-
 -- Returns the connection and its `data_version`; or closes it, and returns nil and the error.
 local function query_version(conn, deadline)
   conn:set_limit(deadline)
@@ -187,12 +180,8 @@ end
 -- Reads `data_version`, on the previous connection if that still goes to the leader. Returns the
 -- connection and the value, or nil and an error.
 local function read_version(self, deadline, cutoff)
-  local pool, conn = self.pool, self.conn
-  self.conn = false
-  if not (conn and is_usable(conn, pool.cluster.leader_name)) then
-    if conn then conn:close() end
-    return reconnect(pool, deadline, cutoff, false)
-  end
+  local pool, conn = self.pool, self.reader
+  if not self.dedicated:take() then return reconnect(pool, deadline, cutoff, false) end
   local limit = pool.outage:check_limit(deadline, cutoff)
   local version, before = self.version, self.data_version
   local kept, data_version = query_version(conn, limit)
@@ -210,15 +199,13 @@ local function check_version(self, now, deadline, cutoff)
   self.check_done:signal()
   if not ok then error(conn, 0) end
   if not conn then return nil, data_version end
-  local other = self.conn -- during an outage, several callers may have checked at once
   if self.data_version ~= data_version or self.reader ~= conn then
     self.version = new_version(now)
   end
-  self.conn, self.reader, self.data_version = conn, conn, data_version
+  self.reader, self.data_version = conn, data_version
   self.version.seen = math.max(self.version.seen, now)
   self.checked_at = math.max(self.checked_at, now)
-  if other then other:close() end
-  if not self.pool:is_open() then self:close() end
+  self.dedicated:put(conn.channel)
   return true
 end
 
@@ -259,15 +246,9 @@ function Cache:invalidate()
   self.written_at = self.pool.loop.now()
 end
 
---- Closes the cache's connection. It reconnects on demand.
-function Cache:close()
-  if self.conn then self.conn:close() end
-  self.conn = false
-end
-
 --- True if the cache has a connection or is opening one.
 function Cache:is_connected()
-  return self.conn ~= false or self.checking_since ~= false
+  return self.dedicated.channel ~= false or self.checking_since ~= false
 end
 
 -- ---- storing and looking up results ----

@@ -62,7 +62,7 @@ local function unbind(pool)
   local loop = not pool.settings.loop and loops.select()
   if not loop or loop == pool.loop or not loops.can_wait(loop) then loops.check_wait(pool.loop) end
   eviction.drop_all(pool)
-  pool.listener:close()
+  pool.listener.dedicated:close()
   if pool.slots.size > 0 then
     errors.misuse(("%d pooled connections are in use outside the current loop: release them first,"
       .. " or create a pool for each loop"):format(pool.slots.size))
@@ -88,7 +88,7 @@ end
 
 local function has_connections(pool)
   return pool.slots.size > 0 or pool.cache and pool.cache:is_connected()
-    or pool.listener and pool.listener.channel ~= false
+    or pool.listener and pool.listener.dedicated.channel ~= false
 end
 
 -- One round of maintenance. Returns whether further rounds are needed. `is_ending` is true when the
@@ -99,8 +99,8 @@ local function maintain(pool, is_ending)
   if slots.closed then return slots.size > 0 end
   if is_ending then
     eviction.drop_all(pool)
-    if pool.cache then pool.cache:close() end
-    if pool.listener then pool.listener:close() end
+    if pool.cache then pool.cache.dedicated:close() end
+    if pool.listener then pool.listener.dedicated:close() end
     return has_connections(pool)
   end
   eviction.sweep(pool, now)
@@ -187,8 +187,8 @@ function lifecycle.close(pool, timeout)
   if fork.is_inherited(pool.process) then return close_inherited(pool) end
   local slots = pool.slots
   slots:close()
-  if pool.cache then pool.cache:close() end
-  if pool.listener then pool.listener:close() end
+  if pool.cache then pool.cache.dedicated:close() end
+  if pool.listener then pool.listener.dedicated:close() end
   pool.cache = false
   eviction.drop_all(pool)
   if slots.size == 0 then return end

@@ -7,6 +7,7 @@
 
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
+local new_dedicated = require "dqlite.pool.dedicated"
 local requests = require "dqlite.protocol.requests"
 
 local math, next, setmetatable, tonumber = math, next, setmetatable, tonumber
@@ -33,8 +34,8 @@ function listeners.new(pool)
     pool = pool,
     loop = pool.loop,
     generation = 0, -- incremented by each notification
-    channel = false, -- the open channel, while no request is using it
-    count = nil, -- the leader's commit count in the last response on that channel
+    dedicated = new_dedicated(pool),
+    count = nil, -- the leader's commit count in the last response on that connection
     busy_until = -math.huge, -- another caller is listening until then, unless it has died
     waiting = {}, -- set of condition variables to signal when the long poll returns
     lock_queues = setmetatable({}, { __mode = "v" }), -- lock name -> waiting callers
@@ -44,25 +45,10 @@ function listeners.new(pool)
   }, Listener)
 end
 
---- Closes the idle connection, if any. A long poll in progress is unaffected, because
--- `take_channel` removed its channel from `self.channel`. The listener reconnects on demand.
-function Listener:close()
-  if self.channel then self.channel:close() end
-  self.channel = false
-end
-
-local function take_channel(self, deadline)
-  local pool, channel = self.pool, self.channel
-  self.channel = false
-  local stream = channel and channel.stream
-  local leader = pool.cluster.leader_name
-  if stream and (not leader or channel.name == leader)
-    and (not stream.is_usable or stream:is_usable()) then
-    return channel
-  end
-  if channel then channel:close() end
+local function connect(self, deadline)
+  local pool = self.pool
   self.count = nil
-  channel = pool.cluster:reach(pool.settings, true, deadline)
+  local channel = pool.cluster:reach(pool.settings, true, deadline)
   -- no failover polling: a long poll is slow by design
   if channel then channel:set_failover(nil, pool.settings) end
   return channel
@@ -85,11 +71,10 @@ local function listen(self, seconds)
   local pool, loop = self.pool, self.loop
   local deadline = loop.now() + seconds + GRACE_SECONDS
   self.busy_until = deadline
-  local channel, count, pause = take_channel(self, deadline), nil, RETRY_SECONDS
+  local channel, count, pause = self.dedicated:take() or connect(self, deadline), nil, RETRY_SECONDS
   if channel then count, pause = long_poll(self, channel, seconds, deadline) end
-  self:close() -- another caller may have taken over and left its own channel
-  self.channel, self.busy_until = channel or false, -math.huge
-  if not count or not pool:is_open() then self:close() end
+  self.busy_until = -math.huge
+  if count then self.dedicated:put(channel) elseif channel then channel:close() end
   if not count then
     self.retry_at, self.retry_changes = loop.now() + pause, pool.cluster.changes
   elseif count ~= self.count then

@@ -360,6 +360,12 @@ function Channel:is_open()
     and not (stream.is_closed and stream:is_closed())
 end
 
+--- Returns true if the channel is open and the caller may use it.
+function Channel:is_usable()
+  local stream = self.stream
+  return stream and not is_inherited(self) and (not stream.is_usable or stream:is_usable())
+end
+
 --- Returns true if the nginx request that was using the channel has ended.
 -- @treturn boolean
 function Channel:was_left()

@@ -201,7 +201,7 @@ live.each("a cached read", function(server)
     live.advance_clock(601)
     assert(pool:fetchval("SELECT time()", {}, opts))
     live.advance_clock(61)
-    pool.cache:close()
+    pool.cache.dedicated:close()
     finally(function() pool.cluster.reach = nil end)
     function pool.cluster.reach()
       return nil, require "dqlite.error".new { kind = "no_leader", message = "none", fatal = true }
@@ -256,7 +256,7 @@ live.each("a cached read", function(server)
     local function reach() return nil, require "dqlite.error".new { kind = "no_leader",
       message = "none", fatal = true, retryable = true } end
     pool.cache:invalidate()
-    pool.cache:close()
+    pool.cache.dedicated:close()
     pool.cluster.reach = reach
     assert.equal("one",
       pool:fetchval("SELECT b FROM t WHERE a = 1", {}, { max_age = 1, stale = live.FOREVER }))
