@@ -31,10 +31,6 @@ local checkout = {}
 
 local running = loops.running
 
--- A connection that has been idle for longer is checked before use, at the cost of a system call.
-local CHECK_AFTER_SECONDS = 0.005
-local PING_AFTER_SECONDS = require "dqlite.protocol.channel".PING_AFTER_SECONDS
-
 -- ---- leases: tracking who has checked out a connection ----
 
 -- Runs when a checked-out connection is garbage-collected, and marks its slot as leaked. A
@@ -107,7 +103,7 @@ end
 function checkout.take_ready(pool)
   local loop = pool.loop
   if not loop or pool.options.setup then return nil end
-  local slot = pool.slots:take_ready(loop.now(), CHECK_AFTER_SECONDS, pool.cluster.changes)
+  local slot = pool.slots:take_ready(loop.now(), core.IDLE_CHECK_SECONDS, pool.cluster.changes)
   if not slot then return nil end
   local conn = slot.conn
   local lease, counters = conn.lease, pool.counters
@@ -168,10 +164,10 @@ local function is_usable(pool, slot, now, deadline, cutoff)
   local channel, changes = slot.channel, pool.cluster.changes
   local idle = slot.changes == changes and now - slot.since or math.huge
   local stream = channel.stream
-  if idle <= CHECK_AFTER_SECONDS then return true end
+  if idle <= core.IDLE_CHECK_SECONDS then return true end
   if stream.poll_idle then stream:poll_idle() end
   local is_alive = stream:alive()
-  if is_alive and idle > PING_AFTER_SECONDS then
+  if is_alive and idle > core.IDLE_PING_SECONDS then
     local function drop() eviction.drop(pool, slot) end
     local limit = pool.outage:check_limit(deadline, cutoff)
     is_alive = cleanup.on_close(drop, node_responds, pool, slot, now, limit)
@@ -325,7 +321,7 @@ end
 function checkout.take(pool, began, deadline, cutoff)
   local slot, now = take(pool, began, deadline, cutoff, running())
   if not slot then return nil, now end
-  local was_used = slot.conn and now - slot.since <= CHECK_AFTER_SECONDS
+  local was_used = slot.conn and now - slot.since <= core.IDLE_CHECK_SECONDS
     and slot.changes == pool.cluster.changes
   if was_used and looks_usable(pool, slot, now) then return slot end
   local ok, filled, failed = pcall(ensure_connection, pool, slot, deadline, cutoff)

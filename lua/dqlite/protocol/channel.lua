@@ -25,7 +25,7 @@ Channel.drain, Channel.quit, Channel.on_gc = drain.drain, drain.quit, drain.on_g
 Channel.check_idle, Channel.ping = liveness.check_idle, liveness.ping
 for name, method in pairs(ownership) do Channel[name] = method end
 
-local channels = { PING_AFTER_SECONDS = liveness.PING_AFTER_SECONDS }
+local channels = { PING_AFTER_SECONDS = core.IDLE_PING_SECONDS }
 
 local current_process = fork.current
 

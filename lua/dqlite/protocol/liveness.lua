@@ -2,17 +2,10 @@
 -- methods of dqlite.protocol.channel.
 -- @module dqlite.protocol.liveness
 
+local core = require "dqlite.core"
 local drain = require "dqlite.protocol.drain"
 
 local liveness = {}
-
--- A call that starts this long after the previous one first checks that the socket is still open.
--- The check costs a system call, so calls in quick succession skip it.
-local CHECK_AFTER_SECONDS = 0.005
-
---- A channel that has been idle this long is also pinged before its next call. src/lua/call/call.c
--- has the same value.
-liveness.PING_AFTER_SECONDS = 1
 
 --- Checks an idle socket before anything is sent: the server may have closed it, or sent unexpected
 -- bytes. Does nothing while requests are queued or in flight.
@@ -21,7 +14,7 @@ liveness.PING_AFTER_SECONDS = 1
 -- @treturn table|nil the error
 function liveness.check_idle(self, now)
   if self.core:outstanding() > 0 or self.core:pending() > 0 then return true end
-  local was_idle = now - self.last_call_at > CHECK_AFTER_SECONDS
+  local was_idle = now - self.last_call_at > core.IDLE_CHECK_SECONDS
   self.last_call_at = now
   if not was_idle or self.stream:alive() then return true end
   local got, kind, reason = self.stream:recv(self.core, self.loop.now() + drain.IO_TIMEOUT_SECONDS)

@@ -387,4 +387,8 @@ void dql_register_call(lua_State *L)
   add_function(L, "resume", call_resume);
   add_function(L, "next_result", call_next_result);
   add_function(L, "completed_result", call_completed_result);
+  lua_pushnumber(L, IDLE_CHECK_SECONDS);
+  lua_setfield(L, -2, "IDLE_CHECK_SECONDS");
+  lua_pushnumber(L, IDLE_PING_SECONDS);
+  lua_setfield(L, -2, "IDLE_PING_SECONDS");
 }
