@@ -20,16 +20,7 @@ local EXCEPTIONS = {
   { "lua/dqlite/loop/backend/luv.lua", "stream",
     "its own kind, of a class that loop/stream.lua makes" },
   { "lua/dqlite/loop/backend/host.lua", "entry", "poll(2) gets the same list again" },
-  { "lua/dqlite/nginx/keepalive.lua", "pool", "it is a part of its pools" },
-  { "lua/dqlite/pool/calls.lua", "pool_calls.shortcuts", "it is made there" },
-  { "lua/dqlite/pool/", "pool", "the parts of a pool keep their state in it" },
-  { "lua/dqlite/pool/", "pool.slots", "the parts of a pool share its slots" },
-  { "lua/dqlite/pool/", "slot", "likewise" },
-  { "lua/dqlite/pool/", "conn.lease", "the lease is the pool's" },
-  { "lua/dqlite/pool/", "conn", "likewise" },
-  { "lua/dqlite/pool/", "pool.counters", "counters" },
-  { "lua/dqlite/pool/", "counters", "counters" },
-  { "lua/dqlite/pool/", "stats", "each part of a pool adds its own" },
+  { "lua/dqlite/pool/batch.lua", "pool", "it keeps the waiting batch there" },
 }
 
 local function without_comments(path)

@@ -235,7 +235,7 @@ function Database:close()
   connection_state.of(self):release()
   self.closed = true
   database.users = database.users - 1
-  if database.users == 0 and not self.pool.loop.every_tick then
+  if database.users == 0 and not self.pool.loop.is_per_worker then
     databases[self.name] = nil
     self.pool:close(0)
   end

@@ -145,7 +145,7 @@ local function disconnect(self)
   self.pool, self.conn, self.state = nil, nil, CLOSED
   if self.is_pinned or self.sent then self.is_pinned, self.sent = false, nil end
   if conn then conn:close() end
-  if pool and pool.keepalive.is_private then pool:close(0) end
+  if pool and pool.manager.is_private then pool:close(0) end
   return true
 end
 
@@ -432,7 +432,7 @@ end
 -- @treturn string|nil the error
 function resty:get_reused_times()
   if is_disconnected(self) then return fail(self, self.state) end
-  return self.pool.slots.size > 0 and self.pool.keepalive.times or 0
+  return self.pool.slots.size > 0 and self.pool.manager.times or 0
 end
 
 --- Returns the version of the server's SQLite, since dqlite does not report its own.

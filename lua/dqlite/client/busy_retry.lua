@@ -25,8 +25,7 @@ end
 -- True if the nginx request that was using the connection has ended. Comparing coroutines is not
 -- enough, because nginx reuses them for later requests.
 local function request_has_ended(conn)
-  local nginx_request = conn.lease and conn.lease.request
-  return nginx_request and nginx_request:has_ended()
+  return conn.lease and conn.lease.slot.holder:is_gone()
 end
 
 --- Detects a self-deadlock: a pool call that would wait for a write lock which its own coroutine
@@ -35,7 +34,7 @@ end
 -- @treturn boolean
 function busy_retry.waits_for_itself(conn)
   local lease = conn.lease
-  if not lease or lease.pool.keepalive or conn.configured.busy_timeout == 0 then return false end
+  if not lease or lease.pool.manager or conn.configured.busy_timeout == 0 then return false end
   local caller = loops.running()
   for other in pairs(in_transaction) do
     local level = other.level

@@ -276,7 +276,7 @@ end
 function Connection:release()
   local conn = state_of(self)
   local lease, level = conn.lease, conn.level
-  if not lease or lease.pool.keepalive then
+  if not lease or lease.pool.manager then
     errors.misuse("release: the connection does not belong to a pool; use close")
   end
   if level and level.scoped and level.owner == loops.running() and conn.channel:is_open() then
@@ -304,7 +304,7 @@ local function kept_lease(conn)
   local lease = conn.lease
   if not lease then
     errors.misuse("set_keepalive works only under nginx: use a pool, or close the connection")
-  elseif not lease.pool.keepalive then
+  elseif not lease.pool.manager then
     errors.misuse("the connection belongs to a pool: use release")
   end
   lifecycle.check_usable(conn)
@@ -320,7 +320,8 @@ end
 -- @treturn dqlite.error|nil the error
 function Connection:set_keepalive(idle, size)
   local conn = state_of(self)
-  return kept_lease(conn).pool:keep(conn, idle, size)
+  local pool = kept_lease(conn).pool
+  return pool.manager.keep(pool, conn, idle, size)
 end
 
 --- Under nginx: returns how many times the connection has been reused; 0 for a new one.

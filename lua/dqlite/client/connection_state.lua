@@ -44,7 +44,7 @@ local function new(channel, settings, observer, detected)
     observer = observer or false, -- reports events (dqlite.config.events); false if disabled
     limit = false, -- a deadline that applies to all calls, if any
     level = false, -- the innermost open transaction or savepoint (dqlite.client.transaction)
-    lease = nil, -- set while the connection is checked out of a pool (dqlite.pool.checkout)
+    lease = nil, -- set if the connection belongs to a pool (dqlite.pool.slots)
     finalizer = nil, -- tells the pool if the connection is collected without being released
     statements = {}, -- maps each open prepared statement to its dqlite.client.statement_info
     -- The server's features as far as they are known, and two flags. `temporary`: temporary tables
@@ -170,6 +170,13 @@ function State:set_mistake(mistake)
   local previous = self.mistake
   self.mistake = mistake
   return previous
+end
+
+--- Ties the connection to a pool.
+-- @tparam table lease from dqlite.pool.slots
+-- @param finalizer from cleanup.on_collect
+function State:set_lease(lease, finalizer)
+  self.lease, self.finalizer = lease, finalizer
 end
 
 --- Sets a deadline for all calls.

@@ -102,7 +102,7 @@ end
 local function new_keepalive_pool(where, settings, key, has_objects)
   local cluster, err = cluster_of(where, settings)
   if not cluster then return nil, err end
-  return keepalive.add(pools.new(cluster, settings, keepalive.settings(settings)), key, has_objects)
+  return keepalive.add(cluster, settings, key, has_objects)
 end
 
 -- Returns the nginx worker's keepalive pool for these settings, creating it if necessary.

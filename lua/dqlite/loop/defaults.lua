@@ -1,6 +1,8 @@
 --- The defaults of a loop's optional members, which docs/internals/loops.md describes.
 -- @module dqlite.loop.defaults
 
+local Holder = require "dqlite.loop.holder"
+
 local pairs, rawset, setmetatable = pairs, rawset, setmetatable
 
 local function nothing() end
@@ -23,12 +25,13 @@ local DEFAULTS = {
   is_ending = never,
   is_lost = never,
   is_per_request = never,
+  every_tick = never,
+  new_holder = Holder.new,
   start = false,
   cond = false,
   background = false,
   later_finalize = false,
   sleep_detached = false,
-  every_tick = false,
   watch_request = false,
 }
 

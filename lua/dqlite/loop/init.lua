@@ -14,8 +14,6 @@ local loaded = package.loaded
 local loops = {}
 
 local running = coroutines.running
--- nginx's replacement for coroutine.status knows only the coroutines of the current request.
-local status = rawget(coroutine, "_status") or coroutine.status
 
 local in_nginx = phases.current() ~= nil
 
@@ -38,9 +36,7 @@ local function is_main()
 end
 
 --- Returns true if the coroutine has ended.
-function loops.is_dead(thread)
-  return status(thread) == "dead"
-end
+loops.is_dead = coroutines.is_dead
 
 --- Returns true if the coroutine will never run again: it has ended, or the loop in which it waits
 -- was closed.
@@ -154,6 +150,10 @@ end
 function loops.is_nginx(name)
   return in_nginx and (name == nil or name == "nginx")
 end
+
+--- Returns true if the loop that the option `loop` selects may not run yet, and may later run in a
+-- forked process. Nothing should connect in advance then.
+loops.may_start_later = loops.is_nginx
 
 --- Returns true if the caller may block or yield here to wait for I/O. Always true on a custom loop
 -- that does not implement `refusal`.

@@ -5,13 +5,13 @@
 -- @{dqlite.lsqlite3} says to whom it belongs here.
 -- @module dqlite.lsqlite3.connection_state
 
-local checkout = require "dqlite.pool.checkout"
 local classes = require "dqlite.util.class"
 local Connection = require "dqlite.client.connection".Connection
 local core = require "dqlite.core"
 local drop_table = require "dqlite.client.drop_table"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
+local pool_slots = require "dqlite.pool.slots"
 local sql = require "dqlite.client.statement_info"
 
 local ipairs, ngx, setmetatable, type = ipairs, rawget(_G, "ngx"), setmetatable, type
@@ -84,7 +84,7 @@ local function call_pinned(self, info, method, text, ...)
     conn = classes.state_of(conn)
     self.conn = conn
     -- Lets the pool reclaim the connection if the coroutine dies.
-    if self.is_per_coroutine then checkout.run_with(conn) end
+    if self.is_per_coroutine then pool_slots.mark_scoped(conn.lease) end
     result, err = method(conn, text, ...)
     if not must_stay_pinned(self, conn, info) then self:release() end
     tries = tries - 1

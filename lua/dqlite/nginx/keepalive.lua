@@ -9,16 +9,23 @@ local endpoints = require "dqlite.leader.endpoints"
 local errors = require "dqlite.error"
 local eviction = require "dqlite.pool.eviction"
 local loops = require "dqlite.loop"
+local new_pool = require "dqlite.pool".new
 local options = require "dqlite.config.options"
 local outages = require "dqlite.pool.outage"
 local pool_calls = require "dqlite.pool.calls"
 local pool_options = require "dqlite.config.pool_options"
+local slot_of = require "dqlite.pool.slots".of
 local tls = require "dqlite.config.tls"
+local use_settings = require "dqlite.pool.lifecycle".use_settings
 
 local math, table, ipairs, pairs = math, table, ipairs, pairs
 local setmetatable, tostring, type = setmetatable, tostring, type
 
 local keepalive = {}
+
+-- The class of `pool.manager`, see dqlite.pool.
+local Manager = {}
+Manager.__index = Manager
 
 local IDLE_SECONDS, POOL_SIZE = 60, 30 -- nginx's defaults for its cosocket pools
 
@@ -27,7 +34,7 @@ local IDLE_SECONDS, POOL_SIZE = 60, 30 -- nginx's defaults for its cosocket pool
 -- pool.
 local UNSHARED_IDLE_SECONDS = 0.05
 
--- Sets how long a pool keeps idle connections. `limits` is from keepalive.settings.
+-- Sets how long a pool keeps idle connections. `limits` is from `limits_of`.
 local function set_idle_timeout(limits, seconds)
   limits.idle_timeout = seconds
 end
@@ -81,18 +88,17 @@ function keepalive.find(where, settings, opts, is_shared)
   if not pool then
     return nil, key, recent.has_functions or not nodes or is_shared and opts.array_mt ~= nil
   end
-  local state = pool.keepalive
+  local state = pool.manager
   if state.only_user and state.only_user ~= loops.select "nginx".context() then
     state.only_user = false
     set_idle_timeout(pool.options, IDLE_SECONDS)
   end
-  pool.settings = settings
+  use_settings(pool, settings)
   return pool
 end
 
---- Returns the pool options for a new pool. Its size is unlimited unless `backlog` is set.
--- @tparam table settings the connection settings
-function keepalive.settings(settings)
+-- Returns the pool options for a new pool. Its size is unlimited unless `backlog` is set.
+local function limits_of(settings)
   local size = settings.pool_size or POOL_SIZE
   local limits = { max_idle = size }
   for name, value in pairs(pool_options.DEFAULTS) do limits[name] = value end
@@ -102,19 +108,20 @@ function keepalive.settings(settings)
   return limits
 end
 
---- Registers a new pool, so that later callers find it.
+--- Creates a pool and registers it, so that later callers find it.
 -- @tparam[opt] string key from `find`; nil outside a worker, where the pool is private to its
 -- caller
 -- @tparam[opt] boolean has_objects the third result of `find`
 -- @treturn table the pool
-function keepalive.add(pool, key, has_objects)
-  pool.keepalive = {
+function keepalive.add(cluster, settings, key, has_objects)
+  local manager = setmetatable({
     -- If the key contains an object's address: the request that created the pool, until another
     -- request finds it. Meanwhile, idle connections are closed almost at once.
     only_user = has_objects and loops.select "nginx".context(),
     is_private = not key, -- true if the caller must close the pool
     times = 0, -- the result of resty.dqlite's `get_reused_times`
-  }
+  }, Manager)
+  local pool = new_pool(cluster, settings, limits_of(settings), manager)
   if has_objects then set_idle_timeout(pool.options, UNSHARED_IDLE_SECONDS) end
   if key then pools[key] = pool end
   return pool
@@ -147,7 +154,7 @@ function keepalive.set_limits(pool, idle, size)
   end
   local limits = pool.options
   if size and not pool.settings.pool_size then limits.max_idle = size end
-  idle = pool.keepalive.only_user and UNSHARED_IDLE_SECONDS
+  idle = pool.manager.only_user and UNSHARED_IDLE_SECONDS
     or idle == 0 and math.huge or idle or IDLE_SECONDS
   if idle < limits.idle_timeout then pool.slots:schedule_sweep(0) end
   set_idle_timeout(limits, idle)
@@ -156,7 +163,7 @@ end
 --- Increments the count that resty.dqlite's `get_reused_times` returns, or resets it if the pool is
 -- empty. Called by `set_keepalive` on an object that holds no dedicated connection.
 function keepalive.count_use(pool)
-  local state = pool.keepalive
+  local state = pool.manager
   state.times = pool.slots.size > 0 and state.times + 1 or 0
 end
 
@@ -180,12 +187,27 @@ function keepalive.release(pool, conn)
   return true
 end
 
---- Frees the pool slot of a closed connection. The connection object stays valid, but closed.
-function keepalive.discard(pool, conn)
-  local lease = conn.lease
-  if lease.slot and lease.slot.generation == lease.generation then
-    eviction.drop(pool, lease.slot)
-  end
+--- Implements Connection:set_keepalive.
+function Manager.keep(pool, conn, idle, size)
+  keepalive.set_limits(pool, idle, size)
+  return keepalive.release(pool, conn)
+end
+
+--- Takes a connection back. If it was closed, its object stays valid, but closed.
+function Manager.give(pool, conn)
+  if not conn.closed then return checkout.give(pool, conn, false) end
+  local slot = slot_of(conn.lease)
+  if slot then pool.slots:drop(slot) end
+end
+
+-- A connection that has been idle for longer is not needed for the current load.
+local SURPLUS_SECONDS = 0.25
+
+--- Drops the idle connections in excess of `max_idle`.
+function Manager.trim(pool, now)
+  eviction.drop_idle(pool, function(slot)
+    return pool.slots.idle_count > pool.options.max_idle and now - slot.since > SURPLUS_SECONDS
+  end)
 end
 
 return keepalive

@@ -17,7 +17,6 @@ local worker = setmetatable({
   later_finalize = jobs.later_finalize,
   every_tick = jobs.every_tick,
   every_tick_soon = jobs.every_tick_soon,
-  responsive_time = jobs.responsive_time,
   watch_request = requests.watch,
   context = requests.context,
 }, { __index = nginx })

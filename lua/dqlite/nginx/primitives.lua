@@ -4,6 +4,7 @@
 -- A context is a request or a timer. Only the context that has opened a socket can use it.
 -- @module dqlite.nginx.primitives
 
+local Holder = require "dqlite.nginx.holder"
 local core = require "dqlite.core"
 local cosocket = require "dqlite.nginx.cosocket"
 local handshake = require "dqlite.nginx.tls"
@@ -15,7 +16,7 @@ local semaphore = require "ngx.semaphore"
 local math, ngx, setmetatable = math, ngx, setmetatable
 local now = core.now
 
-local nginx = { name = "nginx", speaks_tls = true }
+local nginx = { name = "nginx", speaks_tls = true, new_holder = Holder.new }
 
 local MAX_WAIT_SECONDS = 86400
 

@@ -168,10 +168,10 @@ end
 -- @treturn boolean
 function batches.is_worthwhile(pool, params, opts)
   local slots, loop = pool.slots, pool.loop
-  return pool.has_group_commit and pool.multiplexer and not slots:has_free()
+  return slots.has_group_commit and pool.multiplexer and not slots:has_free()
     and has_plain_options(params, opts) and not pool.options.acquire_timeout
-    and slots.backlog == math.huge and (pool.is_maintained or not loop.every_tick)
-    and loops.can_wait(loop) and not checkout.has_any(slots, loops.running())
+    and slots.backlog == math.huge and loop.can_run_background()
+    and loops.can_wait(loop) and slots:held_by(loops.running()) == 0
 end
 
 local function wait(pool, call)

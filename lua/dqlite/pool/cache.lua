@@ -287,7 +287,7 @@ end
 local function valid_at(self, entry, call)
   local version = entry.version
   if entry.is_stable == nil and version.catalog then
-    entry.is_stable = not self.pool.has_temporary
+    entry.is_stable = not self.pool.slots.has_temporary
       and volatility.is_stable(entry.text, version.catalog)
   end
   if entry.is_stable or call.until_commit then return math.max(entry.sent, version.seen) end

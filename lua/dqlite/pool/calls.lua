@@ -4,7 +4,7 @@
 -- @module dqlite.pool.calls
 
 local batches = require "dqlite.pool.batch"
-local caches = require "dqlite.pool.cache"
+local cache_of = require "dqlite.pool.lifecycle".cache_of
 local calls = require "dqlite.client.calls"
 local checkout = require "dqlite.pool.checkout"
 local connection = require "dqlite.client.connection"
@@ -13,6 +13,7 @@ local errors = require "dqlite.error"
 local eviction = require "dqlite.pool.eviction"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
+local mark_scoped = require "dqlite.pool.slots".mark_scoped
 local options = require "dqlite.config.pool_options"
 local outages = require "dqlite.pool.outage"
 local restore_id = require "dqlite.client.last_insert_id".restore
@@ -23,7 +24,8 @@ local examined = require "dqlite.client.statement_info".examined
 local math, error, ipairs, next, pcall, type = math, error, ipairs, next, pcall, type
 local select = select
 
-local pool_calls = { shortcuts = {} }
+local shortcuts = {}
+local pool_calls = { shortcuts = shortcuts }
 
 local BEGIN = core.wants.BEGIN -- returned by a C call that needs Lua's setup before it can send
 
@@ -89,7 +91,7 @@ end
 -- @param ... its arguments
 -- @return the function's results; its errors are re-raised
 function pool_calls.with(pool, conn, fn, ...)
-  checkout.run_with(conn)
+  mark_scoped(conn.lease)
   return pool_calls.give_back(pool, conn, false, pcall(fn, ...))
 end
 
@@ -234,13 +236,12 @@ local function fetch_cached(self, name, text, params, opts)
     errors.misuse "option 'max_age' applies only to fetch calls whose statement writes nothing"
   end
   self:bind()
-  self.cache = self.cache or caches.new(self, run_until)
-  return self.cache:call(name, text, params, opts)
+  return cache_of(self, run_until):call(name, text, params, opts)
 end
 
 for _, name in ipairs(calls.NAMES) do
   local call = core.call[name]
-  pool_calls.shortcuts[name] = function(self, text, ...)
+  shortcuts[name] = function(self, text, ...)
     if not self.slots then errors.check_self(self) end
     local info, params, opts = examined[text], ...
     if info.is_stateful then refuse_stateful(info) end
@@ -252,7 +253,7 @@ for _, name in ipairs(calls.NAMES) do
         return fetch_cached(self, name, text, params, opts)
       end
       -- The routes below expect options to follow a parameter table.
-      if opts and params ~= ... then return pool_calls.shortcuts[name](self, text, params, opts) end
+      if opts and params ~= ... then return shortcuts[name](self, text, params, opts) end
     end
     if info.can_multiplex and self.slots.used_count >= self.multiplex_from
       and should_multiplex(self, info, ...) then
@@ -280,7 +281,7 @@ for _, name in ipairs(calls.NAMES) do
   end
 end
 
-pool_calls.shortcuts.fetch_arrays = pool_calls.shortcuts.fetchall
+shortcuts.fetch_arrays = shortcuts.fetchall
 
 -- Runs a connection method with retries. `opts` are the call's options, `...` its arguments.
 local function run_with(pool, opts, may_repeat, method, ...)
@@ -288,7 +289,7 @@ local function run_with(pool, opts, may_repeat, method, ...)
   return run(pool, deadline, cutoff, nil, may_repeat, is_idempotent(opts), method, ...)
 end
 
-function pool_calls.shortcuts.executemany(self, text, list, opts)
+function shortcuts.executemany(self, text, list, opts)
   if type(list) ~= "function" then
     return run_with(self, opts, true, Connection.executemany, text, list, opts)
   end
@@ -326,7 +327,7 @@ local function check_entries(list)
   end
 end
 
-function pool_calls.shortcuts.pipeline(self, list, opts)
+function shortcuts.pipeline(self, list, opts)
   if type(list) == "table" then check_entries(list) end
   local results, err = run_with(self, opts, true, pipeline, list, opts)
   if not results then return nil, err end
@@ -344,11 +345,11 @@ local function script(conn, text, opts)
 end
 
 -- A failed script may have been partly applied, so it is retried only if it is idempotent.
-function pool_calls.shortcuts.script(self, text, opts)
+function shortcuts.script(self, text, opts)
   return run_with(self, opts, is_idempotent(opts), script, text, opts)
 end
 
-function pool_calls.shortcuts.ping(self)
+function shortcuts.ping(self)
   return run_with(self, nil, true, Connection.ping)
 end
 

@@ -11,18 +11,17 @@
 local checkout = require "dqlite.pool.checkout"
 local classes = require "dqlite.util.class"
 local errors = require "dqlite.error"
-local events = require "dqlite.config.events"
 local exactly_once = require "dqlite.shared.exactly_once"
 local fork = require "dqlite.util.fork"
-local keepalive = require "dqlite.nginx.keepalive"
 local lifecycle = require "dqlite.pool.lifecycle"
+local mark_acquired = require "dqlite.pool.slots".mark_acquired
 local metrics = require "dqlite.pool.metrics"
 local options = require "dqlite.config.pool_options"
 local outages = require "dqlite.pool.outage"
 local pool_calls = require "dqlite.pool.calls"
 local strict = require "dqlite.client.strict"
 
-local math, pairs, require, setmetatable, type = math, pairs, require, setmetatable, type
+local pairs, require, setmetatable, type = pairs, require, setmetatable, type
 local traceback = debug.traceback
 
 local Pool = {}
@@ -34,39 +33,13 @@ local pools = {}
 -- @tparam table cluster
 -- @tparam table settings connection settings, from dqlite.config.options
 -- @tparam table pool_options from dqlite.config.pool_options
+-- @tparam[opt] table manager for a pool that the application never sees. `manager.give(pool, conn)`
+-- takes its connections back, and `manager.trim(pool, now)` is part of its maintenance
 -- @treturn table|nil
 -- @treturn dqlite.error|nil the error if the initial connections could not be opened
 -- @local
-function pools.new(cluster, settings, pool_options)
-  local counters = metrics.new()
-  local self = setmetatable({
-    cluster = cluster,
-    process = fork.current(), -- the only process that may use the pool
-    loop = nil, -- set on first use
-    settings = settings,
-    options = pool_options,
-    counters = counters,
-    observer = events.new(settings.on_event, settings.slow_query, counters),
-    batch = false, -- the batch of writes that is waiting for a connection (dqlite.pool.batch)
-    has_group_commit = false, -- whether the leader supported group commit at the last connect
-    all_confirm = true, -- every leader so far has confirmed writes that change nothing
-    multiplexer = false, -- pipelines reads on a shared connection (dqlite.pool.multiplex)
-    multiplex_from = math.huge, -- reads may be multiplexed once this many connections are in use
-    outage = false, -- tracks periods without a leader (dqlite.pool.outage); set by `bind`
-    has_temporary = false, -- true once `init` or `setup` has created a temporary table or view
-    cache = false, -- results of calls with `max_age` (dqlite.pool.cache); created on demand
-    listener = false, -- waits for commit notifications (dqlite.pool.listener); set by `bind`
-    keepalive = false, -- set if this is an internal pool behind set_keepalive under nginx
-    is_maintained = false, -- true while the loop runs periodic maintenance on the pool
-    changes = 0, -- the cluster's leader-change count when idle connections were last checked
-    retry_at = 0, -- the earliest time to refill the pool to `min_size`
-    slots = nil, -- tracks connections and waiting callers (dqlite.pool.slots)
-    -- How many seconds `acquire` waits for a connection by default.
-    acquire_timeout = pool_options.acquire_timeout or settings.timeout,
-  }, Pool)
-  local failure = lifecycle.begin(self)
-  if failure then return nil, failure end
-  return self
+function pools.new(cluster, settings, pool_options, manager)
+  return lifecycle.open(Pool, cluster, settings, pool_options, manager)
 end
 
 --- Binds the pool to the event loop named in its options, or else to the running one. Raises if the
@@ -84,7 +57,7 @@ local function acquire(self, opts)
   local now = self.loop.now()
   local conn, err = pool_calls.take(self, now, now + seconds, outages.cutoff(now, seconds))
   if not conn then return nil, err end
-  conn.lease.acquired = not self.options.debug or traceback("", 3)
+  mark_acquired(conn.lease, not self.options.debug or traceback("", 3))
   return conn
 end
 
@@ -107,16 +80,8 @@ end
 -- @tparam table conn
 -- @local
 function Pool:give(conn)
-  if self.keepalive and conn.closed then return keepalive.discard(self, conn) end
+  if self.manager then return self.manager.give(self, conn) end
   checkout.give(self, conn, false)
-end
-
---- Applies the given idle timeout and pool size, then returns the connection to the pool.
--- Implements Connection:set_keepalive.
--- @local
-function Pool:keep(conn, idle, size)
-  keepalive.set_limits(self, idle, size)
-  return keepalive.release(self, conn)
 end
 
 --- Runs a function with a connection, and releases the connection whether the function returns or
@@ -377,11 +342,15 @@ end
 -- bucket is for 10 seconds: longer calls are included only in the total `count`
 
 --- Returns the state of the pool, and its counters.
--- @treturn PoolStats under nginx, which keeps the connections itself, the fields from `min_size` to
--- `waiting` are nil
+-- @treturn PoolStats
 function Pool:stats()
-  local stats = self.counters:snapshot()
-  lifecycle.add_stats(self, stats)
+  local slots = self.slots
+  if slots.has_leak and not fork.is_inherited(self.process) then slots:reclaim() end
+  local waiting = slots.waiting + (self.batch and #self.batch - 1 or 0)
+  local stats = { size = slots.size, max_size = slots.max_size, min_size = self.options.min_size,
+    idle = slots.idle_count, in_use = slots.used_count, waiting = waiting,
+    connecting = slots.size - slots.idle_count - slots.used_count, acquires = slots.acquires }
+  for name, value in pairs(self.counters:snapshot()) do stats[name] = stats[name] or value end
   return stats
 end
 

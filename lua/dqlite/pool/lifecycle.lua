@@ -1,13 +1,16 @@
 --- Opens and closes a pool, binds it to a loop, and runs its periodic maintenance.
 -- @module dqlite.pool.lifecycle
 
+local caches = require "dqlite.pool.cache"
 local checkout = require "dqlite.pool.checkout"
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
+local events = require "dqlite.config.events"
 local eviction = require "dqlite.pool.eviction"
 local fork = require "dqlite.util.fork"
 local listeners = require "dqlite.pool.listener"
 local loops = require "dqlite.loop"
+local metrics = require "dqlite.pool.metrics"
 local new_slots = require "dqlite.pool.slots".new
 local outages = require "dqlite.pool.outage"
 local multiplex = require "dqlite.pool.multiplex"
@@ -42,18 +45,10 @@ local function warm_up(pool, deadline)
   return state.failure
 end
 
---- Initializes a pool and opens its first connections.
--- @treturn table|nil the error if that fails, in which case the pool is closed
-function lifecycle.begin(pool)
-  local options = pool.options
-  pool.slots = new_slots(options.max_size, options.backlog,
-    function(slot) eviction.drop(pool, slot) end,
-    function() eviction.reclaim(pool, loops.running()) end)
-  if options.min_size == 0 or loops.is_nginx(pool.settings.loop) then return nil end
-  lifecycle.bind(pool)
-  local failure = warm_up(pool, pool.loop.now() + pool.acquire_timeout)
-  if failure then pool:close(0) end
-  return failure
+local function close_idle(pool)
+  if pool.cache then pool.cache.dedicated:close() end
+  if pool.listener then pool.listener.dedicated:close() end
+  eviction.drop_all(pool)
 end
 
 -- Unbinds the pool from a loop that cannot be used here, so that it can be bound to the running
@@ -61,8 +56,7 @@ end
 local function unbind(pool)
   local loop = not pool.settings.loop and loops.select()
   if not loop or loop == pool.loop or not loops.can_wait(loop) then loops.check_wait(pool.loop) end
-  eviction.drop_all(pool)
-  pool.listener.dedicated:close()
+  close_idle(pool)
   if pool.slots.size > 0 then
     errors.misuse(("%d pooled connections are in use outside the current loop: release them first,"
       .. " or create a pool for each loop"):format(pool.slots.size))
@@ -88,57 +82,68 @@ end
 
 local function has_connections(pool)
   return pool.slots.size > 0 or pool.cache and pool.cache:is_connected()
-    or pool.listener and pool.listener.dedicated.channel ~= false
+    or pool.listener.dedicated.channel ~= false
 end
 
--- One round of maintenance. Returns whether further rounds are needed. `is_ending` is true when the
--- nginx worker is shutting down.
-local function maintain(pool, is_ending)
+-- One round of maintenance. Returns whether further rounds are needed.
+local function maintain(pool)
   local slots, now = pool.slots, pool.loop.now()
-  eviction.reclaim(pool)
+  slots:reclaim()
   if slots.closed then return slots.size > 0 end
-  if is_ending then
-    eviction.drop_all(pool)
-    if pool.cache then pool.cache.dedicated:close() end
-    if pool.listener then pool.listener.dedicated:close() end
+  if pool.loop.is_ending() then
+    close_idle(pool)
     return has_connections(pool)
   end
   eviction.sweep(pool, now)
-  if pool.keepalive then eviction.trim(pool, pool.options.max_idle, now) end
+  if pool.manager then pool.manager.trim(pool, now) end
   refill(pool, now)
   return has_connections(pool) or pool.options.min_size > 0
 end
 
--- Runs one round of maintenance. If no more are needed, `is_maintained` becomes false, so that the
--- next use of the pool restarts it.
-local function on_tick(pool, is_ending)
-  pool.is_maintained = maintain(pool, is_ending)
-  return pool.is_maintained
+-- Returns the function for `loop.every_tick`. It refers to the application's pools weakly, so that
+-- an unused one can be collected.
+local function maintainer_of(pool)
+  local reference = setmetatable({ pool }, { __mode = not pool.manager and "v" or nil })
+  return function() return reference[1] and maintain(reference[1]) end
 end
 
--- Registers the pool for periodic maintenance, on loops that offer it (nginx). The callback refers
--- to the pool weakly, so that an unused pool can be collected. The exception is an internal
--- keepalive pool, which the application has no reference to.
-local function start_maintenance(pool)
-  local loop = pool.loop
-  if pool.is_maintained or not loop.every_tick then return end
-  local weak = setmetatable({ pool = pool }, { __mode = not pool.keepalive and "v" or nil })
-  pool.is_maintained = loop.every_tick(function(is_ending)
-    local mine = weak.pool
-    return mine ~= nil and on_tick(mine, is_ending)
-  end)
+--- Creates an object of the class `Pool`, and opens its first connections. See pools.new.
+function lifecycle.open(Pool, cluster, settings, options, manager)
+  local counters = metrics.new()
+  local pool = setmetatable({
+    cluster = cluster,
+    settings = settings,
+    options = options,
+    manager = manager or false,
+    acquire_timeout = options.acquire_timeout or settings.timeout,
+    process = fork.current(), -- the only process that may use the pool
+    counters = counters,
+    observer = events.new(settings.on_event, settings.slow_query, counters),
+    slots = new_slots(options.max_size, options.backlog),
+    retry_at = 0, -- the earliest time to refill the pool to `min_size`
+    -- The rest belongs to a loop, and is set by `bind`.
+    loop = nil, outage = false, listener = false, cache = false,
+    batch = false, multiplexer = false, multiplex_from = math.huge,
+  }, Pool)
+  pool.maintain = maintainer_of(pool)
+  if options.min_size == 0 or loops.may_start_later(settings.loop) then return pool end
+  lifecycle.bind(pool)
+  local failure = warm_up(pool, pool.loop.now() + pool.acquire_timeout)
+  if not failure then return pool end
+  pool:close(0)
+  return nil, failure
 end
 
 --- Binds the pool to a loop, see Pool:bind.
 function lifecycle.bind(pool)
-  if not pool.loop and loops.is_nginx(pool.settings.loop) then
-    pool.process = fork.current() -- it may have been created before nginx forked
+  if not pool.loop and loops.may_start_later(pool.settings.loop) then
+    pool.process = fork.current()
   end
   fork.check(pool.process, "the pool", "create one in this process, after the fork")
   if pool.loop then
     pool.cluster:check_open()
-    if pool.slots.has_leak then eviction.reclaim(pool) end
-    if loops.can_wait(pool.loop) then return start_maintenance(pool) end
+    if pool.slots.has_leak then pool.slots:reclaim() end
+    if loops.can_wait(pool.loop) then return pool.loop.every_tick(pool.maintain) end
     unbind(pool)
   end
   local loop = loops.select(pool.settings.loop)
@@ -151,25 +156,18 @@ function lifecycle.bind(pool)
   pool.cache = false -- its condition variable belongs to the previous loop
   pool.batch = false -- it also belongs to the previous loop
   pool.listener = listeners.new(pool)
-  start_maintenance(pool)
+  pool.loop.every_tick(pool.maintain)
 end
 
---- Adds the numbers of connections and waiters to `stats`; see Pool:stats.
-function lifecycle.add_stats(pool, stats)
-  local slots = pool.slots
-  if slots.has_leak and not fork.is_inherited(pool.process) then eviction.reclaim(pool) end
-  stats.size, stats.max_size, stats.min_size = slots.size, slots.max_size, pool.options.min_size
-  stats.idle, stats.in_use, stats.waiting = slots.idle_count, slots.used_count, slots.waiting
-  if pool.batch then stats.waiting = stats.waiting + #pool.batch - 1 end -- count each batched write
-  stats.connecting = slots.size - slots.idle_count - slots.used_count
+--- Returns the cache of a bound pool, which is created on first use. See caches.new.
+function lifecycle.cache_of(pool, run_until)
+  pool.cache = pool.cache or caches.new(pool, run_until)
+  return pool.cache
 end
 
--- Closes a pool inherited through fork. Only the descriptors are closed; nothing is sent.
-local function close_inherited(pool)
-  pool.slots.closed = true
-  for slot in pairs(pool.slots.all) do
-    if slot.channel then slot.channel:close() end
-  end
+--- Replaces the settings of later calls and connections.
+function lifecycle.use_settings(pool, settings)
+  pool.settings = settings
 end
 
 -- Aborts all remaining connections: those in use, in `init`, or being rolled back. Their users
@@ -184,13 +182,11 @@ end
 -- @tparam table pool
 -- @tparam number timeout seconds
 function lifecycle.close(pool, timeout)
-  if fork.is_inherited(pool.process) then return close_inherited(pool) end
+  if fork.is_inherited(pool.process) then return pool.slots:close_inherited() end
   local slots = pool.slots
   slots:close()
-  if pool.cache then pool.cache.dedicated:close() end
-  if pool.listener then pool.listener.dedicated:close() end
+  close_idle(pool)
   pool.cache = false
-  eviction.drop_all(pool)
   if slots.size == 0 then return end
   local deadline = pool.loop.now() + timeout
   if pool.loop.now() < deadline and loops.can_wait(pool.loop) then

@@ -309,7 +309,7 @@ end
 -- that would bypass the pool's `backlog` limit, or deadlock because this coroutine holds all
 -- connections.
 local function may_wait(slots)
-  return slots.backlog == math.huge and not checkout.has_all(slots, loops.running())
+  return slots.backlog == math.huge and slots:held_by(loops.running()) < slots.size
 end
 
 --- True if a statement should be multiplexed now.
@@ -321,7 +321,7 @@ function Multiplexer:is_worthwhile(info)
   if self.off_until > 0 and self.pool.loop.now() < self.off_until then return false end
   -- In the first nginx request of a Lua VM, a background coroutine would keep the request from
   -- ending.
-  if self.pool.loop.every_tick and not self.pool.is_maintained then return false end
+  if not self.pool.loop.can_run_background() then return false end
   local taken = slots.size - slots.idle_count
   if not (connection and connection.is_busy) and taken < self.min_in_use then return false end
   return connection and connection.conn or slots:has_free() or may_wait(slots)

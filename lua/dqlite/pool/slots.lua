@@ -1,25 +1,23 @@
---- The bookkeeping of a pool. A slot is the right to have one connection. This module tracks which
--- slots are idle and who is waiting for one; it never dials, sends or closes. A caller reserves its
--- slot before it yields to connect. Released slots go to the waiters in FIFO order, and new callers
--- cannot jump the queue.
+--- The slots of a pool, and every change of their state. A slot is the right to have a connection:
 --
--- The fields of a slot are listed in `add`.
+--    (new) -> reserved -> used -> idle -> reserved or used ... -> gone
+--
+-- A slot is reserved while its connection is being opened, checked or cleaned up. A slot in use
+-- refers only to the connection's lease, so that a leaked connection can be garbage-collected.
 -- @module dqlite.pool.slots
 
+local cleanup = require "dqlite.util.cleanup"
+local core = require "dqlite.core"
 local loops = require "dqlite.loop"
+local server_features = require "dqlite.client.server_features"
 
-local math, error, pcall, setmetatable = math, error, pcall, setmetatable
+local math, error, pairs, pcall, setmetatable = math, error, pairs, pcall, setmetatable
+local running, IDLE_CHECK_SECONDS = loops.running, core.IDLE_CHECK_SECONDS
 
 local slots = {}
 
 local Slots = {}
 Slots.__index = Slots
-
-local WEAK = { __mode = "v" }
-
--- A coroutine that is handed a slot but does not resume within this time is presumed dead. Time
--- during which the event loop is blocked does not count.
-local WAKE_SECONDS = 1
 
 -- The interval between scans for abandoned slots. The waiters share this work.
 local RECLAIM_SECONDS = 0.05
@@ -30,21 +28,22 @@ local OUTAGE_CHECK_SECONDS = 0.5
 --- Creates an empty set of slots.
 -- @tparam number max_size the maximum number of slots
 -- @tparam number backlog the maximum number of waiters
--- @tparam function discard closes a slot's connection and frees the slot, without waiting
--- @tparam function reclaim frees the slots that their owners have abandoned
 -- @treturn table
-function slots.new(max_size, backlog, discard, reclaim)
+function slots.new(max_size, backlog)
   local self = setmetatable({
     loop = nil, -- set by `bind`
     max_size = max_size,
     backlog = backlog,
-    discard = discard,
-    reclaim = reclaim,
     size = 0, -- the number of slots
     all = {}, -- the set of all slots
     idle = {}, -- idle slots, longest idle first; unused entries are false
     idle_count = 0,
     sweep_at = 0, -- the earliest time at which an idle connection may expire
+    changes = 0, -- the cluster's leader-change count at the last sweep
+    acquires = 0, -- how often a connection was checked out
+    has_group_commit = false, -- whether the leader supported group commit at the last connect
+    all_confirm = true, -- every leader so far has confirmed writes that change nothing
+    has_temporary = false, -- true once `init` or `setup` has created a temporary table or view
     used_count = 0,
     waiters = {}, -- the head of a doubly linked ring; its `next` is the oldest waiter
     waiting = 0, -- number of waiters
@@ -96,65 +95,44 @@ end
 
 -- ---- slot state transitions ----
 
--- Sets any state except "used"; see Slots:use for that.
-local function set_state(self, slot, state)
+--- Reserves a slot for the coroutine `owner`, and returns it.
+function Slots:reserve(slot, owner)
+  slot.holder:assign(owner)
   if slot.state == "used" then self.used_count = self.used_count - 1 end
-  slot.state = state
-end
-
--- Returns the time by which a slot's new owner must have resumed.
-local function reserved_until(self)
-  local clock = self.loop.responsive_time
-  return clock and clock() + WAKE_SECONDS or math.huge
-end
-
--- Reserves a slot for a new owner. Incrementing `generation` invalidates any reference that the
--- previous owner still holds.
-local function reserve(self, slot)
-  slot.generation, slot.reserved_until = slot.generation + 1, reserved_until(self)
-  set_state(self, slot, "reserved")
+  slot.state, slot.generation = "reserved", slot.generation + 1
   return slot
 end
 
 local function hand_over(self, slot, waiter)
   dequeue(self, waiter)
-  slot.owner = waiter.owner
-  waiter.slot = reserve(self, slot)
+  waiter.slot = self:reserve(slot, waiter.owner)
   waiter.cond:signal()
 end
 
 local function add(self, owner)
-  local slot = {
+  local slot = self:reserve({
     state = "reserved", -- or "used", "idle", "gone"
-    generation = 1, -- incremented whenever the slot changes hands
+    generation = 0, -- incremented by each reservation
+    holder = self.loop:new_holder(), -- who has the slot, unless it is idle (dqlite.loop.holder)
+    channel = false,
     conn = false, -- the connection object; false while it is checked out
-    channel = false, -- the connection's channel
+    lease = false, -- that object's lease; false until the `init` hook has run
+    is_shareable = false, -- every caller may use the channel
     uses = 0, -- how often the application has acquired the connection
     expires_at = 0, -- when the connection reaches `max_lifetime`, on the loop's clock
     since = 0, -- when the connection was opened or last returned
-    reserved_until = reserved_until(self), -- after this time, a reservation counts as abandoned
-    request = false, -- detects the end of the owner's nginx request, which frees the slot
     changes = 0, -- the cluster's leader-change count when the connection last reached the leader
-    is_passing = false, -- the connection closes when its nginx request ends
-    owner = owner, -- the coroutine that has reserved the slot, or uses it for a pool call
-    in_init = false, -- the owner is running the `init` hook
-    runner = setmetatable({}, WEAK), -- [1] is the coroutine of `with` or `transaction`
-    runner_generation = 0, -- `runner` is valid only while this equals `generation`
-    leaked = false, -- the lease of a connection that was garbage-collected while in use
-  }
+  }, owner)
   self.all[slot] = true
   self.size = self.size + 1
   return slot
 end
 
--- Removes the i-th idle slot and reserves it for `owner`. The owner is set first, so that the slot
--- can still be reclaimed if a later step runs out of memory.
 local function remove_idle(self, i, owner)
-  local slot = self.idle[i]
-  slot.owner = owner
+  local slot = self:reserve(self.idle[i], owner)
   for k = i, self.idle_count do self.idle[k] = self.idle[k + 1] or false end
   self.idle_count = self.idle_count - 1
-  return reserve(self, slot)
+  return slot
 end
 
 -- ---- taking a slot ----
@@ -166,7 +144,7 @@ local function cancel(self, waiter)
   local slot = waiter.slot
   waiter.slot = false
   if not slot then return end
-  if not slot.conn or self.closed then return self.discard(slot) end
+  if not slot.conn or self.closed then return self:drop(slot) end
   self:put(slot, self.loop.now())
 end
 
@@ -204,7 +182,7 @@ local function wait_and_reclaim(self, waiter, deadline, outage, cutoff)
     now = self.loop.now()
     if woken or kind or now < wake_at then return woken, kind, reason end
     if now >= reclaim_at then
-      self.reclaim()
+      self:reclaim(running())
       reclaim_at = now + RECLAIM_SECONDS * self.waiting
     end
   end
@@ -267,92 +245,174 @@ function Slots:take_idle(is_wanted, owner)
   end
 end
 
---- Takes the most recently returned slot, if its connection can be used without a check.
--- @tparam number now the loop's current time
--- @tparam number max_idle the most seconds that it may have been idle
--- @tparam number changes the cluster's leader-change count; the slot must have seen the same value
--- @treturn table|nil the slot
-function Slots:take_ready(now, max_idle, changes)
-  local n = self.idle_count
-  local slot = self.idle[n]
-  if not slot or slot.is_passing or now - slot.since > max_idle then return nil end
-  if self.has_leak or now >= self.sweep_at or slot.changes ~= changes then return nil end
-  self.idle[n], self.idle_count, self.used_count = false, n - 1, self.used_count + 1
-  slot.generation, slot.state = slot.generation + 1, "used"
-  return slot
-end
-
---- Sets the time of the next sweep for expired connections. Call it after each sweep.
+--- Records a sweep of the idle connections, and sets the time of the next.
 -- @tparam number sweep_at when the first idle connection reaches `idle_timeout`
-function Slots:schedule_sweep(sweep_at)
+-- @tparam[opt] number changes the cluster's leader-change count
+function Slots:schedule_sweep(sweep_at, changes)
   for i = 1, self.idle_count do sweep_at = math.min(sweep_at, self.idle[i].expires_at) end
-  self.sweep_at = sweep_at
+  self.sweep_at, self.changes = sweep_at, changes or self.changes
 end
 
---- Returns the slot that was idle longest, without taking it.
--- @treturn table|nil
-function Slots:oldest()
-  return self.idle[1] or nil
+-- ---- connections and leases ----
+
+--- Records that a reserved slot has a channel to the leader, as of this leader-change count.
+function slots.set_channel(slot, channel, changes)
+  slot.channel, slot.changes = channel, changes
+end
+
+--- Gives a reserved slot its new connection, which may be used for `lifetime` seconds.
+function Slots:attach(slot, conn, lifetime)
+  local now = self.loop.now()
+  slot.conn, slot.since, slot.expires_at, slot.uses = conn, now, now + lifetime, 0
+  slot.is_shareable = conn.channel:is_shareable()
+  self.has_group_commit = server_features.group_commit(conn)
+  self.all_confirm = self.all_confirm and conn.core:confirms_leadership()
+end
+
+--- Keeps what a hook has set on a connection (a PRAGMA, a temporary table) for later users.
+function Slots:keep_settings(conn)
+  conn.channel.core:clear_altered()
+  if conn.detected.temporary then self.has_temporary = true end
+end
+
+--- Makes a reserved slot forget its connection.
+function slots.detach(slot)
+  slot.conn, slot.channel, slot.lease = false, false, false
+end
+
+--- Returns the slot that is checked out under a lease; false once it was returned or reclaimed.
+function slots.of(lease)
+  local slot = lease.slot
+  return slot.lease == lease and slot.state == "used" and slot
+end
+
+--- Gives a connection object its lease, in advance, so that checking it out allocates nothing.
+-- @tparam function on_leak a finalizer; gets the pool and the slot if the object was checked out
+function Slots:new_lease(slot, conn, pool, on_leak)
+  local lease = {
+    pool = pool,
+    slot = slot,
+    acquired = false, -- true if the application must release it; with `debug`, the traceback
+    is_scoped = false, -- it ends when the function of `with` or `transaction` returns
+    is_leaked = false,
+  }
+  conn:set_lease(lease, cleanup.on_collect(function()
+    if not slots.of(lease) then return end
+    lease.is_leaked, self.has_leak = true, true
+    on_leak(pool, slot)
+  end))
+  slot.lease = lease
+end
+
+--- Checks out the connection of a reserved slot, and returns it.
+-- @tparam boolean is_internal false for the application, which may pass it to another coroutine
+function Slots:use(slot, is_internal)
+  if not is_internal then
+    slot.holder:assign(false)
+    slot.uses = slot.uses + 1
+  end
+  local conn = slot.conn
+  slot.state, slot.conn = "used", false
+  self.used_count, self.acquires = self.used_count + 1, self.acquires + 1
+  return conn
+end
+
+--- The fast path: checks out the most recently returned connection, unless it needs a check.
+-- @tparam number changes the cluster's leader-change count
+-- @treturn table|nil the connection
+function Slots:take_ready(changes)
+  local idle, n = self.idle, self.idle_count
+  local slot = idle[n]
+  if not (slot and slot.is_shareable) or slot.changes ~= changes or self.has_leak then return end
+  local now, conn = self.loop.now(), slot.conn
+  if now - slot.since > IDLE_CHECK_SECONDS or now >= self.sweep_at then return end
+  slot.holder:assign(running())
+  idle[n], self.idle_count, slot.state, slot.conn = false, n - 1, "used", false
+  self.used_count, self.acquires = self.used_count + 1, self.acquires + 1
+  return conn
+end
+
+--- Marks a lease as one that the application must release. `trace` is true or a traceback.
+function slots.mark_acquired(lease, trace)
+  lease.acquired = trace
+end
+
+--- Ties a lease to the running coroutine, so that the slot is freed if that dies.
+function slots.mark_scoped(lease)
+  lease.acquired, lease.is_scoped = false, true
+  if slots.of(lease) then lease.slot.holder:assign(running()) end
+end
+
+--- Counts the connections that a coroutine holds through `with` or `transaction`.
+function Slots:held_by(thread)
+  local count = 0
+  for slot in pairs(self.all) do
+    if slot.holder.thread == thread and slot.lease and slot.lease.is_scoped then
+      count = count + 1
+    end
+  end
+  return count
 end
 
 -- ---- returning a slot ----
 
---- Marks a reserved slot as used.
-function Slots:use(slot)
-  slot.state, self.used_count = "used", self.used_count + 1
-end
-
---- Cancels the timeout on a slot's reservation, so that its owner can keep it indefinitely. Under
--- nginx, it starts watching the current request, so that the slot is reclaimed when that ends.
--- @treturn boolean false if the pool cannot detect the end of the request
-function Slots:hold(slot)
-  if not slot.request and self.loop.watch_request then
-    slot.request = self.loop.watch_request() or false
-    if not slot.request then return false end
-  end
-  slot.reserved_until = math.huge
-  return true
-end
-
-local function forget_request(slot)
-  if slot.request then slot.request:close() end
-  slot.request = false
-end
-
---- Reserves a slot while its connection is being cleaned up or closed.
-function Slots:reserve(slot, owner)
-  slot.owner = owner
-  set_state(self, slot, "reserved")
-end
-
---- Returns a slot whose `conn` can be reused.
--- @tparam table slot
+--- Returns a slot whose connection can be reused.
 -- @tparam number now the loop's current time
-function Slots:put(slot, now)
-  slot.since = now
-  if slot.request then forget_request(slot) end
+-- @tparam[opt] table conn the connection, if it was checked out
+function Slots:put(slot, now, conn)
+  slot.since, slot.conn = now, conn or slot.conn
+  slot.holder:release()
   local waiter = self.waiting > 0 and first_waiter(self)
   if waiter then return hand_over(self, slot, waiter) end
   local n = self.idle_count + 1
   self.idle[n] = slot -- first, because this may fail to allocate
   self.idle_count = n
-  slot.owner = false
   if slot.expires_at < self.sweep_at then self.sweep_at = slot.expires_at end
   if slot.state == "used" then self.used_count = self.used_count - 1 end
   slot.state = "idle"
 end
 
---- Frees a slot whose connection was closed. If a caller is waiting, it gets the slot and
--- reconnects.
-function Slots:free(slot)
-  slot.conn, slot.channel, slot.in_init, slot.leaked = false, false, false, false
-  forget_request(slot)
+--- Closes the connection of a slot that is not idle, and frees the slot at once. An unfinished
+-- result is drained in the background. If a caller is waiting, it gets the slot and reconnects.
+function Slots:drop(slot)
+  local channel = slot.channel
+  slots.detach(self:reserve(slot, running()))
+  if channel then
+    pcall(channel.quit, channel, self.loop.now())
+    if not channel.draining then channel:close() end
+  end
+  slot.holder:release()
   local waiter = not self.closed and first_waiter(self)
   if waiter then return hand_over(self, slot, waiter) end
-  set_state(self, slot, "gone")
-  self.all[slot] = nil
-  self.size = self.size - 1
+  slot.state, self.all[slot], self.size = "gone", nil, self.size - 1
   if self.closed and self.size == 0 then self.emptied:signal() end
+end
+
+local function is_left(slot, requester)
+  local lease, is_reserved = slot.lease, slot.state == "reserved"
+  if lease and lease.is_leaked or slot.holder:is_gone(slot.channel, is_reserved) then
+    return true
+  end
+  local is_in_init = slot.conn and not lease
+  return is_reserved and slot.holder.thread == requester and not is_in_init
+end
+
+--- Frees the slots that their holders will never return, and reports leaked connections.
+-- @tparam[opt] thread requester a coroutine that is asking for a slot. One that is still reserved
+-- for it is freed too: it ran out of memory while returning that slot
+function Slots:reclaim(requester)
+  self.has_leak = false
+  for slot in pairs(self.all) do
+    if slot.state ~= "idle" and is_left(slot, requester) then
+      local lease = slot.lease
+      local trace = lease and lease.is_leaked and not self.closed and lease.acquired
+      self:drop(slot)
+      if trace then
+        lease.pool.observer:leaked("a pooled connection was garbage-collected without being"
+          .. " released" .. (trace == true and "" or "; it was acquired at " .. trace))
+      end
+    end
+  end
 end
 
 -- ---- closing ----
@@ -365,6 +425,14 @@ function Slots:close()
     dequeue(self, waiter)
     waiter.cond:signal()
     waiter = first_waiter(self)
+  end
+end
+
+--- Closes the slots in a forked child. Only the descriptors are closed; nothing is sent.
+function Slots:close_inherited()
+  self.closed = true
+  for slot in pairs(self.all) do
+    if slot.channel then slot.channel:close() end
   end
 end
 

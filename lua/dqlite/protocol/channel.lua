@@ -366,6 +366,11 @@ function Channel:is_usable()
   return stream and not is_inherited(self) and (not stream.is_usable or stream:is_usable())
 end
 
+--- Returns true if every caller may use this open channel, not only the one that opened it.
+function Channel:is_shareable()
+  return not self.stream.is_per_request
+end
+
 --- Returns true if the nginx request that was using the channel has ended.
 -- @treturn boolean
 function Channel:was_left()

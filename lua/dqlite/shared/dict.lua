@@ -226,7 +226,7 @@ local LINEARIZABLE = options.new { consistency = "linearizable" }
 -- confirms the leadership, and the DELETE runs again. Nodes later than 1.1.0 confirm it themselves.
 local function remove(self, text, params)
   local count, err = entries.write(self.pool, text, params, self.write_options)
-  if count == 0 and not self.pool.all_confirm then
+  if count == 0 and not self.pool.slots.all_confirm then
     count, err = self.pool:fetchval("SELECT 1", LINEARIZABLE)
     if count then count, err = entries.write(self.pool, text, params, self.write_options) end
   end

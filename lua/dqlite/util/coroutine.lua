@@ -108,4 +108,12 @@ function coroutines.bind(fn, a, b, c, d)
   return function() return fn(a, b, c, d) end
 end
 
+-- nginx's replacement for coroutine.status knows only the coroutines of the current request.
+local raw_status = rawget(coroutine, "_status") or coroutine.status
+
+--- Returns true if the coroutine has ended.
+function coroutines.is_dead(thread)
+  return raw_status(thread) == "dead"
+end
+
 return coroutines

@@ -135,7 +135,7 @@ function resty_options.pool(opts, seconds)
   local where, missing = where_of(valid)
   if not where then return nil, missing end
   local pool, err = clusters.resty_pool(where, translate(valid, seconds))
-  if not pool or pool.keepalive.only_user or pool.keepalive.is_private then return pool, err end
+  if not pool or pool.manager.only_user or pool.manager.is_private then return pool, err end
   local copied, count = copy(opts)
   anchor[1] = { opts = copied, count = count, seconds = seconds, cjson = loaded.cjson, pool = pool }
   recent[opts.database or ""] = anchor[1]

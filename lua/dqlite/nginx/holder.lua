@@ -1,0 +1,59 @@
+--- The holder of a pool's slot under nginx, with the methods of dqlite.loop.holder. A coroutine's
+-- status does not show that its request has ended, so this looks for other signs as well.
+-- @module dqlite.nginx.holder
+
+local Base = require "dqlite.loop.holder"
+local errors = require "dqlite.error"
+local jobs = require "dqlite.nginx.jobs"
+
+local setmetatable = setmetatable
+
+local Holder = { __mode = "v" }
+Holder.__index = Holder
+
+local requests = setmetatable({}, { __mode = "k" }) -- holder -> the request that it watches
+
+function Holder.new(loop)
+  return setmetatable({ loop = loop, thread = false, assigned_at = 0 }, Holder)
+end
+
+function Holder:assign(thread)
+  self.thread, self.assigned_at = thread, jobs.responsive_time()
+end
+
+function Holder:hold()
+  requests[self] = requests[self] or self.loop.watch_request()
+  if requests[self] then return true end
+  return nil, errors.new {
+    kind = "pool",
+    message = "nginx has no socket left for the request: raise worker_connections, and"
+      .. " worker_rlimit_nofile",
+    retryable = true,
+  }
+end
+
+function Holder:release()
+  if not requests[self] then return end
+  requests[self]:close()
+  requests[self] = nil
+end
+
+local function is_overdue(self)
+  return jobs.responsive_time() - self.assigned_at > jobs.WAKE_SECONDS
+end
+
+--- Returns true if the holder will never return the slot.
+-- @tparam[opt] table channel the slot's channel
+-- @tparam[opt] boolean is_reserved true if the holder has not begun to use the connection
+function Holder:is_gone(channel, is_reserved)
+  local request = requests[self]
+  if request and request:has_ended() then return true end
+  if is_reserved and not request and is_overdue(self) then return true end
+  -- A socket that closed with the previous holder's request says nothing about this one.
+  if channel and channel:was_left() and (not is_reserved or channel:is_shareable()) then
+    return true
+  end
+  return Base.is_gone(self)
+end
+
+return Holder
