@@ -5,25 +5,56 @@
 -- @module dqlite.config.events
 
 local errors = require "dqlite.error"
+local phases = require "dqlite.nginx.phases"
 local report = require "dqlite.loop.suspend".report
 
-local setmetatable = setmetatable
-local create, resume, status = coroutine.create, coroutine.resume, coroutine.status
+local pcall, setmetatable = pcall, setmetatable
+local create, resume, yield = coroutine.create, coroutine.resume, coroutine.yield
 
 local events = {}
 
 local Observer = {}
 Observer.__index = Observer
 
--- Runs the hook in its own coroutine, so that a hook that tries to wait is detected and abandoned.
-local function emit(hook, event)
-  local thread = create(hook)
-  local ok, err = resume(thread, event)
-  if not ok then
-    report("the on_event function failed: " .. errors.describe(err))
-  elseif status(thread) ~= "dead" then
+local function call_hooks(hook, event)
+  hook(event)
+  hook, event = nil, nil -- luacheck: ignore 311 (the idle coroutine must not keep them alive)
+  return call_hooks(yield(call_hooks))
+end
+
+local idle_thread -- runs `call_hooks`, and is reused
+
+-- Like pcall, but in a coroutine, so that a hook that tries to wait is detected and abandoned.
+local function call_isolated(hook, event)
+  local thread = idle_thread or create(call_hooks)
+  idle_thread = nil
+  local ok, result = resume(thread, hook, event)
+  if result == call_hooks then
+    idle_thread = thread
+  elseif ok then
     report("the on_event function cannot wait")
   end
+  return ok, result
+end
+
+-- nginx's coroutines belong to one request, and nginx lets them wait anyway.
+local call_hook = phases.current() and pcall or call_isolated
+
+local function emit(hook, event)
+  local ok, err = call_hook(hook, event)
+  if not ok then report("the on_event function failed: " .. errors.describe(err)) end
+end
+
+local MAX_SHOWN_BYTES = 256 * 1024
+
+local shown, shown_bytes = {}, 0 -- caches errors.shown_sql, which costs more than a simple read
+
+local function show(text)
+  if not text then return nil end
+  local sql = errors.shown_sql(text)
+  shown[text], shown_bytes = sql, shown_bytes + #text
+  if shown_bytes > MAX_SHOWN_BYTES then shown, shown_bytes = {}, 0 end
+  return sql
 end
 
 --- `emit(hook, event)` calls an `on_event` hook with an event. If the hook raises or tries to wait,
@@ -110,7 +141,11 @@ end
 -- @tparam string address the node's address
 -- @tparam string text the SQL
 function Observer:started(address, text)
-  emit(self.hook, { name = "query_start", address = address, sql = errors.shown_sql(text) })
+  emit(self.hook, { name = "query_start", address = address, sql = shown[text] or show(text) })
+end
+
+local function emit_end(hook, name, address, sql, err, seconds)
+  emit(hook, { name = name, address = address, sql = sql, seconds = seconds, error = err })
 end
 
 --- Reports the end of a call, and also a slow query if it was one. Call it only if `self.hook` is
@@ -120,17 +155,9 @@ end
 -- @param err an error value or a string; nil on success
 -- @tparam number seconds the duration of the call
 function Observer:ended(address, text, err, seconds)
-  local function query_event(name)
-    return {
-      name = name,
-      address = address,
-      sql = errors.shown_sql(text),
-      seconds = seconds,
-      error = err,
-    }
-  end
-  emit(self.hook, query_event "query_end")
-  if seconds >= self.slow_seconds then emit(self.hook, query_event "slow_query") end
+  local hook, sql = self.hook, shown[text] or show(text)
+  emit_end(hook, "query_end", address, sql, err, seconds)
+  if seconds >= self.slow_seconds then emit_end(hook, "slow_query", address, sql, err, seconds) end
 end
 
 --- An observer that discards all events.
