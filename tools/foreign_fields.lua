@@ -20,7 +20,6 @@ local EXCEPTIONS = {
   { "lua/dqlite/loop/backend/luv.lua", "stream",
     "its own kind, of a class that loop/stream.lua makes" },
   { "lua/dqlite/loop/backend/host.lua", "entry", "poll(2) gets the same list again" },
-  { "lua/dqlite/pool/batch.lua", "pool", "it keeps the waiting batch there" },
 }
 
 local function without_comments(path)

@@ -12,8 +12,7 @@ local statements = require "spec.support.matrix.statements"
 
 local CELLS, SEED = tonumber(os.getenv "CELLS" or 1), tonumber(os.getenv "SEED" or 1)
 
--- Most options keep a pool from multiplexing, batching or caching, so those routes always get the
--- cell without one.
+-- The routes that share connections or results always get the cell without an option.
 local function sample(route, group)
   local chosen, generator = {}, random(SEED + #route.name * 1000 + #group)
   for _, statement in ipairs(group) do

@@ -88,9 +88,9 @@ describe("the first request of a Lua VM", function()
       local multiplex = require "dqlite.pool.multiplex"
       local new = multiplex.new
       function multiplex.new(...)
-        local queue, busy = new(...)
-        if queue then queue.linger = HOUR end
-        return queue, busy
+        local sender = new(...)
+        sender.linger = HOUR
+        return sender
       end ]]
     for _, connect in pairs(WAYS) do
       assert.same({ 1, 0 }, inside(LINGER .. connect .. [[

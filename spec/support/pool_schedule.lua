@@ -3,6 +3,7 @@
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local flaky = require "spec.support.fake.flaky"
+local server_features = require "dqlite.client.server_features"
 local state_of = require "dqlite.util.class".state_of
 local virtual_loop = require "spec.support.virtual_loop"
 local watches = require "spec.support.pool_watch"
@@ -158,6 +159,17 @@ local function shortcut(self)
   call(self, name, self.timeout, self.pool[name], self.pool, unpack(way, 2))
 end
 
+-- A write is applied at most once, and not at all if its error says so.
+local function write(self)
+  local limits, timeout = self.schedule.limits, self.random:pick { self.timeout, 0.004, 0.02 }
+  local text = "UPDATE t SET b = " .. #limits
+  local limit = { text = text, times = 1 }
+  limits[#limits + 1] = limit
+  local _, err = call(self, text, timeout, self.pool.execute, self.pool, text,
+    dqlite.options { timeout = timeout })
+  if type(err) == "table" and not err.ambiguous then limit.times = 0 end
+end
+
 local function close_pool(self)
   if not self.random:chance(self.rates.close) then return shortcut(self) end
   local seconds = self.random:pick { 0, 0.01, 0.1 }
@@ -167,7 +179,7 @@ local function close_pool(self)
 end
 
 local acts = { acquire_and_release, acquire_and_release, with, transaction, shortcut, shortcut,
-  leak, close_pool }
+  write, write, leak, close_pool }
 
 --- The actor is gone, and leaves its connection to the collector.
 function Actor:vanished(how)
@@ -259,6 +271,8 @@ local function draw_options(self)
     idle_timeout = random:pick { 0.005, 300 },
     max_lifetime = random:pick { 0.03, 3600 },
     retries = random:pick { 0, 3 },
+    backlog = random:chance(0.3) and random:upto(3) - 1 or nil,
+    on_event = random:chance(0.3) and function() end or nil,
     debug = random:chance(0.1),
     init = hook(self),
     setup = hook(self),
@@ -316,6 +330,10 @@ end
 local function check_ended(self)
   for _, actor in ipairs(self.actors) do
     if not actor.done then return self.watch:blame("%s has not ended", actor.name) end
+  end
+  for _, limit in ipairs(self.limits) do
+    local times = self.server.applied[limit.text] or 0
+    if times > limit.times then self.watch:blame("%s was applied %d times", limit.text, times) end
   end
   if self.world.errors[1] then self.watch:blame("raised: %s", self.world.errors[1]) end
 end
@@ -407,8 +425,9 @@ local function create(self)
     return
   end
   pool:bind()
-  if not self.world.loop.has_io_threads then pool.multiplex_from = math.huge end
-  self.pool, self.watch.pool = pool, pool
+  if not self.world.loop.has_io_threads then pool.reads.min_in_use = math.huge end
+  self.pool = pool
+  self.watch:attach(pool)
   begin(self)
 end
 
@@ -431,7 +450,7 @@ end
 local function new(seed, tracing)
   local world = virtual_loop.new(seed, tracing)
   local random = world.random
-  world.loop.has_io_threads = random:chance(0.3) -- then reads share connections
+  world.loop.has_io_threads = random:chance(0.5) -- then reads and writes share connections
   local server = flaky.new(world, draw_rates(random, flaky.FAULTS))
   server.names_itself = random:chance(0.5)
   local self = setmetatable({
@@ -442,6 +461,7 @@ local function new(seed, tracing)
     opts = nil,
     pool = nil,
     actors = {},
+    limits = {}, -- how many `times` each write, by its `text`, may be applied
     has_garbage = false, -- whether anything was left to the collector
   }, Schedule)
   self.opts = draw_options(self)
@@ -456,12 +476,13 @@ end
 -- @treturn number steps
 function pool_schedule.run(seed, tracing)
   local self = new(seed, tracing)
-  local real = core.random
+  local real, group_commit = core.random, server_features.group_commit
+  function server_features.group_commit() return self.world.loop.has_io_threads end
   core.random = function() return self.world.random:number() end
   collectgarbage "stop"
   local ok, err = pcall(run, self)
   collectgarbage "restart"
-  core.random = real
+  core.random, server_features.group_commit = real, group_commit
   return not ok and tostring(err) or self.watch.wrong, self.world.trace, self.world.steps
 end
 

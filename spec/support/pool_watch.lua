@@ -8,7 +8,7 @@ local Watch = {}
 Watch.__index = Watch
 
 local SLACK = 0.02 -- seconds by which a call may exceed its timeout, since others run in between
-local MAX_MULTIPLEXED = 3 -- the most connections that reads share, or have shared
+local MAX_MULTIPLEXED = 4 -- the most connections that calls share, or have shared
 
 --- Records that something is wrong, and stops the world.
 function Watch:blame(text, ...)
@@ -85,11 +85,25 @@ local function resumed(self, wait)
   if i then self.queue[i].wait = nil end
 end
 
+local function stop_waiting(self, thread)
+  for i, each in ipairs(self.queue) do
+    if each.thread == thread then return leave(self, i) end
+  end
+end
+
+--- Starts to watch a pool. A statement on a shared connection waits until it is sent.
+function Watch:attach(pool)
+  local mark_sent = pool.queue.mark_sent
+  function pool.queue.mark_sent(queue, call, ...)
+    stop_waiting(self, call.owner)
+    return mark_sent(queue, call, ...)
+  end
+  self.pool = pool
+end
+
 --- Called before a coroutine is closed.
 function Watch:forget(thread)
-  for i, each in ipairs(self.queue) do
-    if each.thread == thread then leave(self, i) break end
-  end
+  stop_waiting(self, thread)
   local caller = self.callers[thread]
   self.callers[thread] = nil
   if caller then self.inside, self.lost = self.inside - 1, self.lost + 1 end
@@ -158,10 +172,14 @@ local function check_connecting(self, stats)
   end
 end
 
+-- A statement may wait for its sender to start or to connect, although a slot is free.
 local function check_queue(self, stats)
+  local needs_slot = self.multiplexed == 0 or self.pool.queue:oldest "slot"
   if stats.waiting ~= #self.queue then
     self:blame("%d wait, and not %d", #self.queue, stats.waiting)
-  elseif stats.waiting > 0 and not self.closing
+  elseif stats.waiting > self.pool.options.backlog then
+    self:blame("%d wait, which exceeds the backlog", stats.waiting)
+  elseif stats.waiting > 0 and needs_slot and not self.closing
     and (stats.idle > 0 or stats.size < stats.max_size) then
     self:blame("%d wait while %d are idle and %d of %d slots are there", stats.waiting,
       stats.idle, stats.size, stats.max_size)
@@ -187,7 +205,7 @@ local function stepped(self)
   if not pool:is_open() then check_closed(self, stats) end
 end
 
---- Makes a watcher and connects it to the world. Set `pool` once there is one.
+--- Makes a watcher and connects it to the world. Call `attach` once there is a pool.
 function pool_watch.new(world, server)
   local self = setmetatable({
     world = world,

@@ -25,6 +25,7 @@ local ONLY = {
   notify = { "luv", "it advances the clock under waiting coroutines" },
   page = { "blocking", "the pages run in other processes", lua = "Lua 5.4" },
   pool_batch = { "concurrent", AT_ONCE },
+  queue = { "concurrent", AT_ONCE },
   pool_cancel = { "luv host",
     "what another loop runs is not for others to close, or to resume" },
   pool_loops = { "blocking", "it begins the others itself" },

@@ -12,7 +12,7 @@ local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
 local request = require "dqlite.client.request"
 
-local pairs, setmetatable = pairs, setmetatable
+local pairs, pcall, setmetatable = pairs, pcall, setmetatable
 
 local State = {}
 State.__index = State
@@ -177,6 +177,17 @@ end
 -- @param finalizer from cleanup.on_collect
 function State:set_lease(lease, finalizer)
   self.lease, self.finalizer = lease, finalizer
+end
+
+--- Calls a function in protected mode, without reporting the calls that it makes on this
+-- connection to `on_event`: the caller reports its statements itself.
+-- @return the first three results of pcall
+function State:pcall_silently(fn, ...)
+  local observer = self.observer
+  self.observer = false
+  local ok, value, err = pcall(fn, ...)
+  self.observer = observer
+  return ok, value, err
 end
 
 --- Sets a deadline for all calls.

@@ -219,24 +219,11 @@ function Run:send(i)
   return true
 end
 
--- Builds the error for a statement whose response was lost with the connection.
-local function lost_error(self, i)
-  local conn = self.conn
-  local cause = conn.channel.cause
-  return errors.lost(cause and cause.kind or "closed",
-    "the connection was lost before the response arrived", {
-      address = conn.address,
-      sql = self.infos[i].text,
-      write = (self.in_doubt[i] or false) and not conn.channel.unsent,
-      leader = cause and cause.leader,
-    })
-end
-
 function Run:receive(i)
   local conn = self.conn
   if self.refused[i] then return self.max_in_flight == nil end
   if not conn.channel.stream then
-    self:fail(i, lost_error(self, i))
+    self:fail(i, request.lost_error(conn, self.infos[i].text, self.in_doubt[i]))
     return false
   end
   local answer, err = request.next_result(conn, self.infos[i].text, self.in_doubt[i])

@@ -325,4 +325,23 @@ function request.next_result(conn, stmt, in_doubt)
   return request.drive(conn, false, want, first, second, stmt)
 end
 
+--- Ends pipelining, and reads the responses to any requests that the library has appended.
+function request.end_pipeline(conn)
+  conn.core:set_pipelined(false)
+  if conn.channel.stream and conn.core:outstanding() > 0 then request.next_result(conn) end
+end
+
+--- Returns the error for a pipelined statement whose response was lost with the connection.
+-- @tparam[opt] boolean in_doubt the value that `enqueue` returned for the statement
+function request.lost_error(conn, text, in_doubt)
+  local cause = conn.channel.cause
+  return errors.lost(cause and cause.kind or "closed",
+    "the connection was lost before the response arrived", {
+      address = conn.address,
+      sql = text,
+      write = (in_doubt or false) and not conn.channel.unsent,
+      leader = cause and cause.leader,
+    })
+end
+
 return request

@@ -76,12 +76,6 @@ local function send_and_receive(conn, run, max_in_flight)
   until received == sent and not has_more
 end
 
--- Reads the responses to any requests that the library appended after the last statement.
-local function read_rest(conn)
-  conn.core:set_pipelined(false)
-  if conn.channel.stream and conn.core:outstanding() > 0 then request.next_result(conn) end
-end
-
 --- Sends all requests and reads their responses, within a call. Meanwhile the connection rejects
 -- other calls, including those from application callbacks that `run` invokes.
 -- @tparam table conn
@@ -96,7 +90,7 @@ function window.run(conn, what, max_in_flight, run)
   conn.core:set_pipelined(true)
   local ok, err = pcall(send_and_receive, conn, run, max_in_flight)
   channel:set_busy_with(false)
-  if ok then return read_rest(conn) end
+  if ok then return request.end_pipeline(conn) end
   channel:fail("closed", what .. " was interrupted")
   return { raised = err }
 end

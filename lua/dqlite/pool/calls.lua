@@ -3,7 +3,6 @@
 -- another connection until its deadline.
 -- @module dqlite.pool.calls
 
-local batches = require "dqlite.pool.batch"
 local cache_of = require "dqlite.pool.lifecycle".cache_of
 local calls = require "dqlite.client.calls"
 local checkout = require "dqlite.pool.checkout"
@@ -21,8 +20,7 @@ local retry = require "dqlite.client.retry"
 local split = require "dqlite.config.options".split
 local examined = require "dqlite.client.statement_info".examined
 
-local math, error, ipairs, next, pcall, type = math, error, ipairs, next, pcall, type
-local select = select
+local error, ipairs, pcall, select, type = error, ipairs, pcall, select, type
 
 local shortcuts = {}
 local pool_calls = { shortcuts = shortcuts }
@@ -60,10 +58,11 @@ end
 function pool_calls.take(pool, now, deadline, cutoff, limit, is_internal)
   limit = limit or false
   eviction.sweep(pool, now)
-  local slot, err = checkout.take(pool, now, deadline, cutoff)
+  local slot, err = pool.queue:take(now, deadline, cutoff)
   if not slot then return nil, err end
   local conn
-  conn, err = checkout.lease(pool, slot, is_internal and not pool.options.setup, limit)
+  conn, err = checkout.lease(pool, slot, deadline, cutoff, is_internal and not pool.options.setup,
+    limit)
   if not (conn and pool.options.setup) then return conn, err end
   return set_up(pool, conn, deadline, limit)
 end
@@ -97,9 +96,7 @@ end
 
 -- Takes a connection for a call, waiting at most `acquire_timeout`.
 local function take(pool, now, deadline, cutoff, is_internal)
-  local timeout = pool.options.acquire_timeout
-  local first = timeout and math.min(deadline, now + timeout) or deadline
-  return pool_calls.take(pool, now, first, cutoff, deadline, is_internal)
+  return pool_calls.take(pool, now, pool.queue:limit(now, deadline), cutoff, deadline, is_internal)
 end
 
 -- Returns a call's deadline and its cutoff (the call fails fast if an outage began before that
@@ -167,44 +164,49 @@ local function recover(pool, name, conn, ok, raised, err, ...)
     Connection[name], ...)
 end
 
-local function sets_only_consistency(opts)
-  if type(opts) ~= "table" then return false end
-  local name, value = next(opts)
-  return name == nil or name == "consistency" and (value == "linearizable" or value == "leader")
-    and next(opts, name) == nil
+local function silently(conn, name, ...)
+  local ok, value, err = conn:pcall_silently(Connection[name], conn, ...)
+  if not ok then error(value, 0) end
+  return value, err
 end
 
--- True if this read should be pipelined on the connection that coroutines share for reads, instead
--- of taking its own. Calls with options other than `consistency` never are.
-local function should_multiplex(pool, info, params, opts)
-  return pool.multiplexer:is_worthwhile(info)
-    and (opts == nil or type(params) ~= "table" or sets_only_consistency(opts))
-    and loops.can_wait(pool.loop)
-end
-
-local function run_multiplexed(pool, deadline, cutoff, name, ...)
-  local done, value, err = pool.multiplexer:call(name, deadline, cutoff, ...)
-  if not done then return run(pool, deadline, cutoff, err, true, false, Connection[name], ...) end
+-- Reports the end of a statement whose start the queue has reported. Takes the results of pcall.
+local function report_end(pool, call, ok, value, err)
+  pool.queue:report_end(call, not ok and errors.describe(value) or err)
+  if not ok then error(value, 0) end
   if err then return nil, err end
   return value
 end
 
-local function run_batched(pool, name, text, ...)
+-- Runs a statement on a shared connection, and on its own if the sender gives it back.
+local function run_shared(pool, sender, deadline, cutoff, name, text, ...)
   local params, opts = ...
-  local deadline, cutoff = limits_of(pool)
-  local done, value, err = batches.call(pool, name, deadline, cutoff, text, ...)
-  if done and err then return nil, err end
-  if done then return value end
-  local once_more = type(params) == "table" and is_idempotent(opts)
-  return run(pool, deadline, cutoff, err, true, once_more, Connection[name], text, ...)
+  local state, value, err, unreported
+  if type(params) == "table" and select("#", ...) == 2 then
+    local settings = opts ~= nil and sender:settings_for(opts)
+    state, value, err, unreported =
+      pool.queue:submit(sender, deadline, cutoff, settings, name, text, params)
+  else
+    state, value, err, unreported =
+      pool.queue:submit(sender, deadline, cutoff, false, name, text, ...)
+  end
+  if state == "done" and err then return nil, err end
+  if state == "done" then return restore_id(pool, value) end
+  if not unreported then
+    return run(pool, deadline, cutoff, err, true, is_idempotent(opts), Connection[name], text, ...)
+  end
+  return report_end(pool, unreported,
+    pcall(run, pool, deadline, cutoff, nil, true, is_idempotent(opts), silently, name, text, ...))
 end
 
--- Runs a statement method with an explicit deadline, on the shared (multiplexed) connection if that
--- is worthwhile. The deadline must not be later than the timeout in the call's options allows.
+-- Runs a statement method with an explicit deadline, which must not be later than the timeout in
+-- the call's options allows.
 local function run_until(pool, deadline, cutoff, name, text, ...)
-  local info, params, opts = examined[text], ...
-  if info.can_multiplex and pool.multiplexer and should_multiplex(pool, info, params, opts) then
-    return run_multiplexed(pool, deadline, cutoff, name, text, ...)
+  local info, _, opts = examined[text], ...
+  local sender = info.can_multiplex and pool.reads
+    or info.can_batch and not (type(opts) == "table" and opts.consistency) and pool.writes
+  if sender and sender:accepts(info) then
+    return run_shared(pool, sender, deadline, cutoff, name, text, ...)
   end
   pool:bind()
   return run(pool, deadline, cutoff, nil, true, is_idempotent(opts), Connection[name], text, ...)
@@ -256,9 +258,9 @@ for _, name in ipairs(calls.NAMES) do
       if opts and params ~= ... then return shortcuts[name](self, text, params, opts) end
     end
     if info.can_multiplex and self.slots.used_count >= self.multiplex_from
-      and should_multiplex(self, info, ...) then
-      local now, seconds = self.loop.now(), self.settings.timeout
-      return run_multiplexed(self, now + seconds, cutoff_of(now, seconds), name, text, ...)
+      and self.reads:accepts(info) then
+      local now, seconds = self.loop.now(), lifecycle.timeout_of(opts, self.settings)
+      return run_shared(self, self.reads, now + seconds, cutoff_of(now, seconds), name, text, ...)
     end
     local conn = take_ready(self)
     if conn then
@@ -273,11 +275,8 @@ for _, name in ipairs(calls.NAMES) do
       end
       checkout.give(self, conn, true)
     end
-    if info.can_batch and batches.is_worthwhile(self, params, opts) then
-      return run_batched(self, name, text, ...)
-    end
     local deadline, cutoff = limits_of(self, type(params) == "table" and opts)
-    return run(self, deadline, cutoff, nil, true, is_idempotent(opts), Connection[name], text, ...)
+    return run_until(self, deadline, cutoff, name, text, ...)
   end
 end
 

@@ -13,6 +13,7 @@ local eviction = require "dqlite.pool.eviction"
 local fork = require "dqlite.util.fork"
 local loops = require "dqlite.loop"
 local pool_slots = require "dqlite.pool.slots"
+local queues = require "dqlite.pool.queue"
 
 local math, error, pcall = math, error, pcall
 
@@ -27,7 +28,7 @@ local function on_leak(pool, slot)
   if fork.is_inherited(pool.process) then return end
   local channel, later = slot.channel, pool.loop.later_finalize
   if later then
-    if pool.slots.waiting > 0 or channel:is_open() then
+    if pool.queue.waiting > 0 or channel:is_open() then
       later(function() pool.slots:reclaim() end)
     end
   elseif channel.core:outstanding() == 0 then
@@ -50,26 +51,6 @@ local function put(pool, slot, conn)
   local slots, now = pool.slots, pool.loop.now()
   if slots.closed or is_obsolete(pool, slot, now) then return slots:drop(slot) end
   slots:put(slot, now, conn)
-end
-
---- Hands out a slot's connection. If the user leaks it, the slot is freed when the connection is
--- garbage-collected.
--- @tparam table pool
--- @tparam table slot from `take`
--- @tparam boolean is_internal true if the application will never see the connection
--- @param limit the deadline for all calls on the connection, or false
--- @treturn table|nil the connection
--- @treturn table|nil the error
-function checkout.lease(pool, slot, is_internal, limit)
-  if not is_internal then
-    local is_held, err = slot.holder:hold()
-    if not is_held then
-      put(pool, slot)
-      return nil, err
-    end
-  end
-  slot.conn:set_limit(limit)
-  return pool.slots:use(slot, is_internal)
 end
 
 --- The fast path for pool:fetch, pool:execute, etc. See Slots:take_ready.
@@ -161,93 +142,33 @@ local function ensure_connection(pool, slot, deadline, cutoff)
   if ok and done and not pool.slots.closed then return slot end
   pool.slots:drop(slot)
   if not ok then error(done, 0) end
-  return nil, err or checkout.closed_error()
+  return nil, err or queues.closed_error()
 end
 
-function checkout.closed_error()
-  return errors.new { kind = "pool", message = "the pool is closed" }
-end
-
---- Returns the error for a caller that has waited `seconds` for a connection in vain.
-function checkout.timeout_error(pool, seconds)
-  local slots, outage = pool.slots, pool.outage:error(seconds / 2)
-  if outage then return outage end
-  if slots.used_count == 0 or slots.max_size == math.huge then
-    local message = ("no connection was established in %.1f s"):format(seconds)
-    return errors.new { kind = "timeout", message = message, retryable = true }
-  end
-  return errors.new {
-    kind = "pool",
-    message = ("no connection became free in %.1f s: %d of %d are in use, %d other calls are"
-      .. " waiting")
-      :format(seconds, slots.used_count, slots.max_size, slots.waiting),
-    retryable = true,
-  }
-end
-
-local MIN_OUTAGE_SECONDS = 0.5 -- after this long, report the outage instead of a full wait queue
-
-local function full_error(pool)
-  local slots = pool.slots
-  return pool.outage:error(MIN_OUTAGE_SECONDS) or errors.new {
-    kind = "pool",
-    message = ("all %d connections are in use, and %d calls are already waiting for one")
-      :format(slots.max_size, slots.waiting),
-    retryable = true,
-  }
-end
-
--- Frees the slots of dead coroutines and leaked connections, then tries again to take a slot.
--- Skipped if other callers are already waiting, since they do this periodically.
-local function reclaim_and_take(pool, me)
-  if pool.slots.waiting > 0 then return nil end
-  pool.slots:reclaim(me)
-  return pool.slots:take_free(me)
-end
-
-local function deadlock_error(pool)
-  return errors.new {
-    kind = "pool",
-    message = ("all connections (%d) are in use here, and none can be released while this call"
-      .. " waits: use one of them, or increase max_size"):format(pool.slots.max_size),
-  }
-end
-
--- Returns a slot and the current time, or nil and an error.
-local function take(pool, began, deadline, cutoff, me)
-  local slots = pool.slots
-  local slot = slots:take_free(me) or reclaim_and_take(pool, me)
-  if slot then return slot, began end
-  if not slots.closed and slots:held_by(me) == slots.size then
-    return nil, deadlock_error(pool)
-  end
-  local waited, kind, reason = slots:wait(deadline, me, pool.outage, cutoff)
-  local now = pool.loop.now()
-  if not slots.closed then pool.observer:waited(now - began, waited ~= nil) end
-  if kind == "full" then return nil, full_error(pool) end
-  if waited then return waited, now end
-  if kind == "misuse" then errors.misuse(reason) end
-  if slots.closed then return nil, checkout.closed_error() end
-  if pool.outage:rejects(deadline, cutoff) then return pool.outage:reject() end
-  -- If the wait ended well before the deadline, no other coroutine can run to release a connection:
-  -- a deadlock. The 0.01 s margin allows for timers that fire early.
-  if deadline - now > 0.01 then return nil, deadlock_error(pool) end
-  return nil, checkout.timeout_error(pool, now - began)
-end
-
---- Takes a slot whose connection works, as far as the client can tell.
+--- Hands out a connection that works, as far as the client can tell. If the user leaks it, the slot
+-- is freed when the connection is garbage-collected.
 -- @tparam table pool
--- @tparam number began when the call began, on the loop's clock
--- @tparam number deadline on the same clock
+-- @tparam table slot from dqlite.pool.queue; it is returned to the pool if this fails
+-- @tparam number deadline for checking or opening the connection, on the loop's clock
 -- @tparam number|false cutoff fail fast if an outage began before this time; false for never
--- @treturn table|nil the slot
+-- @tparam boolean is_internal true if the application will never see the connection
+-- @param limit the deadline for all calls on the connection, or false
+-- @treturn table|nil the connection
 -- @treturn table|nil the error
-function checkout.take(pool, began, deadline, cutoff)
-  local slot, now = take(pool, began, deadline, cutoff, running())
-  if not slot then return nil, now end
-  local idle = idle_seconds(pool, slot, now)
-  if idle and idle <= core.IDLE_CHECK_SECONDS then return slot end
-  return ensure_connection(pool, slot, deadline, cutoff)
+function checkout.lease(pool, slot, deadline, cutoff, is_internal, limit)
+  if (idle_seconds(pool, slot, pool.loop.now()) or math.huge) > core.IDLE_CHECK_SECONDS then
+    local is_ready, err = ensure_connection(pool, slot, deadline, cutoff)
+    if not is_ready then return nil, err end
+  end
+  if not is_internal then
+    local is_held, err = slot.holder:hold()
+    if not is_held then
+      put(pool, slot)
+      return nil, err
+    end
+  end
+  slot.conn:set_limit(limit)
+  return pool.slots:use(slot, is_internal)
 end
 
 --- Opens an idle connection in advance, unless the pool is full.

@@ -346,9 +346,8 @@ end
 function Pool:stats()
   local slots = self.slots
   if slots.has_leak and not fork.is_inherited(self.process) then slots:reclaim() end
-  local waiting = slots.waiting + (self.batch and #self.batch - 1 or 0)
   local stats = { size = slots.size, max_size = slots.max_size, min_size = self.options.min_size,
-    idle = slots.idle_count, in_use = slots.used_count, waiting = waiting,
+    idle = slots.idle_count, in_use = slots.used_count, waiting = self.queue.waiting,
     connecting = slots.size - slots.idle_count - slots.used_count, acquires = slots.acquires }
   for name, value in pairs(self.counters:snapshot()) do stats[name] = stats[name] or value end
   return stats

@@ -1,6 +1,7 @@
 --- Opens and closes a pool, binds it to a loop, and runs its periodic maintenance.
 -- @module dqlite.pool.lifecycle
 
+local batches = require "dqlite.pool.batch"
 local caches = require "dqlite.pool.cache"
 local checkout = require "dqlite.pool.checkout"
 local coroutines = require "dqlite.util.coroutine"
@@ -14,6 +15,7 @@ local metrics = require "dqlite.pool.metrics"
 local new_slots = require "dqlite.pool.slots".new
 local outages = require "dqlite.pool.outage"
 local multiplex = require "dqlite.pool.multiplex"
+local queues = require "dqlite.pool.queue"
 
 local math, error, pairs, pcall, setmetatable = math, error, pairs, pcall, setmetatable
 
@@ -119,12 +121,13 @@ function lifecycle.open(Pool, cluster, settings, options, manager)
     process = fork.current(), -- the only process that may use the pool
     counters = counters,
     observer = events.new(settings.on_event, settings.slow_query, counters),
-    slots = new_slots(options.max_size, options.backlog),
     retry_at = 0, -- the earliest time to refill the pool to `min_size`
     -- The rest belongs to a loop, and is set by `bind`.
-    loop = nil, outage = false, listener = false, cache = false,
-    batch = false, multiplexer = false, multiplex_from = math.huge,
+    loop = nil, outage = false, listener = false, cache = false, reads = false, writes = false,
+    multiplex_from = math.huge, -- no read is multiplexed with fewer connections in use
   }, Pool)
+  pool.queue = queues.new(pool)
+  pool.slots = new_slots(options.max_size, pool.queue)
   pool.maintain = maintainer_of(pool)
   if options.min_size == 0 or loops.may_start_later(settings.loop) then return pool end
   lifecycle.bind(pool)
@@ -152,9 +155,9 @@ function lifecycle.bind(pool)
   pool.slots:bind(loop)
   pool.outage = outages.new(pool, loop)
   pool.loop = loop
-  pool.multiplexer, pool.multiplex_from = multiplex.new(pool)
+  pool.reads, pool.writes = multiplex.new(pool), batches.new(pool)
+  pool.multiplex_from = math.min(pool.reads.min_in_use, 1)
   pool.cache = false -- its condition variable belongs to the previous loop
-  pool.batch = false -- it also belongs to the previous loop
   pool.listener = listeners.new(pool)
   pool.loop.every_tick(pool.maintain)
 end

@@ -11,7 +11,7 @@ local core = require "dqlite.core"
 local loops = require "dqlite.loop"
 local server_features = require "dqlite.client.server_features"
 
-local math, error, pairs, pcall, setmetatable = math, error, pairs, pcall, setmetatable
+local math, pairs, pcall, setmetatable = math, pairs, pcall, setmetatable
 local running, IDLE_CHECK_SECONDS = loops.running, core.IDLE_CHECK_SECONDS
 
 local slots = {}
@@ -19,21 +19,15 @@ local slots = {}
 local Slots = {}
 Slots.__index = Slots
 
--- The interval between scans for abandoned slots. The waiters share this work.
-local RECLAIM_SECONDS = 0.05
-
--- How often a waiter checks whether an outage has shortened its wait.
-local OUTAGE_CHECK_SECONDS = 0.5
-
 --- Creates an empty set of slots.
 -- @tparam number max_size the maximum number of slots
--- @tparam number backlog the maximum number of waiters
+-- @tparam table queue the pool's dqlite.pool.queue, whose oldest caller gets each released slot
 -- @treturn table
-function slots.new(max_size, backlog)
-  local self = setmetatable({
+function slots.new(max_size, queue)
+  return setmetatable({
     loop = nil, -- set by `bind`
     max_size = max_size,
-    backlog = backlog,
+    queue = queue,
     size = 0, -- the number of slots
     all = {}, -- the set of all slots
     idle = {}, -- idle slots, longest idle first; unused entries are false
@@ -45,52 +39,16 @@ function slots.new(max_size, backlog)
     all_confirm = true, -- every leader so far has confirmed writes that change nothing
     has_temporary = false, -- true once `init` or `setup` has created a temporary table or view
     used_count = 0,
-    waiters = {}, -- the head of a doubly linked ring; its `next` is the oldest waiter
-    waiting = 0, -- number of waiters
-    spare = false, -- free list of reusable waiter tables, linked through their `spare` field
     closed = false,
     has_leak = false, -- a connection was garbage-collected in use; its slot is not freed yet
     emptied = nil, -- set by `bind`; signalled when a closed pool has no slots left
   }, Slots)
-  self.waiters.next, self.waiters.previous = self.waiters, self.waiters
-  return self
 end
 
 --- Binds the slots to a loop. Rebinding is allowed only while there are no slots.
 -- @tparam table loop
 function Slots:bind(loop)
   self.loop, self.emptied = loop, loops.cond(loop)
-  self.spare = false -- cached waiters have condition variables of the previous loop
-end
-
--- ---- waiters ----
-
-local function enqueue(self, waiter)
-  local last = self.waiters.previous
-  waiter.previous, waiter.next = last, self.waiters
-  last.next, self.waiters.previous = waiter, waiter
-  self.waiting = self.waiting + 1
-end
-
-local function dequeue(self, waiter)
-  if not waiter.next then return end
-  waiter.previous.next, waiter.next.previous = waiter.next, waiter.previous
-  waiter.next, waiter.previous = false, false
-  self.waiting = self.waiting - 1
-end
-
-local function is_abandoned(self, waiter)
-  local cond = waiter.cond
-  return loops.is_lost(self.loop, waiter.owner) or cond.is_abandoned and cond:is_abandoned()
-end
-
--- Returns the oldest waiter that can still be resumed, and discards those before it.
-local function first_waiter(self)
-  local waiter = self.waiters.next
-  if waiter == self.waiters then return nil end
-  if not is_abandoned(self, waiter) then return waiter end
-  dequeue(self, waiter)
-  return first_waiter(self)
 end
 
 -- ---- slot state transitions ----
@@ -104,9 +62,7 @@ function Slots:reserve(slot, owner)
 end
 
 local function hand_over(self, slot, waiter)
-  dequeue(self, waiter)
-  waiter.slot = self:reserve(slot, waiter.owner)
-  waiter.cond:signal()
+  self.queue:grant(waiter, self:reserve(slot, waiter.owner))
 end
 
 local function add(self, owner)
@@ -137,68 +93,6 @@ end
 
 -- ---- taking a slot ----
 
--- Cancels a wait, for example because the coroutine was closed or resumed by someone else. A slot
--- already handed to the waiter is passed on.
-local function cancel(self, waiter)
-  dequeue(self, waiter)
-  local slot = waiter.slot
-  waiter.slot = false
-  if not slot then return end
-  if not slot.conn or self.closed then return self:drop(slot) end
-  self:put(slot, self.loop.now())
-end
-
-local function new_waiter(self)
-  local waiter = { slot = false, owner = false, next = false, previous = false, spare = false }
-  waiter.cond = loops.cond(self.loop, function() cancel(self, waiter) end)
-  return waiter
-end
-
-local function take_waiter(self)
-  local waiter = self.spare
-  if not waiter then return new_waiter(self) end
-  self.spare, waiter.spare = waiter.spare, false
-  return waiter
-end
-
--- Puts a waiter on the free list, and returns the slot that was handed to it.
-local function recycle_waiter(self, waiter)
-  local slot = waiter.slot
-  waiter.slot, waiter.owner = false, false
-  waiter.spare, self.spare = self.spare, waiter
-  return slot
-end
-
--- Waits for a slot, and periodically reclaims abandoned ones, since the pool is not notified when a
--- coroutine is closed.
-local function wait_and_reclaim(self, waiter, deadline, outage, cutoff)
-  local now = self.loop.now()
-  local reclaim_at = now + RECLAIM_SECONDS * self.waiting
-  while true do
-    local limit = outage:limit(deadline, cutoff)
-    if now >= limit then return false end
-    local wake_at = math.min(limit, reclaim_at, now + OUTAGE_CHECK_SECONDS)
-    local woken, kind, reason = waiter.cond:wait(wake_at)
-    now = self.loop.now()
-    if woken or kind or now < wake_at then return woken, kind, reason end
-    if now >= reclaim_at then
-      self:reclaim(running())
-      reclaim_at = now + RECLAIM_SECONDS * self.waiting
-    end
-  end
-end
-
-local function wait(self, deadline, owner, outage, cutoff)
-  local waiter = take_waiter(self)
-  waiter.owner = owner
-  enqueue(self, waiter)
-  local ok, woken, kind, reason = pcall(wait_and_reclaim, self, waiter, deadline, outage, cutoff)
-  if ok and waiter.slot and kind ~= "misuse" then return recycle_waiter(self, waiter) end
-  cancel(self, waiter)
-  if not ok then error(woken, 0) end
-  return nil, kind, reason
-end
-
 --- True if a slot can be taken without waiting.
 -- @treturn boolean
 function Slots:has_free()
@@ -212,20 +106,6 @@ function Slots:take_free(owner)
   if self.closed then return nil end
   if self.idle_count > 0 then return remove_idle(self, self.idle_count, owner) end
   if self.size < self.max_size then return add(self, owner) end
-end
-
---- Waits for a slot to be released. Call `take_free` first.
--- @tparam number deadline on the loop's clock
--- @param owner the coroutine
--- @tparam table outage the pool's dqlite.pool.outage, which may cut the wait short
--- @tparam number|false cutoff fail fast if an outage began before this time; false for never
--- @treturn table|nil the reserved slot; if it has no `conn`, the caller must connect
--- @treturn string|nil "full" if the backlog is full; or "misuse" and a message if someone else
--- resumed the coroutine
-function Slots:wait(deadline, owner, outage, cutoff)
-  if self.closed then return nil end
-  if self.waiting >= self.backlog then return nil, "full" end
-  return wait(self, deadline, owner, outage, cutoff)
 end
 
 --- Adds a slot, unless the pool is full or closed.
@@ -362,7 +242,7 @@ end
 function Slots:put(slot, now, conn)
   slot.since, slot.conn = now, conn or slot.conn
   slot.holder:release()
-  local waiter = self.waiting > 0 and first_waiter(self)
+  local waiter = self.queue:oldest "slot"
   if waiter then return hand_over(self, slot, waiter) end
   local n = self.idle_count + 1
   self.idle[n] = slot -- first, because this may fail to allocate
@@ -382,10 +262,16 @@ function Slots:drop(slot)
     if not channel.draining then channel:close() end
   end
   slot.holder:release()
-  local waiter = not self.closed and first_waiter(self)
+  local waiter = not self.closed and self.queue:oldest "slot"
   if waiter then return hand_over(self, slot, waiter) end
   slot.state, self.all[slot], self.size = "gone", nil, self.size - 1
   if self.closed and self.size == 0 then self.emptied:signal() end
+end
+
+--- Returns a reserved slot that its holder does not need after all.
+function Slots:pass_on(slot)
+  if not slot.conn or self.closed then return self:drop(slot) end
+  self:put(slot, slot.since)
 end
 
 local function is_left(slot, requester)
@@ -420,12 +306,7 @@ end
 --- Wakes all waiters and stops handing out slots.
 function Slots:close()
   self.closed = true
-  local waiter = first_waiter(self)
-  while waiter do
-    dequeue(self, waiter)
-    waiter.cond:signal()
-    waiter = first_waiter(self)
-  end
+  self.queue:close()
 end
 
 --- Closes the slots in a forked child. Only the descriptors are closed; nothing is sent.

@@ -92,7 +92,7 @@ local function nothing() end
 local function sharing_pool(address, opts)
   opts.max_size = 1
   local pool = assert(dqlite.create_pool(address, opts))
-  pool.multiplex_from, pool.multiplexer.min_in_use = 0, 0
+  pool.multiplex_from, pool.reads.min_in_use = 0, 0
   return pool
 end
 

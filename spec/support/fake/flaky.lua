@@ -59,6 +59,9 @@ local function answer(self, stream, handler, request)
     self.world:note(("%d: %s %s%s"):format(stream.number, name, request.sql or request.stmt or "",
       what and ", answered by " .. what or ""))
   end
+  if name == "EXEC_SQL" and what ~= "a failure" then
+    self.applied[request.sql] = (self.applied[request.sql] or 0) + 1
+  end
   if frames then return frames end
   if type(handler) == "function" then return handler(request, stream) end
   return handler
@@ -88,6 +91,7 @@ function flaky.new(world, rates)
   self.ADDRESS = fake.ADDRESS
   self.names_itself = true -- whether it answers CLUSTER with itself
   self.sessions = 0
+  self.applied = {} -- SQL text -> how often it arrived and was not refused
   self.queries = 0 -- number of queries other than ROLLBACK
   function self.any(stream) return new_node(self, stream) end
   return self

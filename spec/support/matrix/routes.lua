@@ -7,7 +7,6 @@
 -- `pooled`: outside a transaction, each statement may get another connection. `options` are added
 -- to those of each call. `calls` replaces the usual methods. `driver`: it has the
 -- API of another driver.
-local batches = require "dqlite.pool.batch"
 local dqlite = require "dqlite"
 local live = require "spec.support.live"
 local lsqlite3 = require "dqlite.lsqlite3"
@@ -82,30 +81,30 @@ end
 
 -- ---- a pool without a free connection ----
 
--- Records the texts that `object.call` completes. Returns a function that stops this.
-local function record(object, texts)
-  local call = object.call
-  function object.call(self, name, deadline, cutoff, text, ...)
-    local done, value, err = call(self, name, deadline, cutoff, text, ...)
-    texts[text] = texts[text] or done
-    return done, value, err
+-- Records the texts that the senders complete. Returns a function that stops this.
+local function record(queue)
+  local submit = queue.submit
+  function queue.submit(self, sender, ...)
+    local texts = sender.kind == "read" and routes.multiplexed or routes.batched
+    local text = select(5, ...)
+    local state, value, err, call = submit(self, sender, ...)
+    texts[text] = texts[text] or state == "done"
+    return state, value, err, call
   end
-  return function() object.call = call end
+  return function() queue.submit = nil end
 end
 
 -- The call waits between a read and a write, which must get their own results.
 local function send_saturated(target, step)
   local held = assert(target:acquire())
-  local stop_reads = record(target.multiplexer, routes.multiplexed)
-  local stop_writes = record(batches, routes.batched)
+  local stop_recording = record(target.queue)
   local read = dqlite.spawn(target.fetchval, target, "SELECT 42")
   local task = dqlite.spawn(pcall, send, target, step)
   local write = dqlite.spawn(target.execute, target, "UPDATE other SET n = n")
   dqlite.spawn(function() end):wait() -- the others have begun
   held:release()
   local value, outcome, ok, result, err = read:wait(), write:wait(), task:wait()
-  stop_reads()
-  stop_writes()
+  stop_recording()
   assert(value == 42 and outcome.rows_affected == 1, "a concurrent call got a wrong result")
   if not ok then error(result, 0) end
   return result, err

@@ -1,0 +1,212 @@
+--- A sender runs the queued statements of many callers on one pooled connection, in a background
+-- coroutine. This module has what the senders of reads (dqlite.pool.multiplex) and of writes
+-- (dqlite.pool.batch) have in common. Each adds:
+--
+-- * `kind`, that of its calls in dqlite.pool.queue;
+-- * `accepts(info)`, which tells whether a statement should share a connection now;
+-- * `serve(exchange)`, which sends calls and reads their responses;
+-- * `CHECK_SECONDS`, how often a caller checks on its call, and `is_blocked(call, now)`.
+--
+-- An exchange is the state of one such coroutine. Only the current exchange takes calls from the
+-- queue. If it stalls, a new one replaces it.
+-- @module dqlite.pool.sender
+
+local checkout = require "dqlite.pool.checkout"
+local eviction = require "dqlite.pool.eviction"
+local lifecycle = require "dqlite.client.lifecycle"
+local loops = require "dqlite.loop"
+local options = require "dqlite.config.options"
+local request = require "dqlite.client.request"
+
+local math, pairs, pcall, setmetatable, type = math, pairs, pcall, setmetatable, type
+local unpack = table.unpack or rawget(_G, "unpack")
+
+local STALL_SECONDS = 0.02 -- an exchange that makes no progress for this long has stalled
+
+local senders = { STALL_SECONDS = STALL_SECONDS }
+
+local Sender, Exchange = {}, {}
+Exchange.__index = Exchange
+
+--- Adds the common methods to the class of a sender, and returns it. An instance needs the fields
+-- `pool` and `linger`, the seconds for which an idle exchange waits for more calls.
+function senders.extend(class)
+  for name, method in pairs(Sender) do class[name] = method end
+  return class
+end
+
+-- ---- sending a call and reading its response ----
+
+--- Applies a call's options to the connection, and returns the connection.
+function Exchange:configure(call)
+  local conn = self.conn
+  local settings = call.settings or conn.settings
+  if conn.configured ~= settings then conn:configure(settings) end
+  return conn
+end
+
+--- Enqueues a queued call on the connection. One that is late or invalid returns to its caller.
+function Exchange:send(call)
+  if call.deadline <= self.since then return self.queue:finish(call, "again") end
+  local conn, n = self:configure(call), self.sent + 1
+  self.calls[n] = call -- first, because this may fail to allocate
+  local in_doubt, err = request.enqueue(conn, call.name, call.text, unpack(call, 1, call.n))
+  if err then return self.queue:finish(call, "again") end
+  self.sent = n
+  self.queue:mark_sent(call, self, in_doubt)
+end
+
+--- Reads the next response, which must be that of `call`.
+-- @return the result, or nil and the error
+function Exchange:receive(call, deadline)
+  local conn = self:configure(call)
+  conn.core:next_call(call.began, deadline, self.has_failed)
+  local value, err = request.next_result(conn, call.text, call.in_doubt)
+  self.has_failed, self.since = err ~= nil, call.loop.now()
+  return value, err
+end
+
+--- Returns the oldest call that was sent and is not finished, or nil.
+function Exchange:oldest()
+  return self.finished < self.sent and self.calls[self.finished + 1] or nil
+end
+
+--- Finishes the oldest call. After a fatal error, its caller decides whether to retry.
+-- @tparam[opt] boolean must_repeat true if it had no effect, and may succeed on another connection
+function Exchange:finish(value, err, must_repeat)
+  local n = self.finished + 1
+  local call = self.calls[n]
+  self.calls[n], self.finished = nil, n
+  if must_repeat then return self.queue:finish(call, "again") end
+  self.queue:finish(call, err and err.fatal and "again" or "done", value, err)
+end
+
+--- Finishes the oldest call, whose response will never arrive.
+function Exchange:finish_lost()
+  local call = self:oldest()
+  request.mark_suspect(self.conn, call.text)
+  self:finish(nil, request.lost_error(self.conn, call.text, call.in_doubt))
+end
+
+-- ---- the background coroutine ----
+
+-- Returns false if the connection was unusable.
+local function serve(self, exchange)
+  local conn = exchange.conn
+  if not lifecycle.begin(conn) then return false end
+  exchange.sent, exchange.finished, exchange.has_failed = 0, 0, false
+  local ok = pcall(self.serve, self, exchange)
+  if not ok then conn.channel:fail("closed", "the pool's shared connection was interrupted") end
+  while exchange:oldest() do exchange:finish_lost() end
+  conn.channel:leave()
+  conn.core:leave(exchange.has_failed)
+  lifecycle.restore_settings(conn)
+  return ok
+end
+
+-- Checks out a connection, within the limits of the newest call, and serves the queue on it.
+-- Returns false if the remaining calls had better try for themselves.
+local function check_out_and_serve(self, exchange)
+  local pool, queue = self.pool, self.pool.queue
+  eviction.sweep(pool, pool.loop.now())
+  exchange.since, exchange.is_waiting = math.huge, true
+  local slot = queue:take(pool.loop.now(), math.huge, false, self)
+  exchange.is_waiting = false
+  if not slot then return false end
+  local call = queue:newest(self.kind)
+  if not call then return pool.slots:pass_on(slot) end
+  local limit = call.limit or queue:limit(pool.loop.now(), call.deadline)
+  local conn, err = checkout.lease(pool, slot, limit, call.cutoff, true, false)
+  if not conn then
+    queue:finish(call, "done", nil, err)
+    return pool.loop.now() >= limit
+  end
+  exchange.conn, exchange.since = conn, pool.loop.now()
+  local ok, is_usable = conn:pcall_silently(serve, self, exchange)
+  exchange.conn = false
+  checkout.give(pool, conn, true)
+  return ok and is_usable
+end
+
+local function run(self, exchange)
+  local pool = self.pool
+  pool:bind()
+  while self.exchange == exchange do
+    if pool.queue:oldest(self.kind) then
+      if not check_out_and_serve(self, exchange) then return end
+    else
+      exchange.is_idle = true
+      exchange.has_work:wait(pool.loop.now() + self.linger)
+      if exchange.is_idle then return end
+    end
+  end
+end
+
+--- Ends the current exchange's right to take calls, and starts a new one if any are queued.
+-- @treturn table|false the new exchange
+function Sender:restart()
+  local loop, queue = self.pool.loop, self.pool.queue
+  self.exchange = false
+  if not (queue:oldest(self.kind) and loop.can_run_background()) then return false end
+  local exchange = setmetatable({
+    queue = queue,
+    conn = false, -- the pooled connection, while one is checked out
+    is_waiting = false, -- for a connection to be released
+    is_idle = false, has_work = loops.cond(loop),
+    since = loop.now(), -- the time of its last progress; infinite during a checkout
+    calls = {}, sent = 0, finished = 0, -- the calls in flight, from `finished + 1` to `sent`
+    has_failed = false, -- the last response was an error
+  }, Exchange)
+  local _, refusal = loop.start(function()
+    pcall(run, self, exchange)
+    if self.exchange ~= exchange then return end
+    self.exchange = false
+    queue:flush(self.kind)
+  end)
+  self.exchange = not refusal and exchange
+  return self.exchange
+end
+
+--- Returns the exchange that will send the queued calls, or false if none can be started.
+function Sender:ensure(now)
+  local exchange = self.exchange
+  if exchange and exchange.is_idle then
+    exchange.has_work:signal()
+    exchange.is_idle, exchange.since = false, now
+  end
+  return exchange and now - exchange.since <= STALL_SECONDS and exchange or self:restart()
+end
+
+-- ---- choosing a sender ----
+
+--- True if the running coroutine may leave its statement to this sender. It must not if `setup` is
+-- to run for each call, or if it may hold what the sender would wait for: a connection or a lock.
+function Sender:is_available()
+  local pool = self.pool
+  if pool.options.setup or pool.slots.closed or not loops.can_wait(pool.loop) then return false end
+  return self.kind == "read" and self.exchange and self.exchange.conn
+    or pool.loop.can_run_background()
+    and (pool.slots:has_free() or pool.slots:held_by(loops.running()) == 0)
+end
+
+local function is_subset(some, all)
+  for name, value in pairs(some) do
+    if all[name] ~= value then return false end
+  end
+  return true
+end
+
+--- Returns the settings for a call's options. Raises if these are invalid. Successive calls with
+-- equal options get the same table, so that the connection need not be configured for each.
+function Sender:settings_for(opts)
+  local last, base = self.last, self.pool.settings
+  if not (last and last.base == base and type(opts) == "table"
+    and is_subset(opts, last.opts) and is_subset(last.opts, opts)) then
+    last = { base = base, settings = options.call(opts, base, "fetch"), opts = {} }
+    for name, value in pairs(opts) do last.opts[name] = value end
+    self.last = last
+  end
+  return last.settings
+end
+
+return senders
