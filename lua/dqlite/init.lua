@@ -369,7 +369,7 @@ end
 -- @tfield[opt=3600] number max_lifetime seconds after which any connection is closed
 -- @tfield[opt] fun(conn:dqlite.connection):... init called with each new connection
 -- @tfield[opt] fun(conn:dqlite.connection):... setup called with the connection each time it is
--- acquired
+-- acquired. Concurrent calls then cannot share connections, which is slower
 -- @tfield[opt=3] int retries how many times `pool:transaction` retries
 -- @tfield[opt=false] bool debug report where a leaked connection was acquired
 -- @tfield[opt] int backlog how many calls may wait for a connection. Default: no limit
