@@ -200,6 +200,7 @@ describe("a pool in a worker of nginx", function()
     front:vanish()
     front:reset()
     nginx_cluster.send_inside(server, [[
+      assert(require "dqlite.nginx.loop".can_run_background())
       ngx.thread.spawn(function()
         require "dqlite.nginx.loop".connect(where[1], require "dqlite.core".now() + HOUR)
       end)

@@ -261,7 +261,7 @@ end
 
 -- ---- starting a search and waiting for it ----
 
-local function new(cluster, settings, opens, outage)
+local function new(cluster, settings, opens, outage, is_shared)
   local loop = cluster.loop
   return {
     cluster = cluster,
@@ -269,6 +269,7 @@ local function new(cluster, settings, opens, outage)
     home = loop.home(), -- the cqueues controller that runs the search
     settings = settings, -- the connection settings of the caller that started the search
     opens = opens,
+    is_shared = is_shared, -- other callers may join it
     began = loop.now(),
     outage_since = outage and outage.since, -- for the error message
     is_probe = true, -- try each node only once; cleared if any caller wants a full search
@@ -332,10 +333,8 @@ local function wait(waiter, list, first)
       self.nodes[1].sent_at = loop.now()
       record_result(self, self.nodes[1], first.err, first.named)
     end
-    -- Under nginx, a search that dies with its request cannot be shared.
-    local is_shared = loop.start and not loop.is_per_request()
     if self.is_over then return end
-    if is_shared then active[self.cluster] = self end
+    if self.is_shared then active[self.cluster] = self end
     start(self, run)
   end
   while not self.is_over and loop.now() < waiter.deadline do
@@ -358,6 +357,8 @@ end
 -- @treturn string|nil the leader's name. All three results are nil if the search failed under
 -- another caller's settings; this caller should then try again
 function searches.join(cluster, settings, opens, deadline, first, outage)
+  -- Under nginx, a search that dies with its request cannot be shared.
+  local is_shared = cluster.loop.start and not cluster.loop.is_per_request()
   local self, list = searches.of(cluster), nil
   if not self then
     local unread
@@ -369,7 +370,7 @@ function searches.join(cluster, settings, opens, deadline, first, outage)
   end
   -- Under nginx, a socket that the application's `dial` opens in a timer is unusable in a request.
   local is_usable = not (settings.dial and cluster.loop.is_per_worker)
-  self = self or new(cluster, settings, opens and is_usable, outage)
+  self = self or new(cluster, settings, opens and is_usable, outage, is_shared)
   self.is_probe = self.is_probe and outage ~= nil and outage.is_probe
   local waiter = { search = self, cond = loops.cond(self.loop), deadline = deadline,
     wants_channel = is_usable and self.settings == settings and self.opens == opens,

@@ -1,10 +1,11 @@
 --- A stream over an nginx cosocket. It belongs to the context (a request or a timer) that connected
--- it, and serves the first request of a Lua VM (see dqlite.nginx.loop). No wait here blocks the
+-- it, and is used when the worker cannot own it (see dqlite.nginx.jobs). No wait here blocks the
 -- worker, and no C function of this library yields.
 -- @module dqlite.nginx.cosocket
 
 local core = require "dqlite.core"
 local base = require "resty.core.base"
+local requests = require "dqlite.nginx.request"
 local semaphore = require "ngx.semaphore"
 
 local math, ngx, pcall, setmetatable = math, ngx, pcall, setmetatable
@@ -56,6 +57,7 @@ function cosocket.stream(sock, close_hint)
   return setmetatable({
     sock = sock,
     request = get_request(), -- the nginx request or timer that owns the socket
+    pcall_as_owner = requests.bound_pcall(), -- safe while the socket is open
     close_hint = close_hint or false, -- appended to errors until the first byte arrives
     just_sent = true, -- nothing was received since the last send
     is_full = false, -- the last read filled nginx's buffer
@@ -366,14 +368,14 @@ function Stream:interrupt(reason)
   if self.wake then self.wake:post(1) end
 end
 
---- Closes the stream. Only the request that owns a cosocket can close it, so if another request or
--- a timer calls this, the interrupted coroutine closes the socket when it resumes.
+--- Closes the stream, from any request or timer. nginx refuses to close a socket that a coroutine
+-- is waiting on; the interrupted coroutine then closes it when it resumes.
 function Stream:close()
   self.closing = self.closing or "the connection was closed in the meantime"
   self:interrupt(self.closing)
   kill_job(self.reader)
   kill_job(self.sender)
-  pcall(self.sock.close, self.sock)
+  if self.sock:getreusedtimes() then self.pcall_as_owner(self.sock.close, self.sock) end
 end
 
 return cosocket

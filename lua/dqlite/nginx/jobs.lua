@@ -1,13 +1,15 @@
 --- Background and periodic work in an nginx worker.
 --
 -- A Lua VM that serves a single request (`lua_code_cache off`) must not start endless work, which
--- would keep it alive. So the first request that a VM sees runs its jobs itself.
+-- would keep it alive. So the first request that a VM sees runs its jobs itself. So does any
+-- request or timer while nginx has no free timer for them.
 -- @module dqlite.nginx.jobs
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local phases = require "dqlite.nginx.phases"
 local semaphore = require "ngx.semaphore"
+local suspend = require "dqlite.loop.suspend"
 
 local math, ngx, collectgarbage, next, pairs, pcall = math, ngx, collectgarbage, next, pairs, pcall
 local exiting, kill, spawn = ngx.worker.exiting, ngx.thread.kill, ngx.thread.spawn
@@ -42,15 +44,6 @@ local function in_first_request()
   return first ~= false
 end
 
---- Returns true if connections and light threads cannot outlive the current request. That is the
--- case in the first request of a Lua VM, which must not start the timers that would own them.
-jobs.is_per_request = in_first_request
-
---- Returns true if a function passed to `start` would outlive the current request.
-function jobs.can_run_background()
-  return not in_first_request()
-end
-
 -- ---- jobs that run in the worker ----
 -- All jobs run in light threads of a single timer, since nginx allows few timers
 -- (lua_max_running_timers). A light thread's memory is freed only when its timer ends, so a new
@@ -58,7 +51,18 @@ end
 
 local MAX_THREADS_PER_TIMER = 1000
 
-local queue, job_queued, has_timer = {}, semaphore.new(0), false
+-- nginx logs an alert for each timer that it drops, so attempts are rare until another timer ends.
+local RETRY_SECONDS, MIN_RETRY_SECONDS = 1, 0.01
+
+local NO_TIMER = "dqlite: nginx has no free timer, so each request or timer opens its own"
+  .. " connections, which is slow: raise lua_max_%s_timers"
+
+local queue, job_queued = {}, semaphore.new(0)
+local current = false -- the ngx.ctx of the timer that accepts jobs
+local requested_at = -math.huge -- when a timer was requested that has not started
+local busy_timers = 0 -- how many timers were running when nginx last refused one
+local is_refused = false -- nginx has refused a timer, and has started none since
+local exhausted = "running" -- which limit is to blame if the requested timer does not start
 local running = 0 -- unfinished jobs, in all timers
 
 local function run_job(fn)
@@ -79,36 +83,85 @@ local function has_work()
   return running > 0 or queue[1] ~= nil
 end
 
--- The timer callback that starts each queued job in a light thread. It returns when no job is left.
--- A worker cannot exit before then, so during shutdown it collects garbage about once a second:
--- that closes the connections that requests have dropped, and so ends their jobs.
-local function job_timer()
-  if has_timer then return end
-  has_timer = true
+local job_timer
+
+-- Requests a timer, unless one was requested recently. If too many timers are running when it is
+-- due, nginx drops it without notice.
+local function request_timer()
+  local has_room = is_refused and ngx.timer.running_count() < busy_timers
+  if now() < requested_at + (has_room and MIN_RETRY_SECONDS or RETRY_SECONDS) then return end
+  requested_at, busy_timers = now(), ngx.timer.running_count()
+  exhausted = ngx.timer.at(0, job_timer) and "running" or "pending"
+end
+
+-- The timer callback that starts each queued job in a light thread. It returns when no job is left,
+-- or once its successor has started. A worker cannot exit before then, so during shutdown it
+-- collects garbage about once a second: that closes the connections that requests have dropped,
+-- and so ends their jobs.
+function job_timer()
+  local me = ngx.ctx
+  current, requested_at, is_refused = me, -math.huge, false
   local count, ticks = run_jobs(), 0
-  while has_work() and (count < MAX_THREADS_PER_TIMER or exiting()) do
+  repeat
+    if count >= MAX_THREADS_PER_TIMER and not exiting() then request_timer() end
     if not job_queued:wait(TICK_SECONDS) and exiting() then
       ticks = ticks + 1
       if ticks % 4 == 0 then collectgarbage() end
     end
     count = count + run_jobs()
-  end
-  has_timer = false
-  if has_work() then ngx.timer.at(0, job_timer) end
+  until current ~= me or not has_work()
+  if current == me then current, requested_at = false, -math.huge end
 end
 
---- Runs a function concurrently, in a light thread of the worker.
--- @treturn boolean|nil
--- @treturn string|nil why nginx could not create the timer
+local function enqueue(fn)
+  queue[#queue + 1] = fn
+  if current then job_queued:post(1) else request_timer() end
+end
+
+-- Requests a timer and returns whether it has started. Timers fire in order, so one that has not
+-- started after a few short sleeps never will, however busy the worker is.
+local function await_timer()
+  if phases.refusal() or suspend.refusal() then return false end
+  for _ = 1, 3 do
+    request_timer()
+    if is_refused then return false end
+    ngx.sleep(0.001)
+    if current then return true end
+  end
+  if not is_refused then ngx.log(ngx.WARN, NO_TIMER:format(exhausted)) end
+  is_refused, busy_timers = true, ngx.timer.running_count()
+  return false
+end
+
+--- Returns true if a function passed to `start` would outlive the current request. If the worker's
+-- timer has yet to start, this yields for about a millisecond.
+function jobs.can_run_background()
+  return not in_first_request() and (current ~= false or await_timer())
+end
+
+-- Runs a job in the worker's timer if that starts, and otherwise in the calling light thread.
+local function run_anywhere(fn)
+  local is_taken = false
+  local function run_once()
+    if is_taken then return end
+    is_taken = true
+    fn()
+  end
+  if not is_refused then enqueue(run_once) end
+  if not await_timer() then run_once() end
+end
+
+--- Runs a function concurrently: in a light thread of the worker if possible, and otherwise in one
+-- of the current request.
 function jobs.start(fn)
   if in_first_request() then
     -- In a phase that cannot spawn light threads, call fn directly; it fails at its first wait.
     if phases.refusal() then fn() else spawn(fn) end
-    return true
+  elseif current or phases.refusal() or suspend.refusal() then
+    enqueue(fn)
+  else
+    spawn(run_anywhere, fn)
   end
-  queue[#queue + 1] = fn
-  if not has_timer then return ngx.timer.at(0, job_timer) end
-  job_queued:post(1)
   return true
 end
 
@@ -189,7 +242,7 @@ function jobs.every_tick(fn)
   tickers[fn] = true
   if not is_ticking then
     is_ticking = true
-    jobs.start(tick_loop) -- if nginx has no free timer, this stays queued until the next job
+    enqueue(tick_loop) -- it stays queued until nginx has a free timer
   end
   return true
 end

@@ -10,7 +10,6 @@ local worker_stream = require "dqlite.nginx.worker_stream"
 
 local worker = setmetatable({
   is_per_worker = true,
-  is_per_request = jobs.is_per_request,
   can_run_background = jobs.can_run_background,
   start = jobs.start,
   background = jobs.start,
@@ -32,6 +31,11 @@ worker.max_waiting = 100
 -- Tells dqlite.pool.multiplex that each connection already has light threads for its I/O, which
 -- makes it cheap to share one connection among concurrent calls.
 worker.has_io_threads = true
+
+--- Returns true if connections and light threads cannot outlive the current request.
+function worker.is_per_request()
+  return not worker.can_run_background()
+end
 
 --- Connects, see docs/internals/loops.md.
 function worker.connect(address, deadline, on_stream, tls)

@@ -49,4 +49,18 @@ function requests.context()
   return ngx.ctx
 end
 
+-- Lua's own functions, which ngx_lua has replaced.
+local wrap, yield = rawget(coroutine, "_wrap"), rawget(coroutine, "_yield")
+
+local function serve_calls(...)
+  return serve_calls(yield(pcall(...)))
+end
+
+--- Returns a function like pcall, whose calls nginx attributes to the current request even if
+-- another one makes them: a coroutine belongs to the request that created it. The calls must not
+-- yield. The caller must know that the request has not ended, because nginx then frees its memory.
+function requests.bound_pcall()
+  return wrap(serve_calls)
+end
+
 return requests

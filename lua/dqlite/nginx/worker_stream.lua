@@ -131,8 +131,7 @@ function worker_stream.connect(address, deadline, on_stream, tls)
     is_full = false, -- the last read filled nginx's buffer
   }, Stream)
   if on_stream then on_stream(self) end
-  local started, err = jobs.start(coroutines.bind(serve, self, address, deadline, tls))
-  if not started then return nil, "connect", "nginx has no timer for the connection: " .. err end
+  jobs.start(coroutines.bind(serve, self, address, deadline, tls))
   -- The light thread times out at the deadline with a better message, so give it a moment.
   local done, kind, reason = wait(self, is_connected, deadline + GRACE_SECONDS)
   if done then return self end
@@ -198,11 +197,18 @@ function Stream:send(session)
   return true
 end
 
+local NO_TIMER_SECONDS = 1 -- how long `poll_idle` avoids timers after nginx has dropped one
+local dropped_at = -math.huge
+
 --- Lets nginx process pending events of an idle connection, such as a close by the server, by
 -- waiting for a zero-delay timer. ngx.sleep(0) would do, but without OpenResty's patches it writes
--- to the error log. The wait has a timeout because nginx drops timers when too many are running.
+-- to the error log. Without a free timer, it waits for a millisecond.
 function Stream:poll_idle()
-  if ngx.timer.at(0, coroutines.bind(wake, self)) then self.woken:wait(GRACE_SECONDS) end
+  if now() < dropped_at + NO_TIMER_SECONDS or not ngx.timer.at(0, coroutines.bind(wake, self)) then
+    self.woken:wait(0.001)
+  elseif not self.woken:wait(GRACE_SECONDS) then
+    dropped_at = now()
+  end
 end
 
 function Stream:alive()

@@ -289,13 +289,10 @@ end
 local function keep_searching(self)
   local loop, now = self.loop, self.loop.now()
   self.rejected_at = now
-  -- A background search that is long overdue counts as dead: its loop may have stopped, or nginx
-  -- may have had no timer to run it.
+  if not loop.can_run_background() then return end
+  -- A background search that is long overdue counts as dead: its loop may have stopped.
   local is_running = self.prober and now < self.prober.probing_until + MIN_GAP_SECONDS
   if is_running or not self.since then return end
-  if not loop.can_run_background() then
-    return
-  end
   local prober = { probing_until = now }
   self.prober = prober
   loop.start(function()
