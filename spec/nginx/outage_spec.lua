@@ -90,3 +90,50 @@ describe("a worker whose nodes", function()
     end)
   end
 end)
+
+describe("a worker that starts during an outage, with shared_dict,", function()
+  after_each(nginx_cluster.stop_all)
+
+  local POOL = [[
+    kept.own = kept.own
+      or assert(dqlite.create_pool(where, { shared_dict = "dqlite", timeout = 2, min_size = 0 }))
+  ]]
+
+  -- Returns the error kinds of concurrent calls, and how long they were allowed to search.
+  local BURST = POOL .. [[
+    local nodes, longest = kept.own.cluster, 0
+    local reach, threads, kinds = nodes.reach, {}, {}
+    function nodes.reach(self, settings, opens, deadline, ...)
+      longest = math.max(longest, deadline - self.loop.now())
+      return reach(self, settings, opens, deadline, ...)
+    end
+    for i = 1, 20 do threads[i] = ngx.thread.spawn(kept.own.ping, kept.own) end
+    for i = 1, 20 do
+      local _, _, err = ngx.thread.wait(threads[i])
+      kinds[err and err.kind or "none"] = true
+    end
+    nodes.reach = reach
+    return kinds, longest]]
+
+  it("fails fast, but not once the cluster is back", function()
+    local one = cluster.start { nodes = 1 }
+    local server = nginx_cluster.start_inside(one,
+      { workers = 1, http = "lua_shared_dict dqlite 1m;" })
+    local inside = nginx_cluster.inside(server)
+    one.nodes[1]:freeze()
+    inside(POOL .. "for _ = 1, 3 do kept.own:ping() end")
+    server:reload()
+    for _ = 1, 2 do -- the first request, and a later one
+      local kinds, longest = inside(BURST)
+      assert.same({ no_leader = true }, kinds)
+      assert.is_true(longest <= 1)
+    end
+    inside "kept.own:close(0)"
+    server:reload()
+    eventually("the old workers have ended", function() return #server:processes() == 1 end)
+    one.nodes[1]:thaw()
+    one:settle()
+    assert.same({ none = true }, (inside(BURST)))
+    assert.is_true(select(2, inside("kept.own = nil " .. BURST)) > 1)
+  end)
+end)

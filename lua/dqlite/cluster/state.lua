@@ -170,11 +170,23 @@ end
 -- @local
 function Cluster:found(name, members)
   if self.failover then self.failover:confirm() end
+  if self.leaders then self.leaders:end_outage() end
   if self.leader_name ~= name then
     self.changes = self.changes + 1
     set_leader(self, name)
   end
   if members then self:learn(members) end
+end
+
+--- Tells the other nginx workers about a period in which no leader was found.
+-- @tparam number from on the loop's clock
+-- @tparam number to on the loop's clock
+-- @treturn number when the outage began: `from`, or earlier if another worker knows better
+-- @local
+function Cluster:share_outage(from, to)
+  if not (self.leaders and self.failover) then return from end
+  local since = self.leaders:merge_outage(from, to - from)
+  return since > self.failover.confirmed_at and since or from
 end
 
 --- Forgets a leader that may have lost its leadership.

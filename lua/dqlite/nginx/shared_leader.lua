@@ -1,14 +1,19 @@
 --- Shares the leader's address between nginx workers through a `lua_shared_dict`, so that only one
--- worker has to search for the leader.
+-- worker has to search for the leader. If there is none, they share when the outage began.
 -- @module dqlite.nginx.shared_leader
 
 local endpoints = require "dqlite.leader.endpoints"
 local errors = require "dqlite.error"
 
-local setmetatable = setmetatable
+local math, setmetatable = math, setmetatable
 local ngx = rawget(_G, "ngx")
 
 local shared_leader = {}
+
+local MIN_OUTAGE_SECONDS = 0.2 -- a shorter search is not recorded
+
+-- Unless it is renewed, the record of an outage expires after a multiple of the outage's duration.
+local OUTAGE_TTL_FACTOR, MAX_OUTAGE_TTL_SECONDS = 3, 60
 
 local SharedLeader = {}
 SharedLeader.__index = SharedLeader
@@ -27,6 +32,7 @@ function shared_leader.of(settings, where)
   return setmetatable({
     dict = dict,
     key = "dqlite leader\n" .. (endpoints.key(where) or ""),
+    outage_key = "dqlite outage\n" .. (endpoints.key(where) or ""),
   }, SharedLeader)
 end
 
@@ -46,6 +52,25 @@ function SharedLeader:changed(before, name)
   elseif self.dict:get(self.key) == before then
     self.dict:delete(self.key)
   end
+end
+
+--- Records a period in which a pool has found no leader. Times are on the monotonic clock, which
+-- all workers have in common.
+-- @tparam number since its start
+-- @tparam number seconds its duration
+-- @treturn number the earliest start that any worker has recorded
+function SharedLeader:merge_outage(since, seconds)
+  local earliest = math.min(since, self.dict:get(self.outage_key) or since)
+  if seconds >= MIN_OUTAGE_SECONDS then
+    local ttl = math.min(OUTAGE_TTL_FACTOR * (since + seconds - earliest), MAX_OUTAGE_TTL_SECONDS)
+    self.dict:set(self.outage_key, earliest, ttl)
+  end
+  return earliest
+end
+
+--- Records that a worker has reached a leader.
+function SharedLeader:end_outage()
+  self.dict:delete(self.outage_key)
 end
 
 return shared_leader

@@ -175,17 +175,19 @@ function Outage:limit(deadline, cutoff)
   if not (self.since or failover and failover.silent_since) then return deadline end
   local now = self.loop.now()
   update(self, now)
-  local since = self.since
-  if not (since and cutoff) then return deadline end
+  if not (self.since and cutoff) then return deadline end
+  local since = self.pool.cluster:share_outage(self.since, self.searched_until)
+  -- What other processes know may be stale, so it applies only after a short search of our own.
+  local earliest = math.min(deadline, self.since + PROBE_SECONDS)
   if cutoff == outages.FALLBACK then
-    return math.min(deadline, since + outages.FALLBACK_AFTER_SECONDS)
+    return math.min(deadline, math.max(earliest, since + outages.FALLBACK_AFTER_SECONDS))
   end
-  if since < cutoff then return since end
+  if since < cutoff then return self.since < cutoff and self.since or earliest end
   -- A program that starts before its cluster gets the whole timeout for its first call.
   local limit = since + (self.fastest and MAX_FAILOVER_SECONDS or DEFAULT_TIMEOUT_SECONDS)
-  limit = math.min(limit, deadline)
+  limit = math.min(math.max(earliest, limit), deadline)
   if not self.loop.max_waiting or admit(self, now, limit) then return limit end
-  return math.min(limit, since + LIMIT_WAITERS_SECONDS)
+  return math.min(limit, self.since + LIMIT_WAITERS_SECONDS)
 end
 
 --- Returns the deadline for testing an existing connection. It is that of `limit`, but allows at
@@ -238,6 +240,7 @@ local function search(self, opens, deadline, is_probe)
     check_gap(self, now)
   elseif self.since then
     self.err, self.searched_until = err, now
+    self.pool.cluster:share_outage(self.since, now)
   end
   return channel, err
 end
