@@ -164,6 +164,7 @@ build = {
     ["dqlite.nginx.request"] = "lua/dqlite/nginx/request.lua",
     ["dqlite.nginx.shared_leader"] = "lua/dqlite/nginx/shared_leader.lua",
     ["dqlite.nginx.tls"] = "lua/dqlite/nginx/tls.lua",
+    ["dqlite.nginx.transactions"] = "lua/dqlite/nginx/transactions.lua",
     ["dqlite.nginx.worker_stream"] = "lua/dqlite/nginx/worker_stream.lua",
     ["dqlite.node"] = "lua/dqlite/node.lua",
     ["dqlite.node.address"] = "lua/dqlite/node/address.lua",

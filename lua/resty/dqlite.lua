@@ -178,6 +178,7 @@ local function send(self, sent)
   set_deadline(self, self.send_ms)
   ready, err = lifecycle.begin(conn, info.text)
   if not ready then return nil, err end
+  if info.ends then conn.core:skip_preflight() end -- nothing to check without conn:begin
   local _, failed = request.enqueue(conn, sent.name, info.text, unpack(sent, 1, sent.n))
   if failed == request.NEEDS_PREFLIGHT then
     lifecycle.leave(conn)
@@ -332,7 +333,7 @@ end
 
 --- Sends a statement without waiting for the response, which `read_result` reads. Some statements
 -- are sent only by `read_result`: those that need another request first (RETURNING, OR FAIL, more
--- than 255 parameters), and those over 32 KiB.
+-- than 255 parameters), those over 32 KiB, and those that begin a transaction or use a savepoint.
 -- @tparam string text one statement
 -- @tparam Parameter|Parameters ... parameters: one by one, or as one table (a list or by name),
 -- which must not change until the response is read. For a statement without parameters, a single
@@ -348,7 +349,7 @@ function resty:send_query(text, ...)
   local invalid = calls.check_params(info, unpack(sent, 1, n))
   if invalid then return fail(self, invalid.misuse or invalid) end
   local is_sent, err = false, nil
-  if info.plain then is_sent, err = protected(send, self, sent) end
+  if info.plain or info.ends then is_sent, err = protected(send, self, sent) end
   if err then return finish(self, sent.name, info, nil, err) end
   sent.is_on_wire = is_sent -- false: `read_result` has yet to send it
   self.sent, self.state, self.failure = sent, SENT, nil

@@ -14,6 +14,8 @@ local LEAVE = [[
   if ngx.var.arg_how == "fails" then error "as asked" end
   if ngx.var.arg_how == "exits" then ngx.exit(204) end]]
 
+local ABANDONED = "a transaction was abandoned"
+
 describe("a connection that a worker keeps", function()
   local server, front, conn, inside
   local databases = 0
@@ -36,7 +38,7 @@ describe("a connection that a worker keeps", function()
   end)
   teardown(function()
     local errors = {}
-    for _, line in ipairs(server:errors()) do -- nginx also logs when a wait was long
+    for _, line in ipairs(server:errors(ABANDONED)) do -- nginx also logs when a wait was long
       if not line:find("read timed out", 1, true) then errors[#errors + 1] = line end
     end
     nginx_cluster.stop_all()

@@ -16,7 +16,7 @@ describe("dqlite.lsqlite3 in requests", function()
       kept.db:exec "CREATE TABLE t (a INTEGER PRIMARY KEY)"]]
   end)
   teardown(function()
-    local errors = server and server:errors()
+    local errors = server and server:errors "a transaction was abandoned"
     nginx_cluster.stop_all()
     assert.same({}, errors)
   end)

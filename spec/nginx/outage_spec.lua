@@ -126,7 +126,7 @@ describe("a worker that starts during an outage, with shared_dict,", function()
     for _ = 1, 2 do -- the first request, and a later one
       local kinds, longest = inside(BURST)
       assert.same({ no_leader = true }, kinds)
-      assert.is_true(longest <= 1)
+      assert.is_true(longest <= 1, longest)
     end
     inside "kept.own:close(0)"
     server:reload()

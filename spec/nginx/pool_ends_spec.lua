@@ -8,7 +8,7 @@ describe("a pool in a worker of nginx", function()
 
   setup(function() one = cluster.start { nodes = 1, cuttable = true } end)
   after_each(function()
-    local errors = server and server:errors() or {}
+    local errors = server and server:errors "a transaction was abandoned" or {}
     if server then server:stop() end
     assert.same({}, errors)
   end)

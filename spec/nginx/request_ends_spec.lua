@@ -43,7 +43,7 @@ for _, guarded in ipairs { true, false } do
       inside "assert(pool:execute 'CREATE TABLE t (a)')"
     end)
     teardown(function()
-      local errors = server and server:errors()
+      local errors = server and server:errors "a transaction was abandoned"
       nginx_cluster.stop_all()
       assert.same({}, errors)
     end)
@@ -81,7 +81,7 @@ describe("the first request of a Lua VM", function()
   after_each(function() server:stop() end)
   teardown(nginx_cluster.stop_all)
 
-  it("starts no timer and leaves no connection, as lua_code_cache off needs it", function()
+  it("leaves no timer and no connection, as lua_code_cache off needs it", function()
     server = nginx_cluster.start_inside(one, { workers = 1, http = "lua_code_cache off;" })
     local inside = nginx_cluster.inside(server)
     local LINGER = [[ -- a light thread that waited for more reads would keep the request alive
@@ -102,6 +102,7 @@ describe("the first request of a Lua VM", function()
         local done
         ngx.timer.at(0, function() done = assert(dqlite.connect(where)):set_keepalive() end)
         while not done do ngx.sleep(0.005) end
+        await(function() return ngx.timer.running_count() == 0 end) -- one monitored BEGIN
         return { 1, ngx.timer.running_count() + ngx.timer.pending_count() }]]))
     end
     eventually("all are closed", function() return one.nodes[1].proxy:open_count() == 0 end)

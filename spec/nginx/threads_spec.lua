@@ -69,7 +69,7 @@ describe("light threads", function()
     inside "assert(pool:execute 'CREATE TABLE ended (how)')"
   end)
   teardown(function()
-    local errors = server and server:errors()
+    local errors = server and server:errors "a transaction was abandoned"
     nginx_cluster.stop_all()
     proxy.stop_all()
     assert.same({}, errors)

@@ -83,14 +83,16 @@ end
 local RESET = "() failed (104: Connection reset by peer)"
 
 --- Returns the log entries of level error and above, each with all of its lines.
+-- @tparam[opt] string expected leaves out the entries that contain this text
 -- @treturn table list of texts
-function Server:errors()
+function Server:errors(expected)
   local list, is_one = {}, false
   for line in self:log():gmatch "[^\n]+" do
     local level = line:match "^%d+/%d+/%d+ [%d:]+ %[(%a+)%]"
     if level then
       is_one = level == "error" or level == "crit" or level == "alert" or level == "emerg"
       is_one = is_one and not line:find(RESET, 1, true)
+        and not (expected and line:find(expected, 1, true))
       if is_one then list[#list + 1] = line end
     elseif is_one then
       list[#list] = list[#list] .. "\n" .. line

@@ -22,12 +22,6 @@ function busy_retry.note_level(conn)
   in_transaction[conn] = conn.level and true or nil
 end
 
--- True if the nginx request that was using the connection has ended. Comparing coroutines is not
--- enough, because nginx reuses them for later requests.
-local function request_has_ended(conn)
-  return conn.lease and conn.lease.slot.holder:is_gone()
-end
-
 --- Detects a self-deadlock: a pool call that would wait for a write lock which its own coroutine
 -- holds through another connection.
 -- @tparam table conn
@@ -40,7 +34,8 @@ function busy_retry.waits_for_itself(conn)
     local level = other.level
     if other ~= conn and level.locks and level.owner == caller
       and other.address == conn.address and other.database == conn.database
-      and other.channel:is_open() and other.core:transaction() and not request_has_ended(other) then
+      and other.channel:is_open() and other.core:transaction()
+      and not other.channel:check_abandoned() then -- nginx reuses the coroutines of ended requests
       return true
     end
   end

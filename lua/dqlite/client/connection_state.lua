@@ -81,6 +81,7 @@ end
 --- Invalidates a connection object that was released to its pool. Later calls on it raise.
 -- @tparam table conn
 function connection_state.retire(conn)
+  if conn.channel.monitor then conn.channel.monitor:close() end
   conn.closed = "released"
   for stmt in pairs(conn.statements) do request.close_statement(conn, stmt) end
   conn.core = retired
@@ -108,7 +109,16 @@ end
 --- Records which coroutine closed the connection. Later calls from that coroutine raise an error;
 -- calls from other coroutines return one.
 function State:mark_closed()
+  if self.channel.monitor then self.channel.monitor:close() end
   self.closed = self.closed or loops.running()
+end
+
+--- Lets the loop monitor the transaction that is about to begin, unless one is already open.
+function State:monitor_transaction()
+  local monitor = self.channel.loop.monitor_transaction
+  if not monitor then return end
+  local _, is_open = self.core:transaction()
+  if not is_open then self.channel:set_monitor(monitor(self)) end
 end
 
 --- Rolls back any open transaction and discards unread rows.

@@ -31,7 +31,7 @@ local text_of = lifecycle.text_of
 local function check_transaction_owner(conn)
   local level = conn.level
   if not level or not level.scoped or level.owner == loops.running() then return end
-  if not loops.is_dead(level.owner) then
+  if not (conn.channel:check_abandoned() or loops.is_dead(level.owner)) then
     errors.misuse("the connection is in another coroutine's transaction: wait for it to finish, or"
       .. " use a separate connection")
   end
@@ -192,6 +192,7 @@ function lifecycle.leave(conn, err)
   end
   conn.channel:leave()
   session:leave(err ~= nil)
+  if conn.channel.monitor and not session:transaction() then conn.channel.monitor:close() end
   raise(err)
 end
 

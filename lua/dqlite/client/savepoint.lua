@@ -32,6 +32,7 @@ end
 function savepoints.find_open(conn)
   local maybe_open, surely_open = conn.core:transaction()
   if surely_open or not maybe_open then return true end
+  conn.core:skip_preflight()
   local opened, err = savepoints.open(conn, "BEGIN", "join")
   if opened then return savepoints.undo(conn, opened) end
   return opened == false, err

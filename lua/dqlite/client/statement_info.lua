@@ -123,9 +123,10 @@ local BEGINS = { begin = true, savepoint = true, rollback_to = true }
 local ENDS = { commit = true, rollback = true }
 
 -- True if the statement can be sent directly, without the checks in dqlite.client.preflight.
+-- Transaction control never is, so that Lua sees each transaction begin and end.
 local function is_plain(info)
   return not (info.returning or info.fails or info.makes_fail or info.temporary or info.releases
-    or info.disables_foreign_keys or info.drops_table or info.suspected
+    or info.disables_foreign_keys or info.drops_table or info.suspected or info.control
     or info.params > statement_info.MAX_PORTABLE_PARAMS)
 end
 

@@ -32,6 +32,7 @@ local DEFAULTS = {
   background = false,
   later_finalize = false,
   sleep_detached = false,
+  monitor_transaction = false,
   watch_request = false,
 }
 

@@ -32,6 +32,11 @@ function Holder:hold()
   }
 end
 
+--- Returns the request that `hold` has begun to watch, if any.
+function Holder:request()
+  return requests[self]
+end
+
 function Holder:release()
   if not requests[self] then return end
   requests[self]:close()
@@ -50,9 +55,8 @@ function Holder:is_gone(channel, is_reserved)
   if request and request:has_ended() then return true end
   if is_reserved and not request and is_overdue(self) then return true end
   -- A socket that closed with the previous holder's request says nothing about this one.
-  if channel and channel:was_left() and (not is_reserved or channel:is_shareable()) then
-    return true
-  end
+  local is_relevant = channel and (not is_reserved or channel.stream and channel:is_shareable())
+  if is_relevant and channel:was_left() then return true end
   return Base.is_gone(self)
 end
 

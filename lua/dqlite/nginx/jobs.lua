@@ -13,7 +13,7 @@ local suspend = require "dqlite.loop.suspend"
 
 local math, ngx, collectgarbage, next, pairs, pcall = math, ngx, collectgarbage, next, pairs, pcall
 local exiting, kill, spawn = ngx.worker.exiting, ngx.thread.kill, ngx.thread.spawn
-local now = core.now
+local now, wrap = core.now, coroutine.wrap
 
 local TICK_SECONDS = 0.25 -- the usual interval between calls of periodic functions
 local FAST_TICK_SECONDS = 0.01 -- the shortest interval, used while requests acquire connections
@@ -29,15 +29,17 @@ local function request_id()
   return ngx.var.connection .. " " .. (ngx.var.connection_requests or "")
 end
 
+local current = false -- the ngx.ctx of the timer that accepts jobs
 local first -- the first context that this VM has seen; false once it has seen another
 
 -- Returns true as long as this Lua VM has served only one request, which suggests that
 -- `lua_code_cache` is off and the VM will end with that request. A timer that runs within
--- WAKE_SECONDS of the request counts as part of it.
+-- WAKE_SECONDS of the request counts as part of it, and so does the timer that runs our jobs.
 local function in_first_request()
   if first == false then return false end
   local is_request, id = pcall(request_id)
   id = is_request and id or ngx.ctx
+  if id == current then return true end
   first = first or { id = id, is_request = is_request, at = now() }
   local is_its_timer = first.is_request and not is_request and now() < first.at + WAKE_SECONDS
   if id ~= first.id and not is_its_timer then first = false end
@@ -58,7 +60,6 @@ local NO_TIMER = "dqlite: nginx has no free timer, so each request or timer open
   .. " connections, which is slow: raise lua_max_%s_timers"
 
 local queue, job_queued = {}, semaphore.new(0)
-local current = false -- the ngx.ctx of the timer that accepts jobs
 local requested_at = -math.huge -- when a timer was requested that has not started
 local busy_timers = 0 -- how many timers were running when nginx last refused one
 local is_refused = false -- nginx has refused a timer, and has started none since
@@ -139,6 +140,12 @@ function jobs.can_run_background()
   return not in_first_request() and (current ~= false or await_timer())
 end
 
+-- Starts a light thread whose parent ends at once. A finished light thread keeps its request alive
+-- until its parent ends, which a killed parent never does.
+local function spawn_detached(fn, argument)
+  wrap(function() spawn(fn, argument) end)()
+end
+
 -- Runs a job in the worker's timer if that starts, and otherwise in the calling light thread.
 local function run_anywhere(fn)
   local is_taken = false
@@ -156,11 +163,11 @@ end
 function jobs.start(fn)
   if in_first_request() then
     -- In a phase that cannot spawn light threads, call fn directly; it fails at its first wait.
-    if phases.refusal() then fn() else spawn(fn) end
+    if phases.refusal() then fn() else spawn_detached(fn) end
   elseif current or phases.refusal() or suspend.refusal() then
     enqueue(fn)
   else
-    spawn(run_anywhere, fn)
+    spawn_detached(run_anywhere, fn)
   end
   return true
 end
@@ -236,9 +243,10 @@ end
 --- Calls a function at least four times a second, until it returns false. The function must not
 -- yield. Its argument is true once the worker is shutting down; the worker cannot exit until the
 -- function returns false.
--- @treturn boolean false in the VM's first request, which must not start timers; retry later
-function jobs.every_tick(fn)
-  if in_first_request() then return false end
+-- @tparam[opt] boolean is_finite true if `fn` returns false once the current request has ended
+-- @treturn boolean false in the VM's first request, unless `is_finite`; retry later
+function jobs.every_tick(fn, is_finite)
+  if in_first_request() and not is_finite then return false end
   tickers[fn] = true
   if not is_ticking then
     is_ticking = true

@@ -6,17 +6,18 @@
 local jobs = require "dqlite.nginx.jobs"
 local nginx = require "dqlite.nginx.primitives"
 local requests = require "dqlite.nginx.request"
+local transactions = require "dqlite.nginx.transactions"
 local worker_stream = require "dqlite.nginx.worker_stream"
 
 local worker = setmetatable({
   is_per_worker = true,
-  can_run_background = jobs.can_run_background,
   start = jobs.start,
   background = jobs.start,
   later_finalize = jobs.later_finalize,
   every_tick = jobs.every_tick,
   every_tick_soon = jobs.every_tick_soon,
   watch_request = requests.watch,
+  monitor_transaction = transactions.monitor,
   context = requests.context,
 }, { __index = nginx })
 
@@ -31,6 +32,14 @@ worker.max_waiting = 100
 -- Tells dqlite.pool.multiplex that each connection already has light threads for its I/O, which
 -- makes it cheap to share one connection among concurrent calls.
 worker.has_io_threads = true
+
+--- See dqlite.nginx.jobs. Without a timer, it falls to the callers to find abandoned transactions,
+-- whose locks they may need.
+function worker.can_run_background()
+  if jobs.can_run_background() then return true end
+  transactions.check()
+  return false
+end
 
 --- Returns true if connections and light threads cannot outlive the current request.
 function worker.is_per_request()

@@ -1,6 +1,7 @@
 --- Detects the end of an nginx request or timer, which nginx does not report.
 -- @module dqlite.nginx.request
 
+local get_request = require "resty.core.base".get_request
 local jobs = require "dqlite.nginx.jobs"
 local phases = require "dqlite.nginx.phases"
 
@@ -14,7 +15,8 @@ Request.__index = Request
 --- Returns an object that detects the end of the current request.
 -- @treturn table|nil with `has_ended()` and `close()`; nil if nginx cannot open a socket
 function requests.watch()
-  local self = setmetatable({ sentinel = ngx.socket.udp(), is_open = false }, Request)
+  local self = setmetatable({ sentinel = ngx.socket.udp(), is_open = false, id = get_request() },
+    Request)
   self:open()
   jobs.tick_faster()
   return self.is_open and self or nil
@@ -30,13 +32,22 @@ end
 -- request is the caller, which then reopens the socket; and returns nil if nginx has already closed
 -- it.
 function Request:has_ended()
-  if not self.is_open then return false end -- an earlier reopen failed, so we cannot tell
-  if phases.refusal() then return false end -- this nginx phase could not reopen the socket
+  if not self:can_tell() then return false end
   local is_ours, closed = pcall(self.sentinel.close, self.sentinel)
   if not is_ours then return false end
   -- Other requests may be ending too, so keep the checks frequent.
   if closed then self:open() else jobs.tick_faster() end
   return not closed
+end
+
+--- Returns true if `has_ended` works here: the socket is open, and this phase could reopen it.
+function Request:can_tell()
+  return self.is_open and not phases.refusal()
+end
+
+--- Returns true if the caller runs in the watched request, provided that it has not ended.
+function Request:is_current()
+  return self.id == get_request()
 end
 
 --- Closes the socket, once `has_ended` is no longer needed.

@@ -66,6 +66,7 @@ function channels.new(loop, address, settings, name)
     settings = false, -- the connection settings that `failover` uses to dial other nodes
     is_pinging = false, -- true while a ping awaits its response
     is_half_open = false, -- true if the connection was silently dropped though the node is up
+    monitor = false, -- detects an abandoned transaction (dqlite.nginx.transactions)
     observer = false, -- notified when the channel closes (dqlite.config.events)
     leader_name = nil, -- the address that the node reported for itself as leader
     new_leader = nil, -- the address of the new leader, if `failover` has found one
@@ -371,9 +372,22 @@ function Channel:is_shareable()
   return not self.stream.is_per_request
 end
 
+--- Sets the monitor of the transaction that is about to begin.
+-- @tparam table|false monitor from the loop's `monitor_transaction`
+function Channel:set_monitor(monitor)
+  self.monitor = monitor
+end
+
+--- Closes the channel if nginx has abandoned its transaction.
+-- @treturn boolean true if that has happened, now or earlier
+function Channel:check_abandoned()
+  return self.monitor and self.monitor:check()
+end
+
 --- Returns true if the nginx request that was using the channel has ended.
 -- @treturn boolean
 function Channel:was_left()
+  if self:check_abandoned() then return true end
   local stream = self.stream
   return stream and stream.is_abandoned ~= nil and stream:is_abandoned()
 end

@@ -1,0 +1,148 @@
+--- Rolls back and logs abandoned transactions. ngx.exit, ngx.redirect, ngx.exec, ngx.thread.kill
+-- and a client abort discard a coroutine without running any cleanup, so each open transaction has
+-- a monitor that is checked periodically.
+-- @module dqlite.nginx.transactions
+
+local errors = require "dqlite.error"
+local jobs = require "dqlite.nginx.jobs"
+local requests = require "dqlite.nginx.request"
+
+local ngx, next, pairs, pcall, select, setmetatable = ngx, next, pairs, pcall, select, setmetatable
+local running, status = coroutine.running, coroutine.status
+local lua_status = rawget(coroutine, "_status") -- unlike nginx's, it knows nothing of kills
+
+local transactions = {}
+
+local ROLLED_BACK = "a transaction was abandoned, and its writes were rolled back"
+local IN_DOUBT = "a transaction was abandoned during COMMIT, and may or may not have been committed"
+local REPORT = "dqlite: %s (database %q, begun in %s). Let transaction() return, or commit or roll"
+  .. " back, before the handler ends or calls ngx.exit, ngx.redirect, ngx.exec or ngx.thread.kill."
+  .. " If clients can abort the request, use ngx.on_abort to let it finish"
+
+local WEAK = { __mode = "v" }
+
+local monitors = {} -- the set of active monitors
+
+local Monitor = {}
+Monitor.__index = Monitor
+
+-- An internal redirect replaces ngx.ctx, but so can the application.
+local function was_redirected(self)
+  return ngx.ctx ~= self.ctx and select(2, pcall(ngx.req.is_internal)) == true
+end
+
+local function is_complete()
+  return ngx.headers_sent and ngx.var.request_completion == "OK"
+end
+
+-- True if the response is complete, after which nginx may linger for seconds. The variable is read
+-- last, because nginx may cache it for the access log.
+local function has_responded(self)
+  local owner = self.weak.owner
+  if owner and status(owner) ~= "dead" then return false end
+  return select(2, pcall(is_complete)) == true
+end
+
+-- True if nginx has discarded the code that runs the transaction, although the request goes on.
+-- This must run as that request. It raises after a redirect to a location without Lua.
+local function was_discarded(self, level)
+  if was_redirected(self) or has_responded(self) then return true end
+  while level do
+    if level.scoped and status(level.owner) == "dead" then return true end
+    -- nginx may reuse a handler's coroutine for the next phase.
+    if level.scoped and level.scope == "transaction" then return ngx.get_phase() ~= self.phase end
+    level = level.parent
+  end
+  -- A light thread that has returned may have passed the transaction on, unlike a killed one.
+  return self.thread and status(self.thread) == "dead" and lua_status(self.thread) == "suspended"
+end
+
+local function is_abandoned(self)
+  local conn, request = self.weak.conn, self.request
+  if not conn or request:has_ended() then return true end
+  if not (self.pcall_as_owner and request:can_tell()) then return false end
+  local ok, is_discarded = self.pcall_as_owner(was_discarded, self, conn.level)
+  return not ok or is_discarded
+end
+
+local function stop(self)
+  monitors[self], self.ctx, self.thread = nil, false, false
+  if self.owns_request then self.request:close() end
+end
+
+local function roll_back(self)
+  local session = self.channel.core
+  local outcome = session:is_busy() and session:in_doubt() and IN_DOUBT or ROLLED_BACK
+  if session:transaction() then
+    ngx.log(ngx.ERR, REPORT:format(outcome, self.database, errors.visible(self.origin)))
+  end
+  if self.channel.stream then self.channel:fail("closed", outcome) end
+end
+
+--- Closes the connection and writes to the error log if the transaction was abandoned.
+-- @treturn boolean true if it was
+function Monitor:check()
+  if not monitors[self] then return self.was_abandoned end
+  local channel = self.channel
+  -- If the channel has failed, the application has received an error.
+  local is_over = channel.cause or not (channel.core:transaction() or channel:is_in_call())
+  if not is_over and not is_abandoned(self) then return false end
+  stop(self)
+  self.was_abandoned = not is_over
+  if self.was_abandoned then roll_back(self) end
+  return self.was_abandoned
+end
+
+--- Checks one last time, before the application closes or releases the connection.
+function Monitor:close()
+  self:check()
+  stop(self)
+end
+
+--- Checks all open transactions, and returns true if any remain.
+function transactions.check()
+  local list = {} -- closing a connection can yield, and let other transactions begin
+  for monitor in pairs(monitors) do list[#list + 1] = monitor end
+  for i = 1, #list do list[i]:check() end
+  return next(monitors) ~= nil
+end
+
+-- Returns the running coroutine if it is a light thread. nginx never lets a coroutine kill itself,
+-- and its reason tells them apart.
+local function light_thread()
+  local _, _, reason = pcall(ngx.thread.kill, running())
+  return reason == "killer not parent" and running()
+end
+
+local function uri()
+  return ngx.var.uri
+end
+
+--- Monitors the transaction that the running coroutine is about to begin.
+-- @tparam table conn a connection with a call in progress
+-- @treturn table|false with `check()` and `close()`; false if nginx cannot open a socket
+function transactions.monitor(conn)
+  local watched = conn.lease and conn.lease.slot.holder:request()
+  local request, phase = watched or requests.watch(), ngx.get_phase()
+  if not request then return false end
+  if conn.channel.monitor then stop(conn.channel.monitor) end
+  local has_uri, path = pcall(uri)
+  local self = setmetatable({
+    weak = setmetatable({ conn = conn, owner = running() }, WEAK), -- leaks must be collected
+    channel = conn.channel,
+    database = conn.database,
+    request = request,
+    owns_request = not watched,
+    pcall_as_owner = request:is_current() and requests.bound_pcall(),
+    ctx = ngx.ctx,
+    phase = phase,
+    was_abandoned = false,
+    thread = light_thread(),
+    origin = has_uri and path or ("the %s phase"):format(phase),
+  }, Monitor)
+  monitors[self] = true
+  jobs.every_tick(transactions.check, true)
+  return self
+end
+
+return transactions
