@@ -166,7 +166,8 @@ local function run(self, name, info, ...)
   if self.conn or info.is_stateful then
     return run_dedicated(self, name, info.text, ...)
   end
-  return pool_calls.within(self.pool, self.read_ms / 1000, name, info.text, ...)
+  local seconds = keepalive.throttle(self.pool, self.read_ms / 1000)
+  return pool_calls.within(self.pool, seconds, name, info.text, ...)
 end
 
 -- Sends a statement without reading the response, which `receive` does later. Returns false, with

@@ -137,3 +137,43 @@ describe("a worker of nginx", function()
     assert.equal(7, pending.results())
   end)
 end)
+
+describe("a worker with few sockets", function()
+  local inside
+
+  before_each(function()
+    inside = nginx_cluster.inside(nginx_cluster.start_inside(cluster.start { nodes = 1 },
+      { workers = 1, main = "worker_rlimit_nofile 128;" }))
+    inside [[assert(pool:execute "CREATE TABLE t (a)")]]
+  end)
+  after_each(nginx_cluster.stop_all)
+
+  it("serves resty.dqlite in as many timers as nginx runs", function()
+    assert.equal(256, inside [[
+      require "dqlite.nginx.loop".every_tick(function() end) -- ends the first request
+      await(function() return ngx.timer.running_count() + ngx.timer.pending_count() == 0 end)
+      local done = 0
+      for _ = 1, 256 do
+        ngx.timer.at(0, function()
+          local db = require "resty.dqlite":new()
+          if db:connect { cluster = where } then db:query "INSERT INTO t VALUES (1)" end
+          db:set_keepalive()
+          done = done + 1
+        end)
+      end
+      await(function() return done == 256 end)
+      return pool:fetchval "SELECT count(*) FROM t"]])
+  end)
+
+  it("does not blame the cluster when none is left", function()
+    local err = inside [[
+      local socks = {}
+      repeat
+        socks[#socks + 1] = ngx.socket.udp()
+      until not socks[#socks]:setpeername("127.0.0.1", 9)
+      socks[1]:close() -- for watching the request
+      return select(2, dqlite.connect(where, { timeout = 0.5 })), #socks]]
+    assert.equal("pool", err.kind)
+    assert.matches("raise worker_connections", err.message)
+  end)
+end)

@@ -142,6 +142,15 @@ describe("TLS under nginx", function()
     assert.equal("42", run "return h.ask(h.proxies.good, { server_name = 'node.test' })")
   end)
 
+  it("works while all timers are taken", function()
+    local busy = start_nginx()
+    finally(function() busy:stop() end)
+    for _ = 1, 2 do -- the first request, and a later one
+      assert.equal("42", run([[while ngx.timer.at(3600, function() end) do end
+        return h.ask(h.proxies.good, { server_name = "node.test" })]], busy))
+    end
+  end)
+
   it("refuses a server with an untrusted authority, and the error says what to set", function()
     local answer = run "return h.ask(h.proxies.strange, { server_name = 'node.test' })"
     assert.matches("^connect: .*unable to .*lua_ssl_trusted_certificate.*lua_ssl_verify_depth",

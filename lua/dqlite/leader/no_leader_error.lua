@@ -89,6 +89,9 @@ end
 -- @tparam[opt] number since when the outage began, if that was before the search
 -- @treturn table
 function no_leader.error(search, since)
+  for _, node in ipairs(search.nodes) do
+    if node.local_error then return node.local_error end
+  end
   local now = search.loop.now()
   return new_error(now - (since or search.outage_since or search.began),
     quorum(search, now) .. "; " .. reasons(search, now))

@@ -106,6 +106,7 @@ local function node_of(self, name, role)
     responds = false, -- it responded to the last request
     named = nil, -- the leader named in that response; "" for none
     status = refusal and refusal.message, -- the last outcome, for the error message
+    local_error = false, -- the error, if this process had no socket for the last request
     members = nil, -- the member list that it reported
   }
   self.nodes[#self.nodes + 1], self.by_name[name] = node, node
@@ -188,7 +189,7 @@ local function record_result(self, node, err, named)
     if not is_valid then node.status = "the leader it reports cannot be dialed: " .. reason end
     if is_valid and named ~= node.named then prioritize(self, named) end
   end
-  node.named = named
+  node.named, node.local_error = named, err and err.kind == "pool" and err
   if err and (err.kind == "sql" or err.kind == "value") then -- a retry would not help
     self.leader = err.kind == "sql" and node.name -- other callers can still use this leader
     finish(self, err)

@@ -24,6 +24,7 @@ local DEFAULTS = {
   is_over = never,
   is_ending = never,
   is_lost = never,
+  lacks_timer = never,
   is_per_request = never,
   every_tick = never,
   new_holder = Holder.new,

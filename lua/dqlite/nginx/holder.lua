@@ -3,6 +3,7 @@
 -- @module dqlite.nginx.holder
 
 local Base = require "dqlite.loop.holder"
+local NO_SOCKET = require "dqlite.nginx.request".NO_SOCKET
 local errors = require "dqlite.error"
 local jobs = require "dqlite.nginx.jobs"
 
@@ -24,12 +25,7 @@ end
 function Holder:hold()
   requests[self] = requests[self] or self.loop.watch_request()
   if requests[self] then return true end
-  return nil, errors.new {
-    kind = "pool",
-    message = "nginx has no socket left for the request: raise worker_connections, and"
-      .. " worker_rlimit_nofile",
-    retryable = true,
-  }
+  return nil, errors.new { kind = "pool", message = NO_SOCKET, retryable = true }
 end
 
 --- Returns the request that `hold` has begun to watch, if any.

@@ -140,6 +140,11 @@ function jobs.can_run_background()
   return not in_first_request() and (current ~= false or await_timer())
 end
 
+--- Returns true if the worker needs a timer and nginx has none. It may yield, as above.
+function jobs.lacks_timer()
+  return not jobs.can_run_background() and is_refused
+end
+
 -- Starts a light thread whose parent ends at once. A finished light thread keeps its request alive
 -- until its parent ends, which a killed parent never does.
 local function spawn_detached(fn, argument)

@@ -129,12 +129,29 @@ end
 
 -- ---- connections ----
 
+local MAX_THROTTLE_SECONDS, THROTTLE_PAUSE_SECONDS = 2, 0.01
+
+--- Delays a call while many connections are in use and nginx has no free timer. Calls cannot share
+-- a connection then, so a burst would exhaust worker_connections.
+-- @tparam number seconds the call's timeout
+-- @treturn number the seconds that remain, at least half of them
+function keepalive.throttle(pool, seconds)
+  local loop, slots = pool.loop, pool.slots
+  if not (loop and loop.lacks_timer() and loops.can_wait(loop)) then return seconds end
+  local began, limit = loop.now(), math.min(MAX_THROTTLE_SECONDS, seconds / 2)
+  while slots.size - slots.idle_count >= POOL_SIZE and loop.now() - began < limit do
+    loop.sleep(THROTTLE_PAUSE_SECONDS)
+  end
+  return seconds - math.min(loop.now() - began, limit)
+end
+
 --- Acquires a connection. It is closed if the request ends without releasing it.
 -- @tparam number seconds the timeout for waiting and connecting
 -- @treturn table|nil
 -- @treturn table|nil the error
 function keepalive.acquire(pool, seconds)
   pool:bind()
+  seconds = keepalive.throttle(pool, seconds)
   local now = pool.loop.now()
   return pool_calls.take(pool, now, now + seconds, outages.cutoff(now, seconds))
 end

@@ -11,6 +11,7 @@ local handshake = require "dqlite.nginx.tls"
 local suspend = require "dqlite.loop.suspend"
 local phases = require "dqlite.nginx.phases"
 local loop_tls = require "dqlite.loop.tls"
+local requests = require "dqlite.nginx.request"
 local semaphore = require "ngx.semaphore"
 
 local math, ngx, setmetatable = math, ngx, setmetatable
@@ -80,7 +81,9 @@ local function connect_error(err, host)
     return nil, "connect", ("nginx needs a `resolver` directive to look up names: add one to the"
       .. " `http` block, or give the IP address of %s"):format(host)
   end
-  return nil, "connect", err
+  -- If nginx has run out of connections, it reports whatever errno happens to be.
+  if err == "connection refused" or requests.has_free_socket() then return nil, "connect", err end
+  return nil, "pool", requests.NO_SOCKET
 end
 
 -- Returns the arguments of the cosocket's `connect`, or nothing for an abstract socket.

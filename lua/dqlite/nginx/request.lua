@@ -7,7 +7,16 @@ local phases = require "dqlite.nginx.phases"
 
 local ngx, pcall, setmetatable = ngx, pcall, setmetatable
 
-local requests = {}
+local requests = {
+  NO_SOCKET = "nginx has no socket left for the request: raise worker_connections, and"
+    .. " worker_rlimit_nofile",
+}
+
+--- Returns true if nginx can open another socket.
+function requests.has_free_socket()
+  local sock = ngx.socket.udp()
+  return sock:setpeername("127.0.0.1", 9) == 1 and sock:close() == 1
+end
 
 local Request = {}
 Request.__index = Request
