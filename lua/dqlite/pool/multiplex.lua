@@ -30,6 +30,7 @@ function multiplex.new(pool)
   return setmetatable({
     pool = pool,
     exchange = false,
+    window = MAX_IN_FLIGHT,
     linger = is_cheap and 1 or LINGER_SECONDS,
     min_in_use = is_cheap and 0 or math.min(MIN_IN_USE, pool.slots.max_size),
     slow = setmetatable({}, { __mode = "k" }), -- statement -> until when it is not multiplexed
@@ -61,9 +62,11 @@ local function send(self, exchange, yield_at)
     or pool.slots.closed or eviction.is_stale(pool, conn.lease.slot) then
     return
   end
-  while call and exchange.sent - exchange.finished < (conn.configured.consistency == "linearizable"
-    and MAX_LINEARIZABLE_IN_FLIGHT or MAX_IN_FLIGHT) do
+  while call and exchange.sent - exchange.finished < self.window do
     exchange:send(call)
+    if conn.configured.consistency == "linearizable" then
+      self.window = MAX_LINEARIZABLE_IN_FLIGHT
+    end
     call = pool.queue:oldest "read"
   end
 end
@@ -78,6 +81,7 @@ end
 function Reads:serve(exchange)
   local conn, yield_at = exchange.conn, exchange.since + STALL_SECONDS
   self.off_until = prefers_many(self, conn.core) and exchange.since + EXCLUDE_SECONDS or false
+  self.window = MAX_IN_FLIGHT
   conn.core:set_pipelined(true)
   send(self, exchange, yield_at)
   for call in exchange.oldest, exchange do

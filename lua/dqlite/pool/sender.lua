@@ -118,7 +118,7 @@ local function check_out_and_serve(self, exchange)
   local limit = call.limit or queue:limit(pool.loop.now(), call.deadline)
   local conn, err = checkout.lease(pool, slot, limit, call.cutoff, true, false)
   if not conn then
-    queue:finish(call, "done", nil, err)
+    if call.state == "queued" then queue:finish(call, "done", nil, err) end
     return pool.loop.now() >= limit
   end
   exchange.conn, exchange.since = conn, pool.loop.now()
@@ -147,7 +147,7 @@ end
 function Sender:restart()
   local loop, queue = self.pool.loop, self.pool.queue
   self.exchange = false
-  if not (queue:oldest(self.kind) and loop.can_run_background()) then return false end
+  if not queue:oldest(self.kind) then return false end
   local exchange = setmetatable({
     queue = queue,
     conn = false, -- the pooled connection, while one is checked out
@@ -157,13 +157,13 @@ function Sender:restart()
     calls = {}, sent = 0, finished = 0, -- the calls in flight, from `finished + 1` to `sent`
     has_failed = false, -- the last response was an error
   }, Exchange)
-  local _, refusal = loop.start(function()
+  self.exchange = exchange
+  loop.start(function()
     pcall(run, self, exchange)
     if self.exchange ~= exchange then return end
     self.exchange = false
     queue:flush(self.kind)
   end)
-  self.exchange = not refusal and exchange
   return self.exchange
 end
 
