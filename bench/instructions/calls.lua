@@ -2,6 +2,7 @@
 -- instructions. LuaJIT's compiler is turned off because its work varies from run to run.
 local canned = require "bench.instructions.canned"
 local dqlite = require "dqlite"
+local set_clock_offset = require "dqlite.core".set_clock_offset
 
 if jit then jit.off() end
 
@@ -52,6 +53,22 @@ function calls.pool_fetchval(n)
   local pool = canned.open_pool(POINT, for_each_set(point), 1)
   for i = 1, n do assert(pool:fetchval(POINT, i)) end
 end
+
+-- Returns a function that queries the real node at $NODE on the blocking loop, where C does the
+-- I/O. Setting the clock back keeps a pause of this process from causing an idle check.
+local function blocking_fetchval(open)
+  return function(n)
+    local client = assert(open(os.getenv "NODE", { database = "bench" }))
+    for i = 1, n do
+      set_clock_offset(-i)
+      client:fetchval("SELECT ?", i)
+    end
+    assert(client:fetchval("SELECT ?", n) == n)
+  end
+end
+
+calls.blocking_conn = blocking_fetchval(dqlite.connect)
+calls.blocking_pool = blocking_fetchval(dqlite.create_pool)
 
 -- Returns a function that reads n rows, one frame per call.
 local function read(helper)

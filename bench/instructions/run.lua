@@ -1,6 +1,8 @@
 -- make bench-instructions: counts the instructions of each operation with callgrind and compares
 -- them with figures.txt. Load on the machine does not affect the counts, so a difference of five
 -- percent is caused by our code.
+local harness = require "bench.support.harness"
+local nodes = require "bench.support.nodes"
 local scratch = require "spec.support.scratch"
 
 local FIGURES = "bench/instructions/figures.txt"
@@ -11,7 +13,7 @@ local build, update = arg[1], arg[2] == "update"
 
 local CORE = { "encode", "decode", "scan" }
 local LUA = { "query", "execute", "pool_fetchval", "rows_by_name", "rows_by_position",
-  "rows_streamed" }
+  "rows_streamed", "blocking_conn", "blocking_pool" }
 local INTERPRETERS = { "lua5.4", "luajit" }
 
 -- Makes libc choose the same string functions on every processor.
@@ -59,7 +61,7 @@ local function count_with_retries(what, figure)
   return found[3]
 end
 
-local function count_all()
+local function count_all(address)
   local list = {}
   local function add(name, operations, program)
     for i, found in ipairs(per_operation(program, operations)) do
@@ -70,7 +72,7 @@ local function count_all()
   add("core", CORE, { command = build .. "/bench/core", env = "" })
   for _, lua in ipairs(INTERPRETERS) do
     add(lua, LUA, { command = lua .. " bench/instructions/calls.lua", forks = true,
-      env = ("LUA_CPATH='%s/%s/?.so;;'"):format(build, lua) })
+      env = ("LUA_CPATH='%s/%s/?.so;;' NODE=%s"):format(build, lua, address) })
   end
   return list
 end
@@ -95,9 +97,9 @@ local function compare(name, found, figure)
   return not changed
 end
 
-local function main()
+local function main(sandbox)
   local figures, lines, passed, failed = update and {} or read_figures(), {}, 0, 0
-  for _, each in ipairs(count_all()) do
+  for _, each in ipairs(count_all(nodes.start_single(sandbox, "CREATE TABLE t (x)"))) do
     local found = count_with_retries(each, figures[each.name])
     lines[#lines + 1] = ("%s %.0f"):format(each.name, found)
     if update then figures[each.name] = found end
@@ -112,7 +114,7 @@ local function main()
     print "fewer than committed is a change, too: make bench-instructions UPDATE=1, and commit them"
   end
   print(("%d passed, %d failed"):format(passed, failed))
-  os.exit(failed == 0)
+  return failed == 0
 end
 
-main()
+os.exit(harness.with_sandbox(main))
