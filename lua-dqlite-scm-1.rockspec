@@ -64,6 +64,7 @@ build = {
     ["dqlite.client.transaction"] = "lua/dqlite/client/transaction.lua",
     ["dqlite.client.typed_columns"] = "lua/dqlite/client/typed_columns.lua",
     ["dqlite.client.window"] = "lua/dqlite/client/window.lua",
+    ["dqlite.client.write_lock"] = "lua/dqlite/client/write_lock.lua",
     ["dqlite.cluster.admin"] = "lua/dqlite/cluster/admin.lua",
     ["dqlite.cluster.admin_checks"] = "lua/dqlite/cluster/admin_checks.lua",
     ["dqlite.cluster.bulk_insert"] = "lua/dqlite/cluster/bulk_insert.lua",

@@ -362,7 +362,8 @@ end
 -- @table ClusterPoolOptions
 -- @extends ConnectOptions
 -- @tfield[opt=1] int min_size connections that are opened immediately and kept even if idle
--- @tfield[opt=10] int max_size the maximum number of connections; under nginx, per worker
+-- @tfield[opt=10] int max_size the maximum number of connections; under nginx, per worker. One
+-- more may be opened for reads while a transaction of this program holds the write lock
 -- @tfield[opt] number acquire_timeout seconds that a call waits for a connection. Default:
 -- `timeout`
 -- @tfield[opt=300] number idle_timeout seconds after which an unused connection is closed

@@ -43,6 +43,27 @@ describe("under nginx", function()
           ngx.say "before"
           assert(first:set_keepalive())
           ngx.thread.wait(waits)]],
+        ["= /holder"] = [[
+          local pool = assert(require "dqlite".create_pool(require "spec_where", { max_size = 2 }))
+          local function read() return pool:fetchval "SELECT 1" end
+          local threads = {}
+          for i = 1, 5 do
+            threads[i] = ngx.thread.spawn(pool.transaction, pool, function()
+              return assert(read()) + select(2, ngx.thread.wait(ngx.thread.spawn(read)))
+            end)
+          end
+          for i = 1, 5 do ngx.print((select(2, ngx.thread.wait(threads[i])))) end
+          ngx.print(" ", pool:stats().size)
+          pool:close()]],
+        ["= /resty_holder"] = [[
+          local host, port = require "spec_where"[1]:match "^(.*):(%d+)$"
+          local opts = { host = host, port = port, pool_size = 1, backlog = 0 }
+          local writer, reader = require "resty.dqlite":new(), require "resty.dqlite":new()
+          assert(writer:connect(opts))
+          assert(writer:query "BEGIN IMMEDIATE")
+          assert(reader:connect(opts))
+          ngx.print(assert(reader:query "SELECT 1 AS n")[1].n)
+          writer:close()]],
         ["= /wrong"] = [[
           local connect = require "spec_connect"
           for name, value in pairs { pool = 1, pool_size = 0, backlog = -1 } do
@@ -78,6 +99,11 @@ describe("under nginx", function()
 
   it("as many requests as `backlog` says can wait for a connection", function()
     assert.equal("before\nafter 1\n", get "/queue")
+  end)
+
+  it("the holder of the write lock can read through a full pool", function()
+    assert.equal("22222 2", get "/holder")
+    assert.equal("1", get "/resty_holder")
   end)
 
   it("invalid values raise", function()

@@ -74,8 +74,8 @@ local function use_and_break_off(self, conn)
 end
 
 -- Calls that begin by taking a slot.
-local TAKES = { acquire = true, with = true, transaction = true, execute = true, fetch = true,
-  fetchval = true, executemany = true, pipeline = true, ping = true }
+local TAKES = { acquire = true, with = true, transaction = true, execute = true, fetch = "read",
+  fetchval = "read", executemany = true, pipeline = true, ping = true }
 
 -- Makes a call with a known limit for its duration. Raises its errors.
 local function call(self, what, seconds, fn, ...)

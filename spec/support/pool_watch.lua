@@ -2,6 +2,8 @@
 --
 -- It keeps its own copy of the pool's queue: the coroutines that wait at a condition since the
 -- pool counts one more, and the order in which they are signalled.
+local write_lock = require "dqlite.client.write_lock"
+
 local pool_watch = {}
 
 local Watch = {}
@@ -19,6 +21,16 @@ function Watch:blame(text, ...)
 end
 
 -- ---- who waits ----
+
+local function is_locked(pool)
+  return write_lock.holder(pool.loop, pool.settings.database)
+end
+
+-- A read that gets the extra connection is served out of turn.
+local function has_extra(self)
+  local slots = self.pool.slots
+  return slots.size - slots.idle_count > slots.max_size
+end
 
 local function place_of(self, wait)
   for i, each in ipairs(self.queue) do
@@ -74,7 +86,7 @@ end
 local function signalled(self, wait)
   local i = place_of(self, wait)
   if not i then return end
-  if i > 1 and not self.closing and self.multiplexed == 0 then
+  if i > 1 and not has_extra(self) and not self.closing and self.multiplexed == 0 then
     self:blame("%s is served before %s", self.queue[i].name, self.queue[1].name)
   end
   leave(self, i)
@@ -113,9 +125,10 @@ end
 
 --- Called when a coroutine calls the pool.
 -- @tparam thread thread
--- @tparam boolean takes does the call take a slot first?
+-- @tparam boolean|"read" takes does the call take a slot first?
 function Watch:enter(thread, takes)
   settle(self)
+  if takes == "read" and is_locked(self.pool) then takes = false end
   takes = takes and self.multiplexed == 0 -- a read that shares a connection may be served first
   self.callers[thread] = { behind = takes and #self.queue or 0, began = self.world.time }
   self.inside = self.inside + 1
@@ -147,14 +160,17 @@ end
 -- ---- steps ----
 
 local function check_counts(self, stats)
-  local server, most = self.server, stats.max_size + self.world.behind -- and drained results
+  local max_size = stats.max_size + (self.may_exceed and 1 or 0)
+  local server, most = self.server, max_size + self.world.behind -- and drained results
   if server.sessions > most then
     self:blame("%d connections of %d are open", server.sessions, most)
   elseif server.live > most + 2 then -- plus those of a search and of a watch
     self:blame("%d streams for %d connections", server.live, most)
-  elseif stats.size > stats.max_size or stats.size < stats.idle + stats.in_use then
+  elseif stats.size > max_size or stats.size < stats.idle + stats.in_use then
     self:blame("size %d of %d, idle %d, in use %d", stats.size, stats.max_size, stats.idle,
       stats.in_use)
+  elseif stats.size > stats.max_size and stats.idle > 1 then
+    self:blame "the extra connection stays although the pool is not full"
   elseif stats.idle < 0 or stats.in_use < self.holding then
     self:blame("in use %d, but %d are held", stats.in_use, self.holding)
   elseif stats.in_use > self.holding + self.inside + self.lost + self.multiplexed then
@@ -180,7 +196,7 @@ local function check_queue(self, stats)
   elseif stats.waiting > self.pool.options.backlog then
     self:blame("%d wait, which exceeds the backlog", stats.waiting)
   elseif stats.waiting > 0 and needs_slot and not self.closing
-    and (stats.idle > 0 or stats.size < stats.max_size) then
+    and stats.size - stats.idle < stats.max_size then
     self:blame("%d wait while %d are idle and %d of %d slots are there", stats.waiting,
       stats.idle, stats.size, stats.max_size)
   end
@@ -200,6 +216,7 @@ local function stepped(self)
   settle(self)
   local stats = pool:stats()
   check_counts(self, stats)
+  self.may_exceed = stats.size > stats.max_size or is_locked(pool)
   check_connecting(self, stats)
   check_queue(self, stats)
   if not pool:is_open() then check_closed(self, stats) end
@@ -217,6 +234,7 @@ function pool_watch.new(world, server)
     holding = 0, -- number of connections that coroutines hold
     lost = 0, -- number of lost coroutines that may have held one
     multiplexed = world.loop.has_io_threads and MAX_MULTIPLEXED or 0,
+    may_exceed = false, -- the write lock is held, or the extra connection is still there
     closing = false,
     queries = nil, -- number of queries when the pool's close returned
     wrong = nil, -- the first violation

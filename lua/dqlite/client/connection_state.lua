@@ -11,6 +11,7 @@ local failures = require "dqlite.client.failure"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
 local request = require "dqlite.client.request"
+local write_lock = require "dqlite.client.write_lock"
 
 local pairs, pcall, setmetatable = pairs, pcall, setmetatable
 
@@ -71,6 +72,7 @@ end
 function connection_state.new(channel, settings, observer)
   local session = channel.core
   channel.observer = observer or false
+  write_lock.track(channel, settings.database)
   session:set_cache_size(settings.statement_cache or DEFAULT_STATEMENT_CACHE_SIZE)
   session:configure(settings)
   if observer and observer.counters then session:set_histogram(observer.counters.calls) end

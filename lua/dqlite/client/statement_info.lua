@@ -166,7 +166,8 @@ local function examine(text, scanned)
     writes = may_write(scanned), -- may write, so a lost response leaves the outcome unknown
     control = CONTROL[effect] or false,
     begins = BEGINS[effect] or false,
-    locks = effect == "begin" and (scanned.mode == "immediate" or scanned.mode == "exclusive"),
+    locks = effect == "begin" and (scanned.mode == "immediate" or scanned.mode == "exclusive")
+      or may_write(scanned) and not CONTROL[effect],
     mode = scanned.mode, -- of BEGIN: "deferred", "immediate", "exclusive", or nil if it names none
     ends = ENDS[effect] or false,
     releases = effect == "release",

@@ -327,6 +327,7 @@ end
 local function join_or_refresh(self, entry, call, cutoff)
   while can_join(self, entry.run) do
     local run = entry.run
+    self.pool.queue:unblock()
     run.done = run.done or loops.cond(self.pool.loop)
     local ok, err = wait(self.pool, run.done, run.began, call.deadline, cutoff)
     if not ok then return nil, err end

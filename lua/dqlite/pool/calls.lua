@@ -52,13 +52,14 @@ end
 -- @tparam number|false cutoff fail fast if an outage began before this time; false for never
 -- @tparam[opt] number limit the deadline for all calls on the connection
 -- @tparam[opt] boolean is_internal true if the application will never see the connection
+-- @tparam[opt] boolean is_read true if the call will not wait for the write lock
 -- @treturn table|nil
 -- @treturn table|nil the error
 -- @treturn boolean|nil true if a connection was obtained but `setup` failed
-function pool_calls.take(pool, now, deadline, cutoff, limit, is_internal)
+function pool_calls.take(pool, now, deadline, cutoff, limit, is_internal, is_read)
   limit = limit or false
   eviction.sweep(pool, now)
-  local slot, err = pool.queue:take(now, deadline, cutoff)
+  local slot, err = pool.queue:take(now, deadline, cutoff, nil, is_read)
   if not slot then return nil, err end
   local conn
   conn, err = checkout.lease(pool, slot, deadline, cutoff, is_internal and not pool.options.setup,
@@ -95,8 +96,8 @@ function pool_calls.with(pool, conn, fn, ...)
 end
 
 -- Takes a connection for a call, waiting at most `acquire_timeout`.
-local function take(pool, now, deadline, cutoff, is_internal)
-  return pool_calls.take(pool, now, pool.queue:limit(now, deadline), cutoff, deadline, is_internal)
+local function take(pool, now, deadline, cutoff, ...)
+  return pool_calls.take(pool, now, pool.queue:limit(now, deadline), cutoff, deadline, ...)
 end
 
 -- Returns a call's deadline and its cutoff (the call fails fast if an outage began before that
@@ -111,6 +112,23 @@ local function is_idempotent(opts)
   return type(opts) == "table" and opts.idempotent or false
 end
 
+local function silently(conn, name, ...)
+  local ok, value, err = conn:pcall_silently(Connection[name], conn, ...)
+  if not ok then error(value, 0) end
+  return value, err
+end
+
+local RUNS_STATEMENT = {}
+for _, name in ipairs(calls.NAMES) do RUNS_STATEMENT[Connection[name]] = true end
+
+-- True if a call needs no write lock. A linearizable read does on a node that cannot confirm it.
+local function only_reads(pool, method, text, ...)
+  if method == silently then return only_reads(pool, Connection[text], ...) end
+  local _, opts = ...
+  return RUNS_STATEMENT[method] and examined[text].is_read and (pool.slots.all_confirm
+    or (type(opts) == "table" and opts.consistency or pool.settings.consistency) == "leader")
+end
+
 -- Calls a method on a pooled connection until it succeeds, fails permanently, or times out. If the
 -- very first attempt cannot connect, there is no retry. If the method returns both a result and an
 -- error, as a pipeline can, the error only triggers a retry; without one, the result is returned.
@@ -119,6 +137,7 @@ end
 -- * `once_more`: also retry once if the outcome is unknown.
 local function run(pool, deadline, cutoff, err, may_repeat, once_more, method, ...)
   local tries, was_lost, result = err and 1 or 0, err ~= nil, nil
+  local is_read = only_reads(pool, method, ...)
   while true do
     if err then
       local again = was_lost and may_repeat and retry.is_lost(err)
@@ -131,7 +150,7 @@ local function run(pool, deadline, cutoff, err, may_repeat, once_more, method, .
     end
     tries = tries + 1
     local conn, refused
-    conn, err, refused = take(pool, pool.loop.now(), deadline, cutoff, true)
+    conn, err, refused = take(pool, pool.loop.now(), deadline, cutoff, true, is_read)
     was_lost, result = was_lost or conn or refused, nil
     if conn then
       result, err = pool_calls.give_back(pool, conn, true, pcall(method, conn, ...))
@@ -162,12 +181,6 @@ local function recover(pool, name, conn, ok, raised, err, ...)
   local seconds = lifecycle.timeout_of(type(params) == "table" and opts, pool.settings)
   return run(pool, deadline, cutoff_of(began, seconds), err, true, is_idempotent(opts),
     Connection[name], ...)
-end
-
-local function silently(conn, name, ...)
-  local ok, value, err = conn:pcall_silently(Connection[name], conn, ...)
-  if not ok then error(value, 0) end
-  return value, err
 end
 
 -- Reports the end of a statement whose start the queue has reported. Takes the results of pcall.

@@ -12,6 +12,7 @@
 
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
+local write_lock = require "dqlite.client.write_lock"
 
 local math, error, pairs, pcall = math, error, pairs, pcall
 local select, setmetatable = select, setmetatable
@@ -69,6 +70,7 @@ local function new_call(self, loop)
     cutoff = false, -- fail fast if an outage began before this time
     limit = false, -- when it must have a connection; false while its sender has one
     waits_since = false, -- when it found all connections in use
+    may_exceed = false, -- it may get the extra connection
     slot = false, value = false, err = false, -- the outcome
     -- A statement. Its `n` parameters are in the array part.
     name = false, text = false, settings = false, n = 0,
@@ -136,7 +138,7 @@ function Queue:finish(call, state, value, err)
   call.cond:signal()
 end
 
---- Ends the wait of `oldest "slot"` with a slot that is reserved for its owner.
+--- Ends the wait of `next_served` with a slot that is reserved for its owner.
 function Queue:grant(call, slot)
   call.slot = slot
   self:finish(call, "done")
@@ -153,6 +155,33 @@ end
 --- Wakes all queued calls, which then find the pool closed.
 function Queue:close()
   for kind in pairs(self.rings) do self:flush(kind) end
+end
+
+-- ---- the extra connection ----
+-- All connections may be waiting for a write lock whose holder needs one to finish. So while this
+-- program holds the lock, `max_size` may be exceeded by one: by the holder, and by any read, since
+-- a read does not wait for the lock, and the holder may be waiting for its result.
+
+local function lock_holder(self)
+  local pool = self.pool
+  return write_lock.holder(pool.loop, pool.settings.database, pool.cluster.leader_name)
+end
+
+--- Returns the call that is to get the next slot, if any.
+-- @tparam number room see Slots:room
+function Queue:next_served(room)
+  local call = self:oldest "slot"
+  if room > 0 or not call then return call end
+  if room < 0 or not lock_holder(self) then return nil end
+  while call and not call.may_exceed do call = self:oldest("slot", call) end
+  return call
+end
+
+--- Gives the extra connection to a read that began to wait before the lock was taken.
+function Queue:unblock()
+  local slots = self.pool.slots
+  local call = self:next_served(slots:room())
+  if call then self:grant(call, slots:take_free(call.owner)) end
 end
 
 -- ---- errors ----
@@ -194,7 +223,7 @@ local function admit(self, call, now)
   local pool = self.pool
   local is_full = self.waiting >= pool.options.backlog
   call.waits_since, self.waiting = now, self.waiting + 1
-  if not is_full then return end
+  if not is_full or lock_holder(self) == "caller" then return end
   set_state(self, call, "done")
   call.err = pool.outage:error(MIN_OUTAGE_SECONDS) or pool_error(true, "all %d connections are in"
     .. " use, and %d calls are already waiting for one", pool.slots.max_size, self.waiting)
@@ -236,6 +265,7 @@ local function check_slot(self, call, now, sender)
   if now > call.began and now >= self.reclaim_at then
     self.reclaim_at = now + RECLAIM_SECONDS
     self.pool.slots:reclaim(call.owner)
+    self:unblock()
   end
   local pause = math.min(RECLAIM_SECONDS * (sender and 1 or self.waiting), OUTAGE_CHECK_SECONDS)
   return math.min(self.pool.outage:limit(call.deadline, call.cutoff), now + pause)
@@ -257,16 +287,22 @@ end
 -- @tparam number|false cutoff fail fast if an outage began before this time; false for never
 -- @tparam[opt] table sender the caller, if it is a sender: it waits only while it has queued calls,
 -- which count toward `backlog` in its place
+-- @tparam[opt] boolean is_read true if the caller will not wait for the write lock
 -- @treturn table|nil the reserved slot
 -- @treturn table|nil the error
-function Queue:take(now, deadline, cutoff, sender)
+function Queue:take(now, deadline, cutoff, sender, is_read)
   local slots, me = self.pool.slots, loops.running()
   if slots.closed then return nil, queues.closed_error() end
   if not slots:has_free() and not self:oldest "slot" then slots:reclaim(me) end
   if slots:has_free() then return slots:take_free(me) end
-  if slots:held_by(me) == slots.size then return nil, deadlock_error(slots) end
-  local call = obtain(self)
-  push(self.rings.slot, call, now, deadline, cutoff)
+  local holder = lock_holder(self)
+  local is_holder = holder == "caller" and not sender
+  local extra = (is_holder or holder and is_read) and 1 or 0
+  if slots:room() + extra > 0 then return slots:take_free(me) end
+  if slots:held_by(me) >= slots.max_size + extra then return nil, deadlock_error(slots) end
+  local call, head = obtain(self), self.rings.slot
+  call.may_exceed = is_holder or is_read or false
+  push(is_holder and head.next or head, call, now, deadline, cutoff) -- the holder goes first
   if not sender then admit(self, call, now) end
   await(self, call, check_slot, sender)
   local slot = call.slot
@@ -301,7 +337,11 @@ local function check_statement(self, call, now, sender)
     call.limit = call.limit or self:limit(now, limit)
     limit = math.min(call.limit, pool.outage:limit(limit, call.cutoff))
     local must_wait = exchange.is_waiting or now == call.began and not pool.slots:has_free()
-    if must_wait and not call.waits_since then admit(self, call, now) end
+    if must_wait and sender.kind == "read" and pool.slots:room() == 0 and lock_holder(self) then
+      self:unblock()
+    elseif must_wait and not call.waits_since then
+      admit(self, call, now)
+    end
   end
   return call.state ~= "done" and math.min(limit, now + sender.CHECK_SECONDS)
 end

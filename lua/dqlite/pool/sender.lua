@@ -110,7 +110,7 @@ local function check_out_and_serve(self, exchange)
   local pool, queue = self.pool, self.pool.queue
   eviction.sweep(pool, pool.loop.now())
   exchange.since, exchange.is_waiting = math.huge, true
-  local slot = queue:take(pool.loop.now(), math.huge, false, self)
+  local slot = queue:take(pool.loop.now(), math.huge, false, self, self.kind == "read")
   exchange.is_waiting = false
   if not slot then return false end
   local call = queue:newest(self.kind)

@@ -61,8 +61,12 @@ function Slots:reserve(slot, owner)
   return slot
 end
 
-local function hand_over(self, slot, waiter)
-  self.queue:grant(waiter, self:reserve(slot, waiter.owner))
+-- Offers a released slot to the queue. Returns true if a caller has got it.
+local function hand_over(self, slot)
+  slot.holder:release()
+  local waiter = not self.closed and self.queue:next_served(self:room() + 1)
+  if waiter then self.queue:grant(waiter, self:reserve(slot, waiter.owner)) end
+  return waiter and true
 end
 
 local function add(self, owner)
@@ -93,19 +97,20 @@ end
 
 -- ---- taking a slot ----
 
---- True if a slot can be taken without waiting.
--- @treturn boolean
-function Slots:has_free()
-  return self.idle_count > 0 or self.size < self.max_size
+--- Returns how many more slots may be taken; -1 while the extra one is (see dqlite.pool.queue).
+function Slots:room()
+  return self.max_size - self.size + self.idle_count
 end
 
---- Takes an idle or new slot without waiting.
--- @param owner the coroutine
--- @treturn table|nil the reserved slot; if it has no `conn`, the caller must connect
+--- True if any caller can take a slot without waiting.
+function Slots:has_free()
+  return self:room() > 0
+end
+
+--- Reserves an idle or new slot for the coroutine `owner`. The caller must check for room.
+-- @treturn table the slot; if it has no `conn`, the caller must connect
 function Slots:take_free(owner)
-  if self.closed then return nil end
-  if self.idle_count > 0 then return remove_idle(self, self.idle_count, owner) end
-  if self.size < self.max_size then return add(self, owner) end
+  return self.idle_count > 0 and remove_idle(self, self.idle_count, owner) or add(self, owner)
 end
 
 --- Adds a slot, unless the pool is full or closed.
@@ -204,6 +209,7 @@ function Slots:take_ready(changes)
   local idle, n = self.idle, self.idle_count
   local slot = idle[n]
   if not (slot and slot.is_shareable) or slot.changes ~= changes or self.has_leak then return end
+  if self.size > self.max_size then return end
   local now, conn = self.loop.now(), slot.conn
   if now - slot.since > IDLE_CHECK_SECONDS or now >= self.sweep_at then return end
   slot.holder:assign(running())
@@ -241,9 +247,9 @@ end
 -- @tparam[opt] table conn the connection, if it was checked out
 function Slots:put(slot, now, conn)
   slot.since, slot.conn = now, conn or slot.conn
-  slot.holder:release()
-  local waiter = self.queue:oldest "slot"
-  if waiter then return hand_over(self, slot, waiter) end
+  if hand_over(self, slot) then return end
+  -- The extra connection stays only while all others are taken.
+  if self.size > self.max_size and self.idle_count > 0 then return self:drop(slot) end
   local n = self.idle_count + 1
   self.idle[n] = slot -- first, because this may fail to allocate
   self.idle_count = n
@@ -261,9 +267,7 @@ function Slots:drop(slot)
     pcall(channel.quit, channel, self.loop.now())
     if not channel.draining then channel:close() end
   end
-  slot.holder:release()
-  local waiter = not self.closed and self.queue:oldest "slot"
-  if waiter then return hand_over(self, slot, waiter) end
+  if hand_over(self, slot) then return end
   slot.state, self.all[slot], self.size = "gone", nil, self.size - 1
   if self.closed and self.size == 0 then self.emptied:signal() end
 end

@@ -425,7 +425,8 @@ live.each("a pool", function(server)
 
   it("raises at once if a coroutine would wait for the connection that it uses", function()
     open { max_size = 1, timeout = live.FOREVER }
-    for _, run in ipairs { pool.with, pool.transaction } do
+    local function without_lock(_, fn) return pool:transaction(fn, { mode = "read" }) end
+    for _, run in ipairs { pool.with, without_lock } do
       run(pool, function()
         local err = live.fails("pool", pool:fetchval "SELECT 1")
         assert.matches("none can be released", err.message, 1, true)

@@ -314,8 +314,11 @@ static void decode_trailing(lua_State *L, struct dql_session *s, int refs)
 }
 
 /* Updates the transaction state after a successful statement. */
-static void track_transaction(struct dql_session *s, uint32_t flags)
+static void track_transaction(lua_State *L, struct dql_session *s,
+                              uint32_t flags)
 {
+  if (s->transaction.state == DQL_TX_NONE) s->transaction.writer = NULL;
+  if (flags & DQL_LOCKS) s->transaction.writer = L;
   if (flags & DQL_BEGINS) s->transaction.state = DQL_TX_OPEN;
   if (flags & DQL_ENDS) s->transaction.state = DQL_TX_NONE;
   if (flags & DQL_RELEASES && s->transaction.state == DQL_TX_OPEN)
@@ -348,7 +351,7 @@ int dql_decode_reply(lua_State *L, struct dql_session *s, int refs)
     decode_failure(L, s);
   } else if (is_statement && !s->result.failed) {
     rc = decode_success(L, s, refs, DQL_KIND_OF(tag), flags);
-    if (!rc && s->reply.last) track_transaction(s, flags);
+    if (!rc && s->reply.last) track_transaction(L, s, flags);
   }
   if (is_statement && !rc)
     s->result.progress = s->reply.last ? DQL_REPLY_DONE : DQL_REPLY_PARTIAL;

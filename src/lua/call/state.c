@@ -335,6 +335,17 @@ static int session_transaction(lua_State *L)
   return 2;
 }
 
+/* has_write_lock() -> whether an open transaction has taken the write lock,
+ * and whether it did so in the calling coroutine */
+static int session_has_write_lock(lua_State *L)
+{
+  const struct dql_transaction *tx = &dql_session_of(L)->transaction;
+  const void *writer = tx->state == DQL_TX_NONE ? NULL : tx->writer;
+  lua_pushboolean(L, writer != NULL);
+  lua_pushboolean(L, writer == L);
+  return 2;
+}
+
 /* set_transaction(may_be_open, is_open): corrects the transaction state, for
  * example after an error has revealed it. */
 static int session_set_transaction(lua_State *L)
@@ -451,6 +462,7 @@ const luaL_Reg dql_state_methods[] = {
     {"confirms_leadership", session_confirms_leadership},
     {"cursor_id", session_cursor_id},
     {"transaction", session_transaction},
+    {"has_write_lock", session_has_write_lock},
     {"set_transaction", session_set_transaction},
     {"set_internal", session_set_internal},
     {"set_scope", session_set_scope},

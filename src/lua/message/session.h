@@ -84,6 +84,9 @@ struct dql_transaction {
   uint8_t is_read_only;
   const void *owner; /* for DQL_SCOPE_FUNCTION, the coroutine that runs fn */
   const void *began_in; /* the coroutine that sent BEGIN (call/lock_wait.c) */
+  /* The coroutine that took the write lock or last wrote; NULL if none has.
+   * Valid only while a transaction is open. */
+  const void *writer;
 };
 
 /* The statement cache. Owned by call/statement_cache.c; the statements

@@ -1,0 +1,155 @@
+-- The holder of the write lock can read through a pool whose connections all wait for that lock.
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local live = require "spec.support.live"
+
+local READ, WRITE = "SELECT count(*) FROM t WHERE who = 'holder'", "INSERT INTO t VALUES (?)"
+
+local function read_on(client) return client:fetchval(READ) end
+local function read_cached(pool) return pool:fetchval(READ, {}, { max_age = 60 }) end
+local function write_on(client) return client:execute(WRITE, "waiter") end
+
+local function with_sql(conn, fn)
+  assert(conn:execute "BEGIN")
+  fn(conn)
+  return conn:execute "COMMIT"
+end
+
+-- Each runs `fn(conn)` in a transaction.
+local HOLDERS = {
+  transaction = function(pool, fn) return pool:transaction(fn) end,
+  once = function(pool, fn) return pool:once("id", fn) end,
+  ["with and BEGIN"] = function(pool, fn)
+    return pool:with(function(conn) return with_sql(conn, fn) end)
+  end,
+  ["acquire and begin"] = function(pool, fn)
+    local conn = assert(pool:acquire())
+    assert(conn:begin())
+    fn(conn)
+    return assert(conn:commit()), conn:release()
+  end,
+  ["a connection outside the pool"] = function(_, fn, outside) return with_sql(outside, fn) end,
+}
+
+local OPTIONS = {
+  ["max_size 1"] = { max_size = 1 },
+  ["max_size 3"] = { max_size = 3 },
+  ["backlog 0"] = { max_size = 2, backlog = 0 },
+  ["setup and acquire_timeout"] = { max_size = 2, setup = read_on, acquire_timeout = 10 },
+}
+
+live.each("the holder of the write lock", function(server)
+  local pool, outside
+  local is_concurrent = (os.getenv "DQLITE_LOOP" or "blocking") ~= "blocking"
+
+  local function open(given)
+    local opts = server:options()
+    outside = assert(dqlite.connect(server.address, opts))
+    assert(outside:execute "CREATE TABLE t (who)")
+    for name, value in pairs(given) do opts[name] = value end
+    pool = assert(dqlite.create_pool(server.address, opts))
+  end
+
+  after_each(function()
+    pool:close(0)
+    outside:close()
+  end)
+
+  local function await(name, count)
+    eventually(name .. " is " .. count, function() return pool:stats()[name] == count end)
+  end
+
+  -- Fills the pool with writers, and queues `queued` more.
+  local function saturate(tasks, queued)
+    local function add()
+      tasks[#tasks + 1] = #tasks % 2 == 0 and dqlite.spawn(pool.transaction, pool, write_on)
+        or dqlite.spawn(write_on, pool)
+    end
+    for count = pool:stats().in_use + 1, pool:stats().max_size do
+      add()
+      await("in_use", count)
+    end
+    for _ = 1, queued do add() end
+    await("waiting", queued)
+  end
+
+  -- A count of 0 shows that the transaction's own connection was not used.
+  local function read_in_every_way()
+    assert.same({ 0 }, { read_on(pool) })
+    assert.same({ 0 }, { read_cached(pool) })
+    assert.same({ 0 }, { pool:with(read_on) })
+    assert.equal(20, (pool:dict "settings":get "tax"))
+    if is_concurrent then assert.same({ 0 }, { dqlite.spawn(read_on, pool):wait() }) end
+  end
+
+  for holder, hold in pairs(HOLDERS) do
+    for name, opts in pairs(OPTIONS) do
+      it(("reads inside %s, with %s"):format(holder, name), function()
+        open(opts)
+        assert(pool:dict "settings":set("tax", 20))
+        local tasks = {}
+        assert(hold(pool, function(conn)
+          assert(conn:execute(WRITE, "holder"))
+          if is_concurrent then saturate(tasks, opts.backlog or 4) end
+          read_in_every_way()
+          assert.is_true(pool:stats().connects <= opts.max_size + 1)
+        end, outside))
+        for _, task in ipairs(tasks) do assert(task:wait()) end
+        assert.equal(#tasks + 1, outside:fetchval "SELECT count(*) FROM t")
+        assert.is_true(pool:stats().size <= opts.max_size)
+      end)
+    end
+  end
+
+  it("gets no extra connection before it has the lock, and never two", function()
+    open { max_size = 1 }
+    assert(pool:transaction(function(conn)
+      assert.equal("pool", select(2, read_on(pool)).kind)
+      assert(write_on(conn))
+      assert(pool:with(function()
+        assert.equal("pool", select(2, read_on(pool)).kind)
+        return true
+      end))
+    end, { mode = "deferred" }))
+  end)
+
+  if not is_concurrent then return end
+
+  it("does not lose the idle extra connection to a writer", function()
+    open { max_size = 1 }
+    local tasks = {}
+    assert(pool:transaction(function()
+      assert.equal(0, read_on(pool))
+      tasks[1] = dqlite.spawn(write_on, pool)
+      tasks[2] = dqlite.spawn(pool.with, pool, write_on)
+      await("waiting", 2)
+      assert.same({ 0, 1 }, { read_on(pool), pool:stats().in_use })
+    end))
+    for _, task in ipairs(tasks) do assert(task:wait()) end
+  end)
+
+  for name, read in pairs { shared = read_on, cached = read_cached } do
+    it(("joins a %s read that was waiting before it took the lock"):format(name), function()
+      open { max_size = 1 }
+      local conn, earlier = assert(pool:acquire()), dqlite.spawn(read, pool)
+      await("waiting", 1)
+      assert(conn:begin())
+      assert.same({ 0, 0 }, { read(pool), earlier:wait() })
+      conn:release()
+    end)
+  end
+
+  it("waits for another reader on the extra connection, even if the backlog is full", function()
+    local is_slow = false
+    open { max_size = 1, backlog = 0, setup = function()
+      if is_slow then await("waiting", 1) end
+      is_slow = false
+    end }
+    assert(pool:transaction(function()
+      is_slow = true
+      local other = dqlite.spawn(read_on, pool)
+      await("in_use", 2)
+      assert.same({ 0, 0 }, { read_on(pool), other:wait() })
+    end))
+  end)
+end)
