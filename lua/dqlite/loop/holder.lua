@@ -1,25 +1,16 @@
 --- A holder stands for whoever has a pool's slot, and tells whether it is gone. Each slot reuses
--- one, from `loop.new_holder`. dqlite.nginx.holder also notices the end of a request.
+-- one, of the class `loop.Holder`, and sets its fields `loop` and `thread` (false if any coroutine
+-- may return the slot). dqlite.nginx.holder also notices the end of a request.
 -- @module dqlite.loop.holder
 
 local is_dead = require "dqlite.util.coroutine".is_dead
-
-local setmetatable = setmetatable
 
 -- The fields are weak, so that an abandoned coroutine can be collected. `thread` is then nil.
 local Holder = { __mode = "v" }
 Holder.__index = Holder
 
---- Creates a holder that has no coroutine.
-function Holder.new(loop)
-  return setmetatable({ loop = loop, thread = false }, Holder)
-end
-
---- Sets the coroutine whose end frees the slot.
--- @tparam thread|false thread false if any coroutine may return the slot
-function Holder:assign(thread)
-  self.thread = thread
-end
+--- Called when the slot is reserved for `thread`, which should resume soon.
+function Holder.on_reserved() end
 
 --- Called before the holder keeps the slot for an indefinite time.
 -- @treturn true|nil

@@ -14,12 +14,8 @@ Holder.__index = Holder
 
 local requests = setmetatable({}, { __mode = "k" }) -- holder -> the request that it watches
 
-function Holder.new(loop)
-  return setmetatable({ loop = loop, thread = false, assigned_at = 0 }, Holder)
-end
-
-function Holder:assign(thread)
-  self.thread, self.assigned_at = thread, jobs.responsive_time()
+function Holder:on_reserved()
+  self.reserved_at = jobs.responsive_time()
 end
 
 function Holder:hold()
@@ -40,7 +36,7 @@ function Holder:release()
 end
 
 local function is_overdue(self)
-  return jobs.responsive_time() - self.assigned_at > jobs.WAKE_SECONDS
+  return jobs.responsive_time() - self.reserved_at > jobs.WAKE_SECONDS
 end
 
 --- Returns true if the holder will never return the slot.

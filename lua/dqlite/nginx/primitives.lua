@@ -17,7 +17,7 @@ local semaphore = require "ngx.semaphore"
 local math, ngx, setmetatable = math, ngx, setmetatable
 local now = core.now
 
-local nginx = { name = "nginx", speaks_tls = true, new_holder = Holder.new }
+local nginx = { name = "nginx", speaks_tls = true, Holder = Holder }
 
 local MAX_WAIT_SECONDS = 86400
 

@@ -12,9 +12,9 @@ local errors = require "dqlite.error"
 local eviction = require "dqlite.pool.eviction"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
-local mark_scoped = require "dqlite.pool.slots".mark_scoped
 local options = require "dqlite.config.pool_options"
 local outages = require "dqlite.pool.outage"
+local pool_slots = require "dqlite.pool.slots"
 local restore_id = require "dqlite.client.last_insert_id".restore
 local retry = require "dqlite.client.retry"
 local split = require "dqlite.config.options".split
@@ -31,7 +31,8 @@ local SETUP_FAILED = true -- returned by `take`, after the error, if the `setup`
 
 local Connection = connection.Connection
 local cutoff_of = outages.cutoff
-local go_on, take_ready, give_ready = calls.resume, checkout.take_ready, checkout.give_ready
+local go_on, give_ready = calls.resume, checkout.give_ready
+local take_ready, put_ready = pool_slots.take_ready, pool_slots.put_ready
 
 -- ---- borrowing a connection, and retrying a call ----
 
@@ -91,7 +92,7 @@ end
 -- @param ... its arguments
 -- @return the function's results; its errors are re-raised
 function pool_calls.with(pool, conn, fn, ...)
-  mark_scoped(conn.lease)
+  pool_slots.mark_scoped(conn.lease)
   return pool_calls.give_back(pool, conn, false, pcall(fn, ...))
 end
 
@@ -257,7 +258,7 @@ end
 for _, name in ipairs(calls.NAMES) do
   local call = core.call[name]
   shortcuts[name] = function(self, text, ...)
-    if not self.slots then errors.check_self(self) end
+    local slots = self.slots or errors.check_self(self)
     local info, params, opts = examined[text], ...
     if info.is_stateful then refuse_stateful(info) end
     local count = info.params
@@ -270,15 +271,18 @@ for _, name in ipairs(calls.NAMES) do
       -- The routes below expect options to follow a parameter table.
       if opts and params ~= ... then return shortcuts[name](self, text, params, opts) end
     end
-    if info.can_multiplex and self.slots.used_count >= self.multiplex_from
+    if slots.used_count >= self.multiplex_from and info.can_multiplex
       and self.reads:accepts(info) then
       local now, seconds = self.loop.now(), lifecycle.timeout_of(opts, self.settings)
       return run_shared(self, self.reads, now + seconds, cutoff_of(now, seconds), name, text, ...)
     end
-    local conn = take_ready(self)
+    local conn, slot = take_ready(slots, self.cluster.changes)
     if conn then
       local want, result, err = call(conn.core, text, ...)
-      if want ~= BEGIN or loops.can_wait(self.loop) then
+      if not want and info.is_read then
+        put_ready(slots, slot, conn)
+        return result
+      elseif want ~= BEGIN or loops.can_wait(self.loop) then
         local ok = true
         if want then ok, result, err = pcall(go_on, conn, name, want, result, err, text, ...) end
         if not ok or err then return recover(self, name, conn, ok, result, err, text, ...) end

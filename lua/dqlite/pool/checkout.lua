@@ -53,11 +53,6 @@ local function put(pool, slot, conn)
   slots:put(slot, now, conn)
 end
 
---- The fast path for pool:fetch, pool:execute, etc. See Slots:take_ready.
-function checkout.take_ready(pool)
-  return not pool.options.setup and pool.slots:take_ready(pool.cluster.changes)
-end
-
 -- ---- taking a connection ----
 
 --- Runs the `init` or `setup` hook, which may fail with `nil, err` or `false, err`. Connection
@@ -117,7 +112,8 @@ local function dial(pool, slot, deadline, cutoff)
   pool.loop.every_tick(pool.maintain) -- it stops while the pool has no connections
   -- Connections that were opened together should not all expire together.
   local lifetime = pool.options.max_lifetime * (1 - core.random() / 10)
-  pool.slots:attach(slot, connection.new(channel, pool.settings, pool.observer), lifetime)
+  pool.slots:attach(slot, connection.new(channel, pool.settings, pool.observer), lifetime,
+    channel:is_shareable() and not pool.options.setup)
   pool.observer:connected(channel, slot.since - began)
   if pool.slots.closed or not pool.options.init then return true end
   return checkout.run_user(pool, pool.options.init, slot.conn, deadline)
@@ -247,7 +243,10 @@ function checkout.give_ready(pool, conn)
   local is_usual = slot.lease == lease and not slots.closed
     and slot.changes == pool.cluster.changes and conn.channel.stream and session:is_idle()
   if not is_usual then return checkout.give(pool, conn, true) end
-  slots:put(slot, pool.loop.now(), conn)
+  if pool.queue:oldest "slot" or slots.size > slots.max_size then
+    return slots:put(slot, pool.loop.now(), conn)
+  end
+  return pool_slots.put_ready(slots, slot, conn)
 end
 
 return checkout

@@ -12,7 +12,7 @@ local loops = require "dqlite.loop"
 local server_features = require "dqlite.client.server_features"
 
 local math, pairs, pcall, setmetatable = math, pairs, pcall, setmetatable
-local running, IDLE_CHECK_SECONDS = loops.running, core.IDLE_CHECK_SECONDS
+local running = loops.running
 
 local slots = {}
 
@@ -55,7 +55,8 @@ end
 
 --- Reserves a slot for the coroutine `owner`, and returns it.
 function Slots:reserve(slot, owner)
-  slot.holder:assign(owner)
+  slot.holder.thread = owner
+  slot.holder:on_reserved()
   if slot.state == "used" then self.used_count = self.used_count - 1 end
   slot.state, slot.generation = "reserved", slot.generation + 1
   return slot
@@ -73,11 +74,12 @@ local function add(self, owner)
   local slot = self:reserve({
     state = "reserved", -- or "used", "idle", "gone"
     generation = 0, -- incremented by each reservation
-    holder = self.loop:new_holder(), -- who has the slot, unless it is idle (dqlite.loop.holder)
+    -- Who has the slot, unless it is idle (dqlite.loop.holder).
+    holder = setmetatable({ loop = self.loop, thread = false }, self.loop.Holder),
     channel = false,
     conn = false, -- the connection object; false while it is checked out
     lease = false, -- that object's lease; false until the `init` hook has run
-    is_shareable = false, -- every caller may use the channel
+    ready_seconds = 0, -- for how long after `since` the fast path may take it
     uses = 0, -- how often the application has acquired the connection
     expires_at = 0, -- when the connection reaches `max_lifetime`, on the loop's clock
     since = 0, -- when the connection was opened or last returned
@@ -146,10 +148,11 @@ function slots.set_channel(slot, channel, changes)
 end
 
 --- Gives a reserved slot its new connection, which may be used for `lifetime` seconds.
-function Slots:attach(slot, conn, lifetime)
+-- @tparam boolean allows_fast_path false if every checkout needs a check or the `setup` hook
+function Slots:attach(slot, conn, lifetime, allows_fast_path)
   local now = self.loop.now()
   slot.conn, slot.since, slot.expires_at, slot.uses = conn, now, now + lifetime, 0
-  slot.is_shareable = conn.channel:is_shareable()
+  slot.ready_seconds = allows_fast_path and core.IDLE_CHECK_SECONDS or -math.huge
   self.has_group_commit = server_features.group_commit(conn)
   self.all_confirm = self.all_confirm and conn.core:confirms_leadership()
 end
@@ -193,8 +196,7 @@ end
 -- @tparam boolean is_internal false for the application, which may pass it to another coroutine
 function Slots:use(slot, is_internal)
   if not is_internal then
-    slot.holder:assign(false)
-    slot.uses = slot.uses + 1
+    slot.holder.thread, slot.uses = false, slot.uses + 1
   end
   local conn = slot.conn
   slot.state, slot.conn = "used", false
@@ -202,20 +204,32 @@ function Slots:use(slot, is_internal)
   return conn
 end
 
---- The fast path: checks out the most recently returned connection, unless it needs a check.
+--- The fast path: checks out the most recently returned connection, unless it needs a check. This
+-- and `put_ready` are not methods, since looking them up would take time.
 -- @tparam number changes the cluster's leader-change count
 -- @treturn table|nil the connection
-function Slots:take_ready(changes)
-  local idle, n = self.idle, self.idle_count
-  local slot = idle[n]
-  if not (slot and slot.is_shareable) or slot.changes ~= changes or self.has_leak then return end
-  if self.size > self.max_size then return end
+-- @treturn table|nil its slot
+function slots.take_ready(self, changes)
+  local n = self.idle_count
+  local slot = self.idle[n]
+  if not slot or slot.changes ~= changes then return end
   local now, conn = self.loop.now(), slot.conn
-  if now - slot.since > IDLE_CHECK_SECONDS or now >= self.sweep_at then return end
-  slot.holder:assign(running())
-  idle[n], self.idle_count, slot.state, slot.conn = false, n - 1, "used", false
-  self.used_count, self.acquires = self.used_count + 1, self.acquires + 1
-  return conn
+  if now - slot.since > slot.ready_seconds or now >= self.sweep_at then return end
+  if self.has_leak or self.size > self.max_size then return end
+  slot.holder.thread = running()
+  self.idle[n], slot.state, slot.conn = false, "used", false
+  self.idle_count, self.used_count, self.acquires = n - 1, self.used_count + 1, self.acquires + 1
+  return conn, slot
+end
+
+--- Undoes `take_ready`. No caller may be waiting, which is certain if the call has not yielded.
+function slots.put_ready(self, slot, conn)
+  if self.closed then return self:drop(slot) end -- by a finalizer
+  local n = self.idle_count + 1
+  self.idle[n] = slot -- first, because this may fail to allocate
+  slot.state, slot.conn, slot.since = "idle", conn, self.loop.now()
+  self.idle_count, self.used_count = n, self.used_count - 1
+  if slot.expires_at < self.sweep_at then self.sweep_at = slot.expires_at end
 end
 
 --- Marks a lease as one that the application must release. `trace` is true or a traceback.
@@ -226,7 +240,7 @@ end
 --- Ties a lease to the running coroutine, so that the slot is freed if that dies.
 function slots.mark_scoped(lease)
   lease.acquired, lease.is_scoped = false, true
-  if slots.of(lease) then lease.slot.holder:assign(running()) end
+  if slots.of(lease) then lease.slot.holder.thread = running() end
 end
 
 --- Counts the connections that a coroutine holds through `with` or `transaction`.
