@@ -281,7 +281,7 @@ describe("a transaction that ends where nothing can wait", function()
   local function refused(server, call)
     server.loop.refusal = refusal
     raises(refusal(), call)
-    server.loop.refusal = nil
+    server.loop.refusal = function() end
   end
 
   it("must still be rolled back", function()
@@ -306,7 +306,7 @@ describe("a transaction that ends where nothing can wait", function()
   it("ends the connection once its function has returned", function()
     local conn, server = open()
     fails(CLOSED, conn:transaction(function() server.loop.refusal = refusal end))
-    server.loop.refusal = nil
+    server.loop.refusal = function() end
     assert.is_false(conn:is_open())
   end)
 end)
