@@ -48,9 +48,11 @@ function Reads:accepts(info)
   return self:is_available()
 end
 
---- True if a call that was sent is stuck behind a slow one.
+--- True if a call that was sent is stuck behind a slow one, or its exchange has ended without
+-- finishing it, for lack of memory.
 function Reads.is_blocked(call, now)
-  return now - call.exchange.since > STALL_SECONDS and call.exchange:oldest() ~= call
+  local exchange = call.exchange
+  return not exchange.conn or now - exchange.since > STALL_SECONDS and exchange:oldest() ~= call
 end
 
 -- Sends queued reads until the window is full. From `yield_at` on, the connection is given up if
