@@ -40,6 +40,23 @@
 #define DQC_CONFIRMS 0x464E4F43 /* "CONF" */
 #define DQC_CONFIRM_READ 1
 
+/* Flags in the schema byte of a statement that belongs to an atomic list
+ * (docs/internals/group-commit.md). A guarded node runs the whole list in a
+ * group, or refuses each of its statements. Other servers may ignore the schema
+ * byte, and must never get these flags. */
+#define DQC_LIST_MEMBER 0x10
+#define DQC_LIST_REQUIRED 0x20 /* it must change or return a row */
+#define DQC_LIST_CONTINUES 0x40 /* it is not the first */
+#define DQC_LIST_HAS_MORE 0x80 /* it is not the last */
+#define DQC_LIST_FLAGS 0xF0
+
+/* Error codes for such statements */
+#define DQC_LIST_REFUSED 1100 /* the list needs BEGIN and COMMIT */
+/* So do all lists on this connection. Nodes that are older than lists send the
+ * same code, DQLITE_PARSE. */
+#define DQC_ALL_LISTS_REFUSED 1005
+#define DQC_CONSTRAINT_REQUIRED (19 | 128 << 8) /* extends SQLITE_CONSTRAINT */
+
 /* The largest frame body in bytes, in either direction and whatever limit is
  * configured. Requests above 2 GiB crash a server or make it loop forever
  * (docs/internals/protocol.md 2.1). */

@@ -19,6 +19,7 @@
 #include "node/server/admin.h"
 #include "node/server/confirmation.h"
 #include "node/server/drain.h"
+#include "node/server/group_commit.h"
 #include "node/server/notify.h"
 #include "node/server/response.h"
 #include "node/server/validate.h"
@@ -200,6 +201,7 @@ static int admit(struct connection *connection, struct dqc_bytes input)
     return dqn_writer_proceed(&connection->writer);
   int rc = dqc_frame_next(input, DQN_SMALL_REQUEST_BYTES, &request, &size);
   if (input.len < DQC_HEADER ||
+      (rc == DQC_DONE && request.schema && dqn_is_partial_list(input)) ||
       (rc == DQC_WANT_READ &&
        (dqn_runs_statement(input.ptr[4]) ||
         input.ptr[4] == DQC_REQUEST_TRANSFER || connection->client->rights))) {

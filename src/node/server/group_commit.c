@@ -13,6 +13,10 @@
 #define MAX_WRITES 1000
 #define MAX_COPIED_BYTES (1 << 20)
 
+/* dqlite.client.atomic knows these limits, too. */
+#define MAX_LIST_STATEMENTS 100
+#define MAX_LIST_BYTES (4 * DQN_SMALL_REQUEST_BYTES)
+
 int dqn_group_begin(struct dqn_client *carrier)
 {
   struct dqn_group *group = calloc(1, sizeof *group);
@@ -23,14 +27,18 @@ int dqn_group_begin(struct dqn_client *carrier)
   return 1;
 }
 
-void dqn_group_end(struct dqn_client *carrier)
+static void free_writes(struct dqn_write *first)
 {
-  for (struct dqn_write *write = carrier->group->first, *next; write;
-       write = next) {
+  for (struct dqn_write *write = first, *next; write; write = next) {
     next = write->next;
     dqc_buf_free(&write->response);
     free(write);
   }
+}
+
+void dqn_group_end(struct dqn_client *carrier)
+{
+  free_writes(carrier->group->first);
   free(carrier->group);
   carrier->group = NULL;
   carrier->run_group = NULL;
@@ -45,14 +53,19 @@ static int enforces_foreign_keys(const struct dqn_client *client)
   return is_on;
 }
 
+static int can_ever_join(const struct dqn_client *client)
+{
+  return client->access != DQN_READ_ACCESS && !client->has_own_settings &&
+         !client->has_temp_objects;
+}
+
 /* True if its writes have the same effect on the carrier's connection. */
 static int can_join(const struct dqn_client *client,
                     const struct dqn_client *carrier)
 {
   return client->db && !dqn_is_set(&client->is_killed) &&
-         client->access == carrier->access && !client->has_own_settings &&
-         !client->has_temp_objects && !client->rollback_reason &&
-         sqlite3_get_autocommit(client->db) &&
+         client->access == carrier->access && can_ever_join(client) &&
+         !client->rollback_reason && sqlite3_get_autocommit(client->db) &&
          sqlite3_txn_state(client->db, NULL) == SQLITE_TXN_NONE &&
          enforces_foreign_keys(client) == enforces_foreign_keys(carrier);
 }
@@ -81,17 +94,39 @@ static struct dqn_write *copy_write(struct dqc_bytes input,
   if (dqc_frame_next(input, DQN_SMALL_REQUEST_BYTES, &request, &size))
     return NULL;
   struct dqn_statement_info info = dqn_examine(&request, prepared);
+  int list_flags = dqn_list_flags(&request);
+  request.schema &= (uint8_t)~DQC_LIST_FLAGS;
   if (info.need != DQN_GROUPABLE || !find_params(&request, &params))
     return NULL;
   struct dqn_write *write =
       calloc(1, sizeof *write + params.len + strlen(info.sql) + 1);
   if (!write) return NULL;
   write->request_bytes = size;
+  write->list_flags = list_flags;
   write->sql = strcpy((char *)write->bytes + params.len, info.sql);
   if (params.len) params.ptr = memcpy(write->bytes, params.ptr, params.len);
   dqc_buf_init(&write->response, dqc_alloc_default);
   if (dqc_params_begin(&write->params, params, 0) == 0) return write;
   free(write);
+  return NULL;
+}
+
+/* Copies a single write or a whole list, and advances the input past it.
+ * Returns NULL if the input begins with neither. */
+static struct dqn_write *copy_transaction(struct dqc_bytes *input,
+                                          const struct dqn_prepared *prepared)
+{
+  struct dqn_write *first = NULL, **end = &first, *write;
+  const uint8_t *start = input->ptr;
+  for (int n = 0; n < MAX_LIST_STATEMENTS; n++, end = &write->next) {
+    if (!(*end = write = copy_write(*input, prepared))) break;
+    input->ptr += write->request_bytes;
+    input->len -= write->request_bytes;
+    int continues = (write->list_flags & DQC_LIST_CONTINUES) != 0;
+    if (continues != (n > 0) || input->ptr - start > MAX_LIST_BYTES) break;
+    if (!(write->list_flags & DQC_LIST_HAS_MORE)) return first;
+  }
+  free_writes(first);
   return NULL;
 }
 
@@ -105,17 +140,44 @@ struct dqn_write *dqn_group_add(struct dqn_client *carrier,
                             client->stream->input.size};
   if (!can_join(client, carrier)) return NULL;
   while (group->n < MAX_WRITES && group->bytes < MAX_COPIED_BYTES &&
-         (write = copy_write(input, prepared))) {
-    group->bytes += write->request_bytes + strlen(write->sql);
+         (write = copy_transaction(&input, prepared))) {
     write->is_first = !*first;
     write->previous_rowid = sqlite3_last_insert_rowid(client->db);
-    input.ptr += write->request_bytes;
-    input.len -= write->request_bytes;
-    *group->end = write;
-    group->end = &write->next;
-    group->n++;
+    for (*group->end = write; write; write = write->next) {
+      group->bytes += write->request_bytes + strlen(write->sql);
+      group->end = &write->next;
+      group->n++;
+    }
   }
   return *first;
+}
+
+/* ---- lists that are not in a group ---- */
+
+int dqn_is_partial_list(struct dqc_bytes input)
+{
+  struct dqc_frame request;
+  size_t size;
+  if (input.len >= MAX_LIST_BYTES) return 0;
+  for (int n = 0; n < MAX_LIST_STATEMENTS; n++) {
+    int rc = dqc_frame_next(input, DQN_SMALL_REQUEST_BYTES, &request, &size);
+    if (rc) return rc == DQC_WANT_READ;
+    int flags = dqn_list_flags(&request);
+    int continues = (flags & DQC_LIST_CONTINUES) != 0;
+    if (continues != (n > 0) || !(flags & DQC_LIST_HAS_MORE)) break;
+    input.ptr += size;
+    input.len -= size;
+  }
+  return 0;
+}
+
+/* A draining node has already chosen "not leader". */
+void dqn_refuse_list(struct dqn_client *client)
+{
+  if (client->forced_code) return;
+  dqn_force_error(
+      client, can_ever_join(client) ? DQC_LIST_REFUSED : DQC_ALL_LISTS_REFUSED,
+      "this list cannot share a commit: run it between BEGIN and COMMIT");
 }
 
 /* ---- answering ---- */
@@ -124,7 +186,9 @@ static void note_counts(const struct dqn_write *write,
                         struct dqn_client *client)
 {
   struct dqn_counts counts = write->counts;
-  counts.total_changes += dqn_get_counts(client).total_changes;
+  struct dqn_counts before = dqn_get_counts(client);
+  if (counts.changes == DQN_NO_COUNT) counts.changes = before.changes;
+  counts.total_changes += before.total_changes;
   dqn_set_counts(client, counts);
 }
 

@@ -31,6 +31,13 @@ int dqn_group_answer(const struct dqn_write *first, struct dqn_client *client,
 
 void dqn_group_end(struct dqn_client *carrier);
 
+/* True if the input begins with an atomic list whose end has yet to arrive, and
+ * which may still be small enough for a group. */
+int dqn_is_partial_list(struct dqc_bytes input);
+
+/* Makes the current request fail. It belongs to a list that no group took. */
+void dqn_refuse_list(struct dqn_client *client);
+
 #pragma GCC visibility pop
 
 #endif

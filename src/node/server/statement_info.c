@@ -49,7 +49,8 @@ static enum dqn_lock_need need_of(const struct dqc_sql *sql,
 }
 
 /* The text follows the id of the database. */
-static struct dqn_statement_info examine_text(struct dqc_bytes body)
+static struct dqn_statement_info examine_text(struct dqc_bytes body,
+                                              int is_in_list)
 {
   struct dqn_statement_info info = {.need = DQN_NO_LOCK};
   const char *start = (const char *)body.ptr + DQC_WORD;
@@ -57,12 +58,15 @@ static struct dqn_statement_info examine_text(struct dqc_bytes body)
       body.len < DQN_SMALL_REQUEST_BYTES ? body.len : DQN_SMALL_REQUEST_BYTES;
   limit -= DQC_WORD;
   struct dqc_bytes text = {body.ptr + DQC_WORD, strnlen(start, limit)};
-  if (dqc_token_is(dqc_token_first(text), "SELECT")) return info;
+  if (!is_in_list && dqc_token_is(dqc_token_first(text), "SELECT"))
+    return info;
   struct dqc_sql sql;
   dqc_sql_init(&sql, dqc_alloc_default);
   dqc_sql_scan(&sql, text);
-  info.need = need_of(&sql, text);
-  info.has_returning = sql.returning;
+  int is_list_read =
+      is_in_list && sql.kind == DQC_SQL_READ && !sql.more && !sql.explain;
+  info.need = is_list_read ? DQN_GROUPABLE : need_of(&sql, text);
+  info.yields_rows = is_list_read || sql.returning;
   dqc_sql_free(&sql);
   if (info.need == DQN_GROUPABLE && text.len == limit) info.need = DQN_LOCKS;
   if (info.need == DQN_GROUPABLE) info.sql = start;
@@ -93,7 +97,7 @@ void dqn_forget_statements(struct dqn_prepared *prepared)
 static int add_statement(struct dqn_prepared *prepared, uint32_t id,
                          struct dqc_bytes body)
 {
-  struct dqn_statement_info info = examine_text(body);
+  struct dqn_statement_info info = examine_text(body, 0);
   if (id >= prepared->n) {
     size_t n = 2 * ((size_t)id + 1);
     struct dqn_prepared_statement *list =
@@ -130,7 +134,7 @@ struct dqn_statement_info dqn_examine(const struct dqc_frame *request,
   struct dqn_statement_info info = {.need = DQN_NO_LOCK};
   int type = request->type;
   if (type == DQC_REQUEST_EXEC_SQL || type == DQC_REQUEST_QUERY_SQL) {
-    info = examine_text(request->body);
+    info = examine_text(request->body, dqn_list_flags(request));
   } else if (dqn_runs_statement(type)) {
     uint32_t id = dqc_load32(request->body.ptr + DQN_STATEMENT_ID_OFFSET);
     if (dqn_is_prepared(prepared, id)) info = prepared->list[id].info;
@@ -139,7 +143,7 @@ struct dqn_statement_info dqn_examine(const struct dqc_frame *request,
    * a statement. */
   if (info.need == DQN_GROUPABLE &&
       (request->body.len > DQN_SMALL_REQUEST_BYTES ||
-       info.has_returning != dqn_is_query(type)))
+       info.yields_rows != dqn_is_query(type)))
     info = (struct dqn_statement_info){.need = DQN_LOCKS};
   return info;
 }

@@ -15,12 +15,14 @@ enum dqn_lock_need {
   DQN_NO_LOCK,
   DQN_MAY_LOCK, /* such as CREATE TABLE IF NOT EXISTS */
   DQN_LOCKS,
-  DQN_GROUPABLE /* a single INSERT, UPDATE or DELETE in a small request */
+  /* a small request with one INSERT, UPDATE or DELETE, or with a read that
+   * belongs to an atomic list */
+  DQN_GROUPABLE
 };
 
 struct dqn_statement_info {
   enum dqn_lock_need need;
-  int has_returning;
+  int yields_rows;
   const char *sql; /* only if it is groupable */
 };
 
@@ -59,6 +61,13 @@ static inline int dqn_runs_statement(int request_type)
 {
   return dqn_is_query(request_type) || request_type == DQC_REQUEST_EXEC ||
          request_type == DQC_REQUEST_EXEC_SQL;
+}
+
+/* Returns 0 unless the request is a statement of an atomic list. */
+static inline int dqn_list_flags(const struct dqc_frame *request)
+{
+  int flags = request->schema & DQC_LIST_FLAGS;
+  return flags && dqn_runs_statement(request->type) ? flags : 0;
 }
 
 /* the offset of the statement id in a request body */

@@ -1,8 +1,11 @@
 /* Validates the requests of clients (validate.h). Runs in the loop thread. */
+#define _GNU_SOURCE
+
 #include "node/server/validate.h"
 
 #include "core/le.h"
 #include "core/refusal.h"
+#include "node/server/group_commit.h"
 #include "node/server/rights.h"
 
 /* libdqlite crashes if it is asked for a statement that has been finalized. An
@@ -53,7 +56,9 @@ int dqn_validate_header(struct dqn_client *client, uint8_t *header,
                          .schema = header[5],
                          .extra = dqc_load16(header + DQC_EXTRA),
                          .body = {header + DQC_HEADER, words * DQC_WORD}};
-  if (check_type(client, request))
+  if (dqn_list_flags(request))
+    dqn_refuse_list(client);
+  else if (check_type(client, request))
     dqn_force_error(client, client->refusal_code, client->refusal);
   else if (client->rights)
     dqn_check_rights(client, request);

@@ -262,7 +262,8 @@ static void describe(struct dqn_writer *writer,
   if (is_groupable(writer) && !(dqn_features & DQN_GROUP_COMMIT))
     writer->need = DQN_LOCKS;
   writer->must_be_grouped =
-      info->has_returning && returning_needs_transaction();
+      dqn_list_flags(request) ||
+      (info->yields_rows && returning_needs_transaction());
   writer->is_impatient = !request->extra || writer->need == DQN_MAY_LOCK;
   writer->arrived_ms = client->stream->input.since_ms;
   writer->deadline_ms =
@@ -270,7 +271,7 @@ static void describe(struct dqn_writer *writer,
 }
 
 /* A transaction that has read gains nothing by waiting: after the next commit,
- * SQLite will not let it write. */
+ * SQLite will not let it write. Nor does the rest of a list that was refused. */
 void dqn_writer_enqueue(struct dqn_writer *writer,
                         const struct dqc_frame *request)
 {
@@ -278,7 +279,8 @@ void dqn_writer_enqueue(struct dqn_writer *writer,
   sqlite3 *db = writer->client->db;
   DQN_ASSERT(writer->state == DQN_WRITER_IDLE);
   if (!db || (queue && queue->holder == writer) ||
-      writer->client->access == DQN_READ_ACCESS)
+      writer->client->access == DQN_READ_ACCESS ||
+      dqn_list_flags(request) & DQC_LIST_CONTINUES)
     return;
   struct dqn_statement_info info = dqn_examine(request, writer->prepared);
   dqn_set_flag(&writer->client->is_write, info.need != DQN_NO_LOCK);

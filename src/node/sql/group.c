@@ -12,21 +12,24 @@
 /* A group takes no further write after this. */
 #define MAX_GROUP_MS 10
 #define MAX_GROUP_BYTES (4 << 20) /* in SQLite's cache */
+#define MAX_GROUP_RESPONSE_BYTES (1 << 20)
 
-/* A write that needs more runs alone, with its own limits. */
+/* A write or a list that needs more runs alone, with its own limits. */
 #define MAX_CHECKS 5 /* of DQN_CHECK_INTERVAL_STEPS each */
 #define MAX_WRITE_MS 10
 #define MAX_RESPONSE_BYTES 65536
+#define MAX_LIST_RESPONSE_BYTES (4 * MAX_RESPONSE_BYTES)
 #define MAX_RETURNED_COLUMNS 64
 
-#define CACHED_STATEMENTS 16
+#define CACHED_STATEMENTS 32
 
 struct run {
   struct dqn_client *client;
   const char *texts[CACHED_STATEMENTS];
   sqlite3_stmt *statements[CACHED_STATEMENTS];
-  int checks; /* calls of the progress handler during the current write */
+  int checks; /* calls of the progress handler during the current write or list */
   int64_t first_check_ms;
+  size_t response_bytes; /* of the current attempt */
 };
 
 /* Returns NULL after an error. */
@@ -121,13 +124,12 @@ static int put_result(struct dqc_buf *out, sqlite3 *db)
          dqc_frame_end(out, mark, MAX_RESPONSE_BYTES);
 }
 
-static int put_failure(struct dqc_buf *out, sqlite3 *db, int code)
+static int put_failure(struct dqc_buf *out, int code, const char *message)
 {
   size_t mark;
   dqc_buf_truncate(out, 0);
   return dqc_frame_begin(out, DQC_RESPONSE_FAILURE, 0, &mark) ||
-         dqc_put_u64(out, (uint64_t)code) ||
-         put_string(out, sqlite3_errmsg(db)) ||
+         dqc_put_u64(out, (uint64_t)code) || put_string(out, message) ||
          dqc_frame_end(out, mark, MAX_RESPONSE_BYTES);
 }
 
@@ -144,18 +146,24 @@ static int is_ordinary_error(int code)
          code == SQLITE_CONSTRAINT_TRIGGER;
 }
 
-static int step_and_respond(struct dqc_buf *out, sqlite3_stmt *stmt)
+static int step_and_respond(struct dqn_write *write, sqlite3_stmt *stmt)
 {
+  struct dqc_buf *out = &write->response;
   sqlite3 *db = sqlite3_db_handle(stmt);
   int step = dqn_step(stmt);
+  if (write->list_flags & DQC_LIST_REQUIRED && step == SQLITE_DONE &&
+      (sqlite3_column_count(stmt) > 0 || sqlite3_changes64(db) == 0))
+    return put_failure(out, DQC_CONSTRAINT_REQUIRED,
+                       "a required statement matched no row");
   dqc_buf_truncate(out, 0);
   int rc = sqlite3_column_count(stmt) > 0 ? put_rows(out, stmt, &step)
                                           : put_result(out, db);
-  if (is_ordinary_error(step)) return put_failure(out, db, step);
+  if (is_ordinary_error(step))
+    return put_failure(out, step, sqlite3_errmsg(db));
   return rc || step != SQLITE_DONE;
 }
 
-/* ---- one write ---- */
+/* ---- one write or list ---- */
 
 /* OR ROLLBACK ends the transaction. A violation of a deferred foreign key would
  * fail the whole commit, or be resolved by another client's write. */
@@ -166,28 +174,79 @@ static int affects_other_writes(sqlite3 *db)
   return violations || sqlite3_get_autocommit(db);
 }
 
-/* Returns 0 if the write has its response, which may be an error. */
-static int run_write(struct run *run, struct dqn_write *write)
+/* Returns 0 if the statement has its response, which may be an error. */
+static int run_statement(struct run *run, struct dqn_write *write)
 {
   sqlite3 *db = run->client->db;
+  sqlite3_stmt *stmt = prepare(run, write->sql);
+  int rc =
+      !stmt || bind_all(stmt, write->params) || step_and_respond(write, stmt);
+  sqlite3_reset(stmt);
+  write->counts = (struct dqn_counts){
+      sqlite3_last_insert_rowid(db),
+      sqlite3_stmt_readonly(stmt) ? DQN_NO_COUNT : sqlite3_changes64(db), 0};
+  run->response_bytes += dqc_buf_len(&write->response);
+  return rc;
+}
+
+static int has_failed(const struct dqn_write *write)
+{
+  return dqc_buf_view(&write->response).ptr[4] == DQC_RESPONSE_FAILURE;
+}
+
+static struct dqn_write *next_in_list(const struct dqn_write *write)
+{
+  return write->list_flags & DQC_LIST_HAS_MORE ? write->next : NULL;
+}
+
+/* Returns 0 if the list is undone, and its remaining statements are answered. */
+static int abort_list(struct run *run, struct dqn_write *failed)
+{
+  int rc = execute(run, "ROLLBACK TO list");
+  for (struct dqn_write *write = next_in_list(failed); write && !rc;
+       write = next_in_list(write)) {
+    write->counts = failed->counts;
+    rc = put_failure(&write->response, SQLITE_ABORT,
+                     "an earlier statement of the list failed");
+  }
+  return rc;
+}
+
+/* Returns 0 if each statement has its response. */
+static int run_list(struct run *run, struct dqn_write *write)
+{
+  size_t limit = run->response_bytes + MAX_LIST_RESPONSE_BYTES;
+  if (execute(run, "SAVEPOINT list")) return 1;
+  for (; write; write = next_in_list(write)) {
+    if (run_statement(run, write) || run->response_bytes > limit) return 1;
+    if (has_failed(write)) break;
+  }
+  return (write && abort_list(run, write)) || execute(run, "RELEASE list");
+}
+
+/* Runs what would be a transaction outside a group: a single write or a list.
+ * Returns its last statement, or NULL if it must run alone. */
+static struct dqn_write *run_member(struct run *run, struct dqn_write *write)
+{
+  sqlite3 *db = run->client->db;
+  int64_t total = sqlite3_total_changes64(db);
   run->checks = 0;
   run->client->has_freed_pages = 0;
-  sqlite3_stmt *stmt = prepare(run, write->sql);
-  int64_t total = sqlite3_total_changes64(db);
   if (write->is_first)
     sqlite3_set_last_insert_rowid(db, write->previous_rowid);
-  int rc = !stmt || bind_all(stmt, write->params) ||
-           step_and_respond(&write->response, stmt);
-  sqlite3_reset(stmt);
-  write->counts.last_insert_rowid = sqlite3_last_insert_rowid(db);
-  write->counts.changes = sqlite3_changes64(db);
+  int rc =
+      write->list_flags ? run_list(run, write) : run_statement(run, write);
   /* A savepoint makes full-text indexes store what they have buffered, as a
    * commit would. */
-  rc = rc || affects_other_writes(db) || execute(run, "SAVEPOINT flush") ||
-       execute(run, "RELEASE flush");
+  if (rc || affects_other_writes(db) || execute(run, "SAVEPOINT flush") ||
+      execute(run, "RELEASE flush"))
+    return NULL;
+  for (; next_in_list(write); write = write->next)
+    write->outcome = DQN_ANSWERED;
+  write->outcome = DQN_ANSWERED;
   write->counts.total_changes = sqlite3_total_changes64(db) - total;
   sqlite3_set_last_insert_rowid(db, write->counts.last_insert_rowid);
-  return rc;
+  return write;
 }
 
 /* ---- the transaction ---- */
@@ -219,13 +278,16 @@ static int attempt(struct run *run)
   for (struct dqn_write *other = write; other; other = other->next) {
     if (other->outcome == DQN_ANSWERED) other->outcome = DQN_RUN_LATER;
   }
+  run->response_bytes = 0;
   for (; write && write->outcome != DQN_RUN_ALONE; write = write->next) {
-    write->outcome = run_write(run, write) ? DQN_RUN_ALONE : DQN_ANSWERED;
-    if (write->outcome == DQN_RUN_ALONE) {
+    struct dqn_write *first = write;
+    if (!(write = run_member(run, first))) {
+      first->outcome = DQN_RUN_ALONE;
       roll_back(run->client);
       return 0;
     }
-    if (dqn_now() > end || dqn_cached_bytes(run->client->db) > MAX_GROUP_BYTES)
+    if (dqn_now() > end || run->response_bytes > MAX_GROUP_RESPONSE_BYTES ||
+        dqn_cached_bytes(run->client->db) > MAX_GROUP_BYTES)
       break;
   }
   return 1;

@@ -1,7 +1,8 @@
 /* Runs the writes of several clients in one transaction, on the connection of
  * the first, so that they share one entry of the log. Each write gets the
  * response that it would have got alone. The group ends before the first write
- * for which that is not certain.
+ * for which that is not certain. An atomic list runs in a savepoint, and is
+ * answered as a whole or not at all.
  *
  * A group belongs to the thread of the statement while that runs, and otherwise
  * to the loop thread. */
@@ -19,11 +20,15 @@ enum dqn_outcome {
   DQN_ANSWERED /* its response is valid once raft has committed the group */
 };
 
+/* counts.changes of a statement that leaves changes() as it was */
+#define DQN_NO_COUNT (-1)
+
 /* A copy of a request, since the loop thread keeps reading meanwhile */
 struct dqn_write {
   struct dqn_write *next;
   int is_first; /* of its client in this group */
   int64_t previous_rowid; /* the client's last_insert_rowid(), if is_first */
+  int list_flags; /* 0 for a single write (core/frame.h) */
   size_t request_bytes;
   const char *sql; /* points into `bytes` */
   struct dqc_tuple params; /* likewise */
