@@ -50,6 +50,12 @@
 ---@field n? integer
 ---@field params? dqlite.Parameters
 
+---@class dqlite.AtomicEntry: dqlite.PipelineEntry
+---@field required? boolean
+
+---@class dqlite.AtomicAnswer: dqlite.Outcome
+---@field [integer] dqlite.Row|dqlite.Array
+
 ---@class dqlite.PipelineAnswer: dqlite.Outcome
 ---@field [integer] dqlite.Row|dqlite.Array
 ---@field error? dqlite.Error

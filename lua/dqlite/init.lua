@@ -346,7 +346,7 @@ end
 -- option does not apply to it
 -- @treturn Options a copy
 
---- Options for `pipeline`.
+--- Options for `pipeline` and `atomic`.
 -- @table PipelineOptions
 -- @extends BufferedOptions
 -- @tfield[opt] "leader"|"linearizable" consistency for its reads, as in @{dqlite.FetchOptions}

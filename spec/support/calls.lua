@@ -311,6 +311,14 @@ add("a pipeline in a transaction",
   within(pipeline({ { STAR }, { INSERT, "four" }, { ONE } }, { arrays = true })),
   { right = { ARRAYS, INSERTED, { { 1 } } }, writes = { INSERT } })
 
+local LIST = { { ONE }, { INSERT, "four" }, { DELETE, 1, required = true } }
+add("an atomic list", does("atomic", LIST),
+  { right = { { { a = 1 } }, INSERTED, CHANGED }, writes = { INSERT, DELETE } })
+add("an atomic list in a transaction", within(does("atomic", LIST, { arrays = true })),
+  { right = { { { 1 } }, INSERTED, CHANGED }, writes = { INSERT, DELETE } })
+add("an atomic list that fails", does("atomic", { { DELETE, 1 }, { NONE, required = true } }),
+  { fails = { name = "DQLITE_CONSTRAINT_REQUIRED", index = 2 } })
+
 add("a script", does("script", SECOND .. ";" .. CREATE),
   { right = 2, writes = { SECOND, CREATE }, partial = true, lost = "doubt doubt" })
 add("a script with a transaction", does("script", ("BEGIN; %s; %s; COMMIT"):format(SECOND, STAR)),

@@ -264,7 +264,8 @@ int dqc_message_encode(struct dqc_buf *out, const struct dqc_message *message,
   const struct dqc_layout *l = message->layout;
   size_t mark;
   if (dqc_message_refusal(message)) return DQC_EVALUE;
-  int rc = dqc_frame_begin(out, l->number, l->schema, &mark);
+  int rc =
+      dqc_frame_begin(out, l->number, l->schema | message->list_flags, &mark);
   if (rc) return rc;
   dqc_store16(out->data + out->begin + mark + DQC_EXTRA, message->extra);
   rc = put_fields(out, message);

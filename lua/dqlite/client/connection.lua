@@ -10,6 +10,7 @@
 -- @tfield string address the node's address
 -- @tfield string database the database name
 
+local atomic = require "dqlite.client.atomic"
 local calls = require "dqlite.client.calls"
 local classes = require "dqlite.util.class"
 local connection_state = require "dqlite.client.connection_state"
@@ -180,6 +181,17 @@ function Connection:script(text, opts)
 end
 
 -- ---- transactions ----
+
+--- Runs a list of statements as one transaction, which can share a commit with other writes. If a
+-- statement fails, nothing is applied. Inside a transaction, the list is a nested transaction.
+-- @tparam {AtomicEntry,...} list entries as for `pipeline`. One with `required = true` fails with
+-- the name "DQLITE_CONSTRAINT_REQUIRED" unless it changes or returns a row
+-- @tparam[opt] PipelineOptions opts `timeout` covers the whole list
+-- @treturn {AtomicAnswer,...}|nil for each entry, what fetch or execute would return
+-- @treturn dqlite.error|nil the error; `index` identifies the entry, if one has caused it
+function Connection:atomic(list, opts)
+  return atomic.run(state_of(self), list, opts)
+end
 
 --- The mode of a transaction.
 --

@@ -145,6 +145,12 @@ function State:use_settings(settings)
   self:configure(settings)
 end
 
+--- Sets the statement with which the end of the current call is reported.
+-- @tparam string text
+function State:set_sql(text)
+  self.sql = text
+end
+
 --- Sets the number of open savepoints made by dqlite.client.savepoint.
 -- @tparam number count
 function State:set_savepoints(count)

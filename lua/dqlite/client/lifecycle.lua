@@ -159,6 +159,8 @@ local function event_error(err)
   return err.misuse or errors.describe(err.raised)
 end
 
+lifecycle.event_error = event_error
+
 -- Raises `err` if it is a misuse (`{ misuse = text }`) or a value caught by pcall
 -- (`{ raised = value }`). Does nothing for nil and for ordinary error objects.
 local function raise(err)

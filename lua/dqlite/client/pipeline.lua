@@ -2,8 +2,7 @@
 -- statement gets its own result or error.
 -- @module dqlite.client.pipeline
 
-local calls = require "dqlite.client.calls"
-local core = require "dqlite.core"
+local entries = require "dqlite.client.entries"
 local errors = require "dqlite.error"
 local window = require "dqlite.client.window"
 local last_insert_id = require "dqlite.client.last_insert_id"
@@ -16,44 +15,16 @@ local server_features = require "dqlite.client.server_features"
 local sql = require "dqlite.client.statement_info"
 local typed_columns = require "dqlite.client.typed_columns"
 
-local getmetatable, ipairs, pairs = getmetatable, ipairs, pairs
-local setmetatable, type = setmetatable, type
+local ipairs, pairs, setmetatable = ipairs, pairs, setmetatable
 
 local pipeline = {}
 
 -- A statement without parameters: the starting point when looking for the entry with the most.
 local NO_PARAMS = sql.examine "SELECT 1"
 
-local unpack = table.unpack or rawget(_G, "unpack")
-
-local MAX_UNPACKED_PARAMS = 50
+local params_of = entries.params_of
 
 -- ---- validating the pipeline's entries ----
-
--- Returns an entry's parameters as call arguments: unpacked, or in a table if there are many. Named
--- parameters are always unpacked, because a table would have to use the names as keys.
-local function params_of(info, entry, n)
-  if n == 0 and entry.params then return entry.params end
-  local has_names = type(info.numbering) == "userdata"
-  if n <= MAX_UNPACKED_PARAMS or has_names then return unpack(entry, 2, n + 1) end
-  local list = { n = n }
-  for i = 1, n do list[i] = entry[i + 1] end
-  return list
-end
-
-local function refusal(conn, info)
-  if info.problem then return info.problem, info.reason end
-  if info.control then
-    return "value", info.verb
-      .. " cannot run in a pipeline: later statements are sent even if it fails"
-  end
-  local wrong = calls.check_reads_only(conn, info)
-  if wrong then return wrong.kind, wrong.message end
-end
-
-local function entry_error(i, kind, reason, info)
-  return errors.new { kind = kind, message = errors.visible(reason), sql = info.text, index = i }
-end
 
 -- Flags from dqlite.client.statement_info that change how the whole pipeline is checked or sent,
 -- even if only one of its statements has them.
@@ -69,75 +40,24 @@ local function add_statement(batch, i, info)
     if info[trait] and not batch.first[trait] then batch.first[trait] = i end
   end
   if info.params > batch.widest.params then batch.widest = info end
-  batch.seen[info] = true
-end
-
--- Returns what is wrong with the way in which an entry gives its parameters. `{ sql, a, b }` with a
--- nil `b` is the same as `{ sql, a }`, so a table `a` must not supply more than one parameter.
-local function form_mistake(info, entry, n)
-  if not n then return "the field n must be a whole number" end
-  if entry.params ~= nil then
-    if type(entry.params) ~= "table" then return "the field params must be a table" end
-    if n > 0 then return "give the parameters either in params or after the statement, not both" end
-  elseif n == 1 and info.params > 1 and type(entry[2]) == "table" then
-    return "a table of several parameters is written { sql, params = { a, b } }"
-  end
-end
-
--- Validates entry `i` and adds it to the batch. All entries are validated before any is sent.
-local function add_entry(batch, conn, i)
-  local text, n = batch.texts[i], batch.counts[i]
-  if not text then
-    errors.misuse(("entry %d of a pipeline must be a table whose first value is the statement")
-      :format(i))
-  end
-  local info = batch.infos[i - 1]
-  if not info or batch.texts[i - 1] ~= text then info = sql.examine(text) end
-  batch.infos[i] = info
-  if not batch.seen[info] then
-    local kind, reason = refusal(conn, info)
-    if kind then return entry_error(i, kind, reason, info) end
-    add_statement(batch, i, info)
-  end
-  local entry = batch.entries[i]
-  if n == 0 and info.params == 0 and entry.params == nil then return nil end
-  local mistake = form_mistake(info, entry, n)
-  if mistake then errors.misuse(("entry %d of a pipeline: %s"):format(i, mistake)) end
-  local _, kind, reason = core.check_params(info.numbering, info.text,
-    params_of(info, entry, n))
-  if kind == "misuse" then errors.misuse(("entry %d of a pipeline: %s"):format(i, reason)) end
-  return kind and entry_error(i, kind, reason, info)
-end
-
--- Returns the list, or a copy if it has a metatable: C reads the entries without metamethods.
-local function raw_list(list)
-  if type(list) ~= "table" then
-    errors.misuse("a pipeline must be a list of entries, not a " .. type(list))
-  end
-  if not getmetatable(list) then return list end
-  calls.check_list(list, "a pipeline")
-  local copy = {}
-  for i, entry in ipairs(list) do copy[i] = entry end
-  return copy
 end
 
 -- Validates the entries and returns them as a batch, or nil and the error.
-local function read_entries(conn, given)
-  local list = raw_list(given)
-  local batch = {
-    entries = list,
-    texts = {},
-    counts = {}, -- number of parameters of each entry
-    infos = {}, -- each entry's statement, as classified by dqlite.client.statement_info
-    seen = {}, -- the set of distinct values in `infos`
-    first = {}, -- flag in TRAITS -> index of the first entry that has it
-    widest = NO_PARAMS, -- the statement with the most parameters
-  }
-  local count = core.read_pipeline(list, batch.texts, batch.counts)
-  if not count then errors.misuse "a pipeline cannot have a hole" end
-  for i = 1, count do
-    local err = add_entry(batch, conn, i)
-    if err then return nil, err end
+local function read_entries(conn, list)
+  local batch, err = entries.read(list, "a pipeline", conn)
+  if not batch then return nil, err end
+  batch.first = {} -- flag in TRAITS -> index of the first entry that has it
+  batch.widest = NO_PARAMS -- the statement with the most parameters
+  local infos, has_fields, seen = batch.infos, batch.has_fields, {}
+  for i = 1, #infos do
+    local info = infos[i]
+    if not seen[info] then
+      seen[info] = true
+      add_statement(batch, i, info)
+    end
+    if has_fields and batch.entries[i].required then
+      errors.misuse(("entry %d of a pipeline: the field required applies only to atomic"):format(i))
+    end
   end
   return batch
 end

@@ -135,6 +135,8 @@ local function classify(info)
   info.is_read = info.yields_rows and not info.writes or false
   info.is_stateful = info.control or info.alters and not info.problem
   info.can_multiplex = info.plain and info.kind == "read" and not info.problem
+  info.can_group = info.preparable and info.params <= statement_info.MAX_PORTABLE_PARAMS
+    and not (info.fails or info.suspected)
   info.can_batch = info.counts and info.params <= statement_info.MAX_PORTABLE_PARAMS
     and not (info.problem or info.fails or info.returns_star)
 end
@@ -191,6 +193,7 @@ local function examine(text, scanned)
     is_stateful = false, -- affects only later statements on its connection, so a pool refuses it
     can_multiplex = false, -- a read that may share a connection (dqlite.pool.multiplex)
     can_batch = false, -- a write that may join a batch (dqlite.pool.batch)
+    can_group = false, -- an atomic list with it may share a commit (dqlite.client.atomic)
     plain = false, -- true if it can be sent without any preflight check
     -- False, or the time when a node closed the connection while running this read, and so may have
     -- been crashed by it (dqlite.client.typed_columns).

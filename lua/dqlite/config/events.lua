@@ -94,6 +94,11 @@ function Observer:connect_failed()
   count(self, "connect_failures")
 end
 
+--- Counts an atomic list that runs between BEGIN and COMMIT.
+function Observer:fell_back()
+  count(self, "atomic_fallbacks")
+end
+
 --- Reports a closed connection.
 function Observer:closed(channel)
   count(self, "closes")

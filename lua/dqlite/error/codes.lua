@@ -43,6 +43,8 @@ local CODES = {
   [1001] = { name = "DQLITE_PROTO", kind = "protocol" },
   [1002] = { name = "DQLITE_NOTFOUND", kind = "sql" },
   [1005] = { name = "DQLITE_PARSE", kind = "protocol" },
+  -- Only for atomic lists (src/core/frame.h)
+  [32787] = { name = "DQLITE_CONSTRAINT_REQUIRED", kind = "constraint" },
 }
 
 -- dqlite's own codes extend SQLITE_IOERR, so they arrive with this misleading message.

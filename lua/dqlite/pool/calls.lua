@@ -343,12 +343,20 @@ local function check_entries(list)
   end
 end
 
-function shortcuts.pipeline(self, list, opts)
+local function run_list(pool, method, list, opts)
   if type(list) == "table" then check_entries(list) end
-  local results, err = run_with(self, opts, true, pipeline, list, opts)
+  local results, err = run_with(pool, opts, true, method, list, opts)
   if not results then return nil, err end
-  for _, result in ipairs(results) do restore_id(self, result) end
+  for _, result in ipairs(results) do restore_id(pool, result) end
   return results
+end
+
+function shortcuts.pipeline(self, list, opts)
+  return run_list(self, pipeline, list, opts)
+end
+
+function shortcuts.atomic(self, list, opts)
+  return run_list(self, Connection.atomic, list, opts)
 end
 
 -- A script must not leave a transaction open, because the pool would silently roll it back.

@@ -275,6 +275,13 @@ end
 -- `{ error = err }`
 -- @treturn dqlite.error|nil the error
 
+--- Runs a list of statements as one transaction. See `conn:atomic`.
+-- @function Pool:atomic
+-- @tparam {AtomicEntry,...} list entries `{ sql, params... }`, optionally with `required = true`
+-- @tparam[opt] PipelineOptions opts
+-- @treturn {AtomicAnswer,...}|nil for each entry, what fetch or execute would return
+-- @treturn dqlite.error|nil the error; `index` identifies the entry, if one has caused it
+
 --- Runs several statements, up to the first failure. See `conn:script`. It is retried only with the
 -- `idempotent` option, since part of it may have been applied.
 -- @function Pool:script
@@ -330,6 +337,7 @@ end
 -- @tfield int leaks connections that were garbage-collected while in use
 -- @tfield int leader_changes how many times the leader changed or was lost
 -- @tfield int retries calls and transactions that were retried
+-- @tfield int atomic_fallbacks `atomic` lists that ran between BEGIN and COMMIT
 -- @tfield int queries calls that were sent
 -- @tfield int query_errors how many of these failed
 -- @tfield PoolLatency latency

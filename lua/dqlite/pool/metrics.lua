@@ -22,6 +22,7 @@ local COUNTERS = {
   { "leaks", "Connections garbage-collected while in use." },
   { "leader_changes", "Changes of the known leader." },
   { "retries", "Calls and transactions that were retried." },
+  { "atomic_fallbacks", "Atomic lists that ran between BEGIN and COMMIT." },
   { "queries", "Calls sent to the server." },
   { "query_errors", "Calls sent to the server that failed." },
 }

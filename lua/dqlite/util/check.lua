@@ -15,7 +15,7 @@ local MISPLACED = {
   consistency = "applies only to fetch calls",
   backlog = "applies only to nginx",
   max_age = "applies only to a pool's fetch calls",
-  arrays = "applies only to rows and pipeline",
+  arrays = "applies only to rows, pipeline and atomic",
   reuse = "applies only to rows",
   stale = "applies only to a pool's fetch calls, together with max_age",
 }

@@ -205,11 +205,67 @@ enqueue_statement(struct dql_session *s, enum dql_call_kind call_kind,
   return dqc_session_send(&s->core, &message);
 }
 
+/* ---- atomic lists ---- */
+
+int dql_set_list_flags(lua_State *L)
+{
+  struct dql_session *s = dql_session_of(L);
+  s->call.list_flags = (uint8_t)(luaL_checkinteger(L, 2) & DQC_LIST_FLAGS);
+  if (!(s->call.list_flags & DQC_LIST_CONTINUES))
+    s->call.list_start = dqc_session_mark(&s->core);
+  return 0;
+}
+
+int dql_cancel_list(lua_State *L)
+{
+  struct dql_session *s = dql_idle_session(L);
+  struct dqc_mark start = s->call.list_start, now = dqc_session_mark(&s->core);
+  int is_unsent = now.out >= start.out && now.queue >= start.queue &&
+                  now.out - start.out == now.encoded - start.encoded;
+  if (s->call.list_flags && is_unsent) dqc_session_undo(&s->core, &start);
+  s->call.list_flags = 0;
+  return 0;
+}
+
+/* No helper request may come between the statements of a list. They are sent as
+ * text, since the group prepares them on another connection anyway. Each counts
+ * as a write: even the response to a SELECT stands for the whole list. */
+static int enqueue_in_list(lua_State *L, struct dql_session *s,
+                           enum dql_call_kind call_kind, uint32_t flags,
+                           struct dqc_bytes text,
+                           const struct dql_params *params)
+{
+  struct dqc_message message = {.list_flags = s->call.list_flags};
+  uint8_t type =
+      flags & DQL_YIELDS_ROWS ? DQC_REQUEST_QUERY_SQL : DQC_REQUEST_EXEC_SQL;
+  message.layout =
+      dqc_layout_of(DQC_TO_SERVER, type, params->count > UINT8_MAX);
+  message.extra = message.list_flags & DQC_LIST_CONTINUES
+                      ? 1 /* only the first statement waits */
+                      : dql_lock_wait(L, s, DQL_WRITES);
+  message.fields[1].bytes =
+      params->rewritten ? dqc_buf_view(params->rewritten) : text;
+  message.fields[2].values = params->values;
+  message.fields[2].count = params->count;
+  s->core.tag = DQL_TAG(DQL_STATEMENT, call_kind, flags | DQL_WRITES);
+  int rc = dqc_session_send(&s->core, &message);
+  if (rc) return rc;
+  s->call.in_doubt = s->effects.has_written = 1;
+  s->call.list_flags = 0;
+  return DQC_DONE;
+}
+
+/* ---- any statement ---- */
+
 int dql_enqueue(lua_State *L, struct dql_session *s, int refs,
                 enum dql_call_kind call_kind, struct dqc_bytes text,
                 const struct dql_params *params)
 {
   struct dql_statement *st = lua_touserdata(L, refs + 1);
+  if (s->call.list_flags) {
+    st->last_used = ++s->cache.use_counter;
+    return enqueue_in_list(L, s, call_kind, st->flags, text, params);
+  }
   uint16_t lock_wait = dql_lock_wait(L, s, st->flags);
   struct dqc_mark mark = dqc_session_mark(&s->core);
   /* Stock servers may send stale column names after a schema change unless the

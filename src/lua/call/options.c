@@ -1,5 +1,6 @@
 /* Copies the options of a connection, or of one call, from Lua into the
  * session: timeouts, limits and the format of results. */
+#include "lua/call/enqueue.h"
 #include "lua/call/lock_wait.h"
 #include "lua/call/statement_cache.h"
 #include "lua/message/session.h"
@@ -92,9 +93,20 @@ static int session_set_max_deadline(lua_State *L)
   return 0;
 }
 
+/* set_linearizable(on): changes only that option. Unlike `configure`, it does
+ * not affect the responses that are still outstanding. */
+static int session_set_linearizable(lua_State *L)
+{
+  dql_session_of(L)->options.is_linearizable = (uint8_t)lua_toboolean(L, 2);
+  return 0;
+}
+
 const luaL_Reg dql_option_methods[] = {
     {"configure", session_configure},
     {"set_max_deadline", session_set_max_deadline},
+    {"set_linearizable", session_set_linearizable},
     {"lock_deadline", dql_lock_deadline},
+    {"set_list_flags", dql_set_list_flags},
+    {"cancel_list", dql_cancel_list},
     {NULL, NULL},
 };

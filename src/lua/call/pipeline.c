@@ -1,4 +1,4 @@
-/* Validates the list of statements passed to `pipeline`.
+/* Validates the list of statements passed to `pipeline` or `atomic`.
  * Each entry has the form { sql, params... }. */
 #include "lua/module.h"
 
@@ -29,7 +29,7 @@ static int list_length(lua_State *L)
 /* Returns the number of parameters in the entry, or -1 if that is not a valid
  * count. The field `n` takes precedence, so that trailing nils can be
  * counted. */
-static int param_count(lua_State *L)
+static int param_count(lua_State *L, int *has_fields)
 {
   lua_Number highest = 1, n = -1;
   int has_n = 0;
@@ -40,6 +40,8 @@ static int param_count(lua_State *L)
     } else if (dql_is_n(L, -2)) {
       has_n = 1;
       if (lua_type(L, -1) == LUA_TNUMBER) n = lua_tonumber(L, -1);
+    } else {
+      *has_fields = 1;
     }
   }
   if (!has_n) n = highest - 1;
@@ -49,7 +51,7 @@ static int param_count(lua_State *L)
 
 /* Stores the SQL and the parameter count of entry i, or false where one is
  * invalid. Returns 0 if the entry has no SQL. */
-static int read_entry(lua_State *L, int i)
+static int read_entry(lua_State *L, int i, int *has_fields)
 {
   lua_settop(L, COUNTS);
   lua_rawgeti(L, LIST, i);
@@ -58,7 +60,7 @@ static int read_entry(lua_State *L, int i)
   if (!has_text) lua_pushboolean(L, 0);
   lua_rawseti(L, TEXTS, i);
   if (!has_text) return 0;
-  int n = param_count(L);
+  int n = param_count(L, has_fields);
   if (n < 0)
     lua_pushboolean(L, 0);
   else
@@ -67,19 +69,21 @@ static int read_entry(lua_State *L, int i)
   return 1;
 }
 
-/* read_pipeline(list, texts, counts) -> the length of the list | nothing if it
- * has a hole. Stores each entry's SQL in `texts` and its parameter count in
+/* read_pipeline(list, texts, counts) -> the length of the list, and whether an
+ * entry has a named field other than `n` | nothing if the list has a hole.
+ * Stores each entry's SQL in `texts` and its parameter count in
  * `counts`, or false where one is invalid. Stops at the first entry without
  * SQL. */
 static int read_pipeline(lua_State *L)
 {
   for (int i = LIST; i <= COUNTS; i++) luaL_checktype(L, i, LUA_TTABLE);
   lua_settop(L, COUNTS);
-  int n = list_length(L);
+  int n = list_length(L), has_fields = 0;
   if (n < 0) return 0;
-  for (int i = 1; i <= n && read_entry(L, i);) i++;
+  for (int i = 1; i <= n && read_entry(L, i, &has_fields);) i++;
   lua_pushinteger(L, n);
-  return 1;
+  lua_pushboolean(L, has_fields);
+  return 2;
 }
 
 void dql_register_pipeline(lua_State *L)

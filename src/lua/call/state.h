@@ -11,7 +11,7 @@ static inline void dql_enter(struct dql_session *s, lua_Number now)
   s->call.is_active = 1;
   s->call.is_single = s->call.skips_preflight = s->call.is_pipelined =
       s->call.in_doubt = s->transport.has_read = 0;
-  s->call.has_waited = 0;
+  s->call.has_waited = s->call.list_flags = 0;
   s->result.progress = DQL_REPLY_NONE;
   s->cursor.open_id = 0;
   s->transport.last_activity = now;

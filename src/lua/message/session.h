@@ -129,6 +129,8 @@ struct dql_call {
   uint8_t in_doubt; /* losing the response leaves a write's outcome unknown */
   uint8_t is_internal; /* running the library's own SQL, not the user's */
   uint8_t is_abandoned; /* closing: read responses, send no new statements */
+  uint8_t list_flags; /* for the next statement (call/enqueue.c) */
+  struct dqc_mark list_start; /* valid while list_flags is set */
   lua_Number started_at, deadline;
   /* The output stream offset at which the call's requests begin; shows whether
    * any of them has been sent. */

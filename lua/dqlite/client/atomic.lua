@@ -1,0 +1,230 @@
+--- Implements conn:atomic. The statements are sent together, with flags that make a guarded node
+-- run them as one member of a group (docs/internals/group-commit.md). A list that it refuses, or
+-- that cannot be sent that way, is left to dqlite.client.atomic_fallback.
+--
+-- `plan`, `can_send`, `enqueue`, `receive` and `fall_back` are the steps of `run`, for a sender
+-- that pipelines several lists and single writes on one connection.
+-- @module dqlite.client.atomic
+
+local entries = require "dqlite.client.entries"
+local errors = require "dqlite.error"
+local fallback = require "dqlite.client.atomic_fallback"
+local last_insert_id = require "dqlite.client.last_insert_id"
+local lifecycle = require "dqlite.client.lifecycle"
+local options = require "dqlite.config.options"
+local request = require "dqlite.client.request"
+local server_features = require "dqlite.client.server_features"
+local window = require "dqlite.client.window"
+
+local math, ipairs, pairs, setmetatable = math, ipairs, pairs, setmetatable
+local tostring, type = tostring, type
+
+local atomic = {}
+
+local params_of = entries.params_of
+
+local WHAT = "an atomic list"
+local MEMBER, REQUIRED, CONTINUES, HAS_MORE = 0x10, 0x20, 0x40, 0x80 -- src/core/frame.h
+local LIST_REFUSED, ALL_LISTS_REFUSED = 1100, 1005
+
+-- The node's limits (src/node/server/group_commit.c and src/node/sql/group.c)
+local MAX_STATEMENTS, MAX_LIST_BYTES = 100, 256 * 1024
+local MAX_RESULT_BYTES, MAX_RESULT_ROWS = 65536 + 8, 65536 / 16
+
+-- ---- validation ----
+
+-- A misspelled `required` would silently remove a condition from the transaction.
+local function check_fields(entry, i)
+  for key, value in pairs(entry) do
+    if key == "required" then
+      if type(value) ~= "boolean" then
+        errors.misuse(("entry %d of %s: the field required must be true or false"):format(i, WHAT))
+      end
+    elseif type(key) ~= "number" and key ~= "n" and key ~= "params" then
+      errors.misuse(("entry %d of %s: unknown field '%s'; the fields are params, n and required")
+        :format(i, WHAT, tostring(key)))
+    end
+  end
+end
+
+-- A result above the call's limits must undo the list, which a group would have committed already.
+local function can_group(plan)
+  local infos, settings = plan.infos, plan.settings
+  local has_limit = settings.max_rows < MAX_RESULT_ROWS
+    or settings.max_result_bytes < MAX_RESULT_BYTES
+  local writes = false
+  for i = 1, #infos do
+    local info = infos[i]
+    if not info.can_group or has_limit and info.yields_rows then return false end
+    writes = writes or info.writes
+  end
+  return writes and #infos <= MAX_STATEMENTS and plan.bytes < MAX_LIST_BYTES
+end
+
+--- Validates a list and its options. Raises if they are malformed.
+-- @param list from the application
+-- @param opts likewise
+-- @tparam table settings those of the connection or pool
+-- @tparam[opt] table conn the connection, if it may be in a transaction
+-- @treturn table|nil a batch of dqlite.client.entries, with the call's `settings`, and `can_group`:
+-- false if the list needs the fallback on any node. It may be sent more than once
+-- @treturn table|nil the error for an entry that cannot be sent
+function atomic.plan(list, opts, settings, conn)
+  if opts ~= nil then settings = options.call(opts, settings, "pipeline") end
+  local plan, err = entries.read(list, WHAT, conn)
+  if not plan then return nil, err end
+  if plan.has_fields then
+    for i, entry in ipairs(plan.entries) do check_fields(entry, i) end
+  end
+  plan.settings = settings
+  plan.can_group = can_group(plan)
+  return plan
+end
+
+-- ---- sending a list to a group ----
+
+--- True if the list may be passed to `enqueue`. Nodes that do not confirm their leadership are
+-- older than lists.
+function atomic.can_send(conn, plan)
+  return plan.can_group and not (conn.level or conn.detected.refuses_lists)
+    and not conn.core:transaction() and conn.core:confirms_leadership()
+    and server_features.group_commit(conn)
+end
+
+--- Queues all statements of a list, or none. It never waits. If it raises, for lack of memory, the
+-- connection must be closed.
+-- @tparam table conn in a pipelined call that skips the preflight checks
+-- @tparam table plan
+-- @treturn true|nil
+-- @treturn table|nil the error
+function atomic.enqueue(conn, plan)
+  local session, infos, counts = conn.core, plan.infos, plan.counts
+  local last, fetch = #infos, plan.settings.arrays and "fetchall" or "fetch"
+  for i = 1, last do
+    local info, entry = infos[i], plan.entries[i]
+    session:set_list_flags(MEMBER + (entry.required and REQUIRED or 0)
+      + (i > 1 and CONTINUES or 0) + (i < last and HAS_MORE or 0))
+    local _, err = request.enqueue(conn, info.yields_rows and fetch or "execute", info.text,
+      params_of(info, entry, counts[i]))
+    if err then
+      session:cancel_list()
+      return nil, fallback.blame(err, i)
+    end
+  end
+  return true
+end
+
+local function lost_error(conn, plan)
+  local cause = conn.channel.cause
+  return errors.lost(cause and cause.kind or "closed",
+    "the connection was lost before the response arrived", {
+      address = conn.address,
+      sql = plan.infos[1].text,
+      write = not conn.channel.unsent,
+      leader = cause and cause.leader,
+    })
+end
+
+-- The first error decides the outcome. In a group, a statement can only fail on a constraint; any
+-- other error is that of the commit or the connection.
+local function receive_failure(conn, plan, index, err)
+  for i = index + 1, #plan.infos do
+    if conn.channel.stream then request.next_result(conn, plan.infos[i].text, true) end
+  end
+  if index == 1 and (err.code == LIST_REFUSED or err.code == ALL_LISTS_REFUSED) then
+    if err.code == ALL_LISTS_REFUSED then conn.detected.refuses_lists = true end
+    return false
+  end
+  return nil, err.kind == "constraint" and fallback.blame(err, index) or err
+end
+
+--- Reads all responses to a list from `enqueue`.
+-- @tparam table conn between last_insert_id.defer_checks and check_ids; it may have been lost
+-- @tparam table plan
+-- @treturn table|false|nil the results; false if the node refused the list and applied nothing
+-- @treturn table|nil the error
+function atomic.receive(conn, plan)
+  local infos, channel, results = plan.infos, conn.channel, {}
+  for i = 1, #infos do
+    if not channel.stream then return nil, lost_error(conn, plan) end
+    local result, err = request.next_result(conn, infos[i].text, true)
+    if err then return receive_failure(conn, plan, i, err) end
+    results[i] = result
+  end
+  return results
+end
+
+-- ---- a call with one list ----
+
+-- For dqlite.client.window, the whole list is one request.
+local Exchange = {}
+Exchange.__index = Exchange
+
+function Exchange:send(i)
+  if i > 1 then return false end
+  local is_queued, err = atomic.enqueue(self.conn, self.plan)
+  self.err = err
+  return is_queued
+end
+
+function Exchange:receive()
+  self.results, self.err = atomic.receive(self.conn, self.plan)
+end
+
+local function run_in_group(conn, plan)
+  if not atomic.can_send(conn, plan) then return fallback.run(conn, plan) end
+  local exchange = setmetatable({ conn = conn, plan = plan, results = nil, err = nil }, Exchange)
+  conn.core:skip_preflight()
+  last_insert_id.defer_checks(conn)
+  local raised = window.run(conn, WHAT, nil, exchange)
+  if raised then return nil, raised end
+  last_insert_id.check_ids(conn, request)
+  if exchange.results == false then return fallback.run(conn, plan) end
+  return exchange.results, exchange.err
+end
+
+-- Each statement is reported with the duration and the error of the list. dqlite.client.lifecycle
+-- reports the start of the first and the end of the last.
+local function run_with_events(conn, plan, run)
+  local observer, texts = conn.observer, plan.texts
+  for i = 2, #texts do observer:started(conn.address, texts[i]) end
+  local results, err = run(conn, plan)
+  local seconds = conn.channel.loop.now() - conn.core:times()
+  for i = 1, #texts - 1 do
+    observer:ended(conn.address, texts[i], lifecycle.event_error(err), seconds)
+  end
+  conn:set_sql(texts[#texts])
+  return results, err
+end
+
+-- As with any nested transaction, a list that was undone does not fail the enclosing one.
+local function perform(conn, plan, settings, run)
+  if not plan.infos[1] then return {} end
+  local ready, refused = lifecycle.begin_with(conn, plan.texts[1], settings)
+  if not ready then return lifecycle.reject(conn, refused) end
+  local has_hook = conn.observer and conn.observer.hook
+  local results, err = (has_hook and run_with_events or run)(conn, plan, run)
+  lifecycle.leave(conn, err)
+  if err then return nil, err end
+  return results
+end
+
+--- Runs a list between BEGIN and COMMIT, as a call of its own. `conn.limit` caps its deadline.
+-- @tparam table conn
+-- @tparam table plan
+-- @tparam[opt=0] number waited the seconds of `busy_timeout` that the list has already used
+-- @return as Connection:atomic
+function atomic.fall_back(conn, plan, waited)
+  local settings = { busy_timeout = math.max(0, plan.settings.busy_timeout - (waited or 0)) }
+  return perform(conn, plan, setmetatable(settings, { __index = plan.settings }), fallback.run)
+end
+
+--- See Connection:atomic.
+function atomic.run(conn, list, opts)
+  lifecycle.check_usable(conn)
+  local plan, err = atomic.plan(list, opts, conn.settings, conn)
+  if not plan then return lifecycle.reject(conn, err) end
+  return perform(conn, plan, plan.settings, run_in_group)
+end
+
+return atomic

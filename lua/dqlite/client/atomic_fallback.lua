@@ -1,0 +1,157 @@
+--- Runs an atomic list between BEGIN and COMMIT, or in a savepoint if a transaction is open. This
+-- works on any server, and gives the same results as a group (dqlite.client.atomic).
+-- @module dqlite.client.atomic_fallback
+
+local entries = require "dqlite.client.entries"
+local errors = require "dqlite.error"
+local last_insert_id = require "dqlite.client.last_insert_id"
+local preflight = require "dqlite.client.preflight"
+local request = require "dqlite.client.request"
+local savepoints = require "dqlite.client.savepoint"
+local window = require "dqlite.client.window"
+
+local ipairs, setmetatable = ipairs, setmetatable
+
+local fallback = {}
+
+local CONSTRAINT_REQUIRED = 32787 -- src/core/frame.h
+local MIN_PIPELINED = 3 -- statements; window.is_safe takes a round trip itself
+
+--- Gives an error the index of its entry, unless it concerns the connection. Returns the error.
+function fallback.blame(err, index)
+  if not err.fatal then err.index = index end
+  return err
+end
+
+-- ---- the statements ----
+
+local Run = {}
+Run.__index = Run
+
+function Run:params(i)
+  local plan = self.plan
+  return entries.params_of(plan.infos[i], plan.entries[i], plan.counts[i])
+end
+
+-- Calls request.run or request.enqueue for a statement.
+function Run:request(send, i)
+  local info, fetch = self.plan.infos[i], self.plan.settings.arrays and "fetchall" or "fetch"
+  return send(self.conn, info.yields_rows and fetch or "execute", info.text, self:params(i))
+end
+
+-- Records the outcome of a statement. Returns true if the list can continue.
+function Run:record(i, result, err)
+  if self.err then return false end
+  if result and self.plan.entries[i].required and (result.rows_affected or #result) == 0 then
+    err = errors.from_failure(CONSTRAINT_REQUIRED, "a required statement matched no row",
+      { address = self.conn.address, sql = self.plan.infos[i].text })
+  end
+  self.results[i], self.err = result, err and fallback.blame(err, i)
+  return not err
+end
+
+function Run:send(i)
+  if not self.plan.infos[i] then return false end
+  local _, err = self:request(request.enqueue, i)
+  return not err or self:record(i, nil, err)
+end
+
+function Run:receive(i)
+  return self.conn.channel.stream
+    and self:record(i, request.next_result(self.conn, self.plan.infos[i].text))
+end
+
+function Run:pipelined()
+  last_insert_id.defer_checks(self.conn)
+  self.err = window.run(self.conn, "an atomic list", nil, self) or self.err
+  last_insert_id.check_ids(self.conn, request)
+end
+
+function Run:one_by_one()
+  for i, info in ipairs(self.plan.infos) do
+    local result, err = preflight.check(self.conn, info, self:params(i))
+    if result then result, err = self:request(request.run, i) end
+    if not self:record(i, result, err) then return end
+  end
+end
+
+-- The statements that follow a failed one in a pipeline still run. So the failure must not end the
+-- transaction, and they must not be able to harm an enclosing one.
+local function can_pipeline(conn, plan, scope, writes)
+  if scope ~= "transaction" then return false end
+  for _, info in ipairs(plan.infos) do
+    if not (info.plain and info.preparable) or info.rollback then return false end
+  end
+  if not writes then return true end
+  if #plan.infos < MIN_PIPELINED then return false end
+  return window.is_safe(conn)
+end
+
+local function run_statements(conn, plan, scope, writes)
+  local is_safe, err = can_pipeline(conn, plan, scope, writes)
+  if err then return nil, err end
+  local run = setmetatable({ conn = conn, plan = plan, results = {}, err = nil }, Run)
+  if is_safe then run:pipelined() else run:one_by_one() end
+  return run.results, run.err
+end
+
+-- ---- the transaction ----
+
+local function has_write(plan)
+  for _, info in ipairs(plan.infos) do
+    if info.writes then return true end
+  end
+  return false
+end
+
+local function begin(conn, writes)
+  if not conn.channel.stream then return nil, conn.channel:closed_error() end
+  local text = writes and "BEGIN IMMEDIATE" or "BEGIN"
+  local ready, err = preflight.send(conn, request.info(conn, text))
+  if not ready then return nil, err end
+  return savepoints.open(conn, text, "savepoint")
+end
+
+-- Returns the error, if any. A COMMIT that is sent after the deadline would be ambiguous.
+local function commit(conn, scope, writes)
+  local channel, _, deadline = conn.channel, conn.core:times()
+  if not channel.stream then return channel:closed_error() end
+  if channel.loop.now() >= deadline then
+    return channel:fail("timeout", "the deadline passed before COMMIT")
+  end
+  conn.core:set_internal(not writes)
+  local _, err = savepoints.keep(conn, scope)
+  conn.core:set_internal(false)
+  return err
+end
+
+-- A node confirms its leadership for COMMIT, but not for ROLLBACK, so the list may have failed on
+-- the old data of a deposed leader. A linearizable read shows that. Returns the error to report.
+local function confirm_failure(conn, err)
+  local depends_on_data = err.kind == "constraint" or err.kind == "sql"
+  if err.fatal or not depends_on_data or not conn.core:confirms_leadership() then return err end
+  if not conn.channel.stream then return conn.channel:closed_error() end
+  conn.core:set_linearizable(true)
+  local _, failed = request.run(conn, "execute", "SELECT 1")
+  conn.core:set_linearizable(conn.configured.consistency == "linearizable")
+  return failed and failed.fatal and failed or err
+end
+
+--- Runs a list as part of the current call, with what is left of its deadline and `busy_timeout`.
+-- @tparam table conn
+-- @tparam table plan from dqlite.client.atomic
+-- @treturn table|nil the results
+-- @treturn table|nil the error
+function fallback.run(conn, plan)
+  local writes = has_write(plan)
+  local scope, refused = begin(conn, writes)
+  if not scope then return nil, refused end
+  if scope == "transaction" and conn.observer then conn.observer:fell_back() end
+  local results, err = run_statements(conn, plan, scope, writes)
+  err = err or commit(conn, scope, writes)
+  if not err then return results end
+  savepoints.undo(conn, scope)
+  return nil, scope == "transaction" and writes and confirm_failure(conn, err) or err
+end
+
+return fallback

@@ -1,0 +1,116 @@
+--- Validates the entries `{ sql, params... }` of `pipeline` and `atomic`, before any is sent.
+-- @module dqlite.client.entries
+
+local calls = require "dqlite.client.calls"
+local core = require "dqlite.core"
+local errors = require "dqlite.error"
+local examined = require "dqlite.client.statement_info".examined
+
+local getmetatable, ipairs, type = getmetatable, ipairs, type
+local unpack = table.unpack or rawget(_G, "unpack")
+
+local entries = {}
+
+local MAX_UNPACKED_PARAMS = 50
+
+-- Returns an entry's parameters as call arguments: unpacked, or in a table if there are many. Named
+-- parameters are always unpacked, because a table would have to use the names as keys.
+local function params_of(info, entry, n)
+  if n == 0 and entry.params then return entry.params end
+  local has_names = type(info.numbering) == "userdata"
+  if n <= MAX_UNPACKED_PARAMS or has_names then return unpack(entry, 2, n + 1) end
+  local list = { n = n }
+  for i = 1, n do list[i] = entry[i + 1] end
+  return list
+end
+
+entries.params_of = params_of
+
+-- Returns the kind and the reason of the error if the statement cannot be in a list.
+local function refusal(info, what, conn)
+  if info.problem then return info.problem, info.reason end
+  if info.control then
+    return "value", ("%s cannot run in %s: %s"):format(info.verb, what, what == "a pipeline"
+      and "later statements are sent even if it fails" or "the list is already a transaction")
+  end
+  local wrong = conn and conn.level and calls.check_reads_only(conn, info)
+  if wrong then return wrong.kind, wrong.message end
+end
+
+local function entry_error(i, kind, reason, info)
+  return errors.new { kind = kind, message = errors.visible(reason), sql = info.text, index = i }
+end
+
+-- Returns what is wrong with the way in which an entry gives its parameters. `{ sql, a, b }` with a
+-- nil `b` is the same as `{ sql, a }`, so a table `a` must not supply more than one parameter.
+local function form_mistake(info, entry, n)
+  if not n then return "the field n must be a whole number" end
+  if entry.params ~= nil then
+    if type(entry.params) ~= "table" then return "the field params must be a table" end
+    if n > 0 then return "give the parameters either in params or after the statement, not both" end
+  elseif n == 1 and info.params > 1 and type(entry[2]) == "table" then
+    return "a table of several parameters is written { sql, params = { a, b } }"
+  end
+end
+
+-- Validates entry `i` and adds its info to the batch. Returns the error, if any.
+local function add_entry(batch, i, what, conn)
+  local text, n, info = batch.texts[i], batch.counts[i], batch.infos[i - 1]
+  if not text then
+    errors.misuse(("entry %d of %s must be a table whose first value is the statement")
+      :format(i, what))
+  end
+  if batch.texts[i - 1] ~= text then
+    info = examined[text]
+    local kind, reason = refusal(info, what, conn)
+    if kind then return entry_error(i, kind, reason, info) end
+  end
+  batch.infos[i] = info
+  local entry = batch.entries[i]
+  if n == 0 and info.params == 0 and entry.params == nil then return nil end
+  local mistake = form_mistake(info, entry, n)
+  if mistake then errors.misuse(("entry %d of %s: %s"):format(i, what, mistake)) end
+  local size, kind, reason = core.check_params(info.numbering, info.text, params_of(info, entry, n))
+  if kind == "misuse" then errors.misuse(("entry %d of %s: %s"):format(i, what, reason)) end
+  if kind then return entry_error(i, kind, reason, info) end
+  batch.bytes = batch.bytes + size
+end
+
+-- Returns the list, or a copy if it has a metatable: C reads the entries without metamethods.
+local function raw_list(list, what)
+  if type(list) ~= "table" then
+    errors.misuse(what .. " must be a list of entries, not a " .. type(list))
+  end
+  if not getmetatable(list) then return list end
+  calls.check_list(list, what)
+  local copy = {}
+  for i, entry in ipairs(list) do copy[i] = entry end
+  return copy
+end
+
+--- Validates a list of entries. Raises if it is malformed.
+-- @param list from the application
+-- @tparam string what names the list in messages
+-- @tparam[opt] table conn the connection, whose transaction may be read-only
+-- @treturn table|nil a batch, with the fields below
+-- @treturn table|nil the error for an entry that cannot be sent
+function entries.read(list, what, conn)
+  local batch = {
+    entries = raw_list(list, what),
+    texts = {},
+    counts = {}, -- number of parameters of each entry
+    infos = {}, -- each entry's statement, as classified by dqlite.client.statement_info
+    bytes = 0, -- of all texts and blobs among the parameters
+    has_fields = false, -- an entry has a named field other than `n`
+  }
+  local count, has_fields = core.read_pipeline(batch.entries, batch.texts, batch.counts)
+  if not count then errors.misuse(what .. " cannot have a hole") end
+  batch.has_fields = has_fields
+  for i = 1, count do
+    local err = add_entry(batch, i, what, conn)
+    if err then return nil, err end
+  end
+  return batch
+end
+
+return entries
