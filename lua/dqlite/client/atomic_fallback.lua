@@ -4,6 +4,7 @@
 
 local entries = require "dqlite.client.entries"
 local errors = require "dqlite.error"
+local failures = require "dqlite.client.failure"
 local last_insert_id = require "dqlite.client.last_insert_id"
 local preflight = require "dqlite.client.preflight"
 local request = require "dqlite.client.request"
@@ -15,7 +16,7 @@ local ipairs, setmetatable = ipairs, setmetatable
 local fallback = {}
 
 local CONSTRAINT_REQUIRED = 32787 -- src/core/frame.h
-local MIN_PIPELINED = 3 -- statements; window.is_safe takes a round trip itself
+local BEGIN = "BEGIN"
 
 --- Gives an error the index of its entry, unless it concerns the connection. Returns the error.
 function fallback.blame(err, index)
@@ -50,18 +51,40 @@ function Run:record(i, result, err)
   return not err
 end
 
-function Run:send(i)
-  if not self.plan.infos[i] then return false end
-  local _, err = self:request(request.enqueue, i)
-  return not err or self:record(i, nil, err)
+function Run:send(n)
+  local step, _, err = self.steps[n]
+  if not step then return false end
+  if step == BEGIN then
+    _, self.err = request.enqueue(self.conn, "execute", BEGIN)
+    return not self.err
+  end
+  _, err = self:request(request.enqueue, step)
+  return not err or self:record(step, nil, err)
 end
 
-function Run:receive(i)
-  return self.conn.channel.stream
-    and self:record(i, request.next_result(self.conn, self.plan.infos[i].text))
+function Run:receive(n)
+  local conn, step = self.conn, self.steps[n]
+  if not conn.channel.stream then return false end
+  if step ~= BEGIN then
+    return self:record(step, request.next_result(conn, self.plan.infos[step].text))
+  end
+  local _, err = request.next_result(conn, BEGIN)
+  if err and failures.is_nested_begin(err) then return true end
+  self.err = self.err or err
+    or errors.new { kind = "sql", message = "the server has rolled the transaction back" }
+  return false
 end
 
+-- A statement can end the transaction, as with SQLITE_FULL or ON CONFLICT ROLLBACK, and the
+-- writes already sent would then commit one by one. So BEGIN precedes each of them. It normally
+-- fails without effect, and otherwise opens another transaction, which is rolled back.
 function Run:pipelined()
+  local steps = {} -- indexes of entries, and BEGIN
+  for i, info in ipairs(self.plan.infos) do
+    if i > 1 and info.writes then steps[#steps + 1] = BEGIN end
+    steps[#steps + 1] = i
+  end
+  self.steps = steps
   last_insert_id.defer_checks(self.conn)
   self.err = window.run(self.conn, "an atomic list", nil, self) or self.err
   last_insert_id.check_ids(self.conn, request)
@@ -75,23 +98,18 @@ function Run:one_by_one()
   end
 end
 
--- The statements that follow a failed one in a pipeline still run. So the failure must not end the
--- transaction, and they must not be able to harm an enclosing one.
-local function can_pipeline(conn, plan, scope, writes)
-  if scope ~= "transaction" then return false end
+-- The statements that follow a failed one in a pipeline still run, and could harm an enclosing
+-- transaction. Preflight checks need the earlier statements to have finished.
+local function can_pipeline(plan, scope)
   for _, info in ipairs(plan.infos) do
-    if not (info.plain and info.preparable) or info.rollback then return false end
+    if not (info.plain and info.preparable) then return false end
   end
-  if not writes then return true end
-  if #plan.infos < MIN_PIPELINED then return false end
-  return window.is_safe(conn)
+  return scope == "transaction"
 end
 
-local function run_statements(conn, plan, scope, writes)
-  local is_safe, err = can_pipeline(conn, plan, scope, writes)
-  if err then return nil, err end
+local function run_statements(conn, plan, scope)
   local run = setmetatable({ conn = conn, plan = plan, results = {}, err = nil }, Run)
-  if is_safe then run:pipelined() else run:one_by_one() end
+  if can_pipeline(plan, scope) then run:pipelined() else run:one_by_one() end
   return run.results, run.err
 end
 
@@ -106,7 +124,7 @@ end
 
 local function begin(conn, writes)
   if not conn.channel.stream then return nil, conn.channel:closed_error() end
-  local text = writes and "BEGIN IMMEDIATE" or "BEGIN"
+  local text = writes and "BEGIN IMMEDIATE" or BEGIN
   local ready, err = preflight.send(conn, request.info(conn, text))
   if not ready then return nil, err end
   return savepoints.open(conn, text, "savepoint")
@@ -147,7 +165,7 @@ function fallback.run(conn, plan)
   local scope, refused = begin(conn, writes)
   if not scope then return nil, refused end
   if scope == "transaction" and conn.observer then conn.observer:fell_back() end
-  local results, err = run_statements(conn, plan, scope, writes)
+  local results, err = run_statements(conn, plan, scope)
   err = err or commit(conn, scope, writes)
   if not err then return results end
   savepoints.undo(conn, scope)
