@@ -204,7 +204,7 @@ sanitized_node() {
     export ASAN_OPTIONS=detect_leaks=0:verify_asan_link_order=0:allocator_may_return_null=1
     export ASAN_OPTIONS+=:handle_sigill=2:log_path=$dir/report
     $(with_servers lua5.4 "$(files faults/harmful statements requests) \
-      $(files live node_tls pool_leader write_queue confirmation drain)")
+      $(files live node_tls pool_leader write_queue list_groups confirmation drain)")
     status=\$?
     ! cat $dir/report.* 2>/dev/null && exit \$status"
 }
@@ -389,7 +389,7 @@ short_node() {
 }
 
 leadership() {
-  live_files leadership confirmation drain
+  live_files leadership confirmation drain list_groups
 }
 
 round_trips() {
@@ -414,7 +414,7 @@ quick() {
   live_files 'restore, migrations' restore migrate
   round_trips
   live_files 'files, leader changes' node_files pool_leader
-  with DQLITE_LOOP=luv live_files 'live, luv' values transaction rows pool shared cached_reads
+  with DQLITE_LOOP=luv live_files 'live, luv' values transaction atomic rows pool shared cached_reads
   with ONLY_SERVER=ours suite live nginx "$(specs lua5.4 "$(files nginx pool resty calls)")"
   with ROUNDS=3 SCENES='random snapshot restart' \
     suite live crash "$(specs lua5.4 "$(files faults/crash rounds)")"

@@ -23,6 +23,32 @@ local function text(s) return s .. ("\0"):rep(8 - #s % 8) end
 
 local OPEN = wire.encode("OPEN", { database = "test" })
 
+-- ---- atomic lists (src/core/frame.h) ----
+
+local REQUIRED, CONTINUES, HAS_MORE = 0x20, 0x40, 0x80
+local ADDS = { 8, "INSERT INTO listed VALUES (%d)" }
+local LIST_REQUESTS = { ADDS, ADDS, ADDS, ADDS, ADDS, ADDS, ADDS, ADDS, { 9, "SELECT 1" },
+  { 9, "SELECT 1 WHERE 0", is_empty = true }, { 8, "DELETE FROM listed WHERE 0", is_empty = true },
+  { 8, "INSERT INTO listed VALUES (NULL)", fails = true }, { 8, "COMMIT", fails = true },
+  { 8, "INSERT OR ROLLBACK INTO listed VALUES (NULL)", fails = true }, { 0, "", fails = true } }
+
+-- Returns requests with random flags, and the values that they must insert.
+local function random_lists(count)
+  local frames, applied, pending = {}, {}, nil
+  for i = 1, count do
+    local request, flags = LIST_REQUESTS[math.random(#LIST_REQUESTS)], math.random(0, 15) << 4
+    frames[i] = frame(request[1], word(0) .. text(request[2]:format(i)), flags)
+    if flags & CONTINUES == 0 then pending = {} end
+    if request.fails or request.is_empty and flags & REQUIRED ~= 0 then pending = nil end
+    if pending and request == ADDS then pending[#pending + 1] = i end
+    if pending and flags & HAS_MORE == 0 then
+      table.move(pending, 1, #pending, #applied + 1, applied) -- luacheck: ignore
+      pending = nil
+    end
+  end
+  return table.concat(frames), applied
+end
+
 describe("a guarded node", function()
   local server, raw
 
@@ -156,8 +182,23 @@ describe("a guarded node", function()
         bytes = word(0) .. text "SELECT ?, ?" .. bytes
       end
       plain.talk(server, OPEN .. frame(type, bytes))
+      local flagged = frame(type, bytes, math.random(15) << 4 | math.random(0, 1))
+      if type >= 4 and type <= 9 then plain.talk(server, OPEN .. flagged:rep(math.random(3))) end
     end
     server:assert_lives "test"
+  end)
+
+  it("applies exactly the well-formed lists among statements with random flags", function()
+    math.randomseed(tonumber(os.getenv "SEED") or 7)
+    local conn = server:connect { database = "test" }
+    finally(function() conn:close() end)
+    assert(conn:execute "CREATE TABLE listed (a NOT NULL)")
+    for _ = 1, 20 do
+      local bytes, applied = random_lists(200)
+      assert.equal(202, #plain.talk(server, OPEN .. bytes .. frame(0, word(0)), 202))
+      assert.same(applied, conn:fetchcol "SELECT a FROM listed")
+      assert(conn:execute "DELETE FROM listed")
+    end
   end)
 
   it("sends an error without the rows before it", function()

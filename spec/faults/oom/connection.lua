@@ -2,6 +2,7 @@
 local calls = require "spec.faults.oom.calls"
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
+local guarded = require "spec.support.fake.guarded"
 local quiet = require "spec.faults.oom.quiet"
 
 local scenario, fails = calls.scenario, calls.fails
@@ -47,6 +48,19 @@ local function shows(method, argument, text)
     function(_, _, object) return tostring(object) end, { text }))
 end
 
+-- An atomic list on a guarded node, which may refuse it with this code.
+local function atomic(name, refusal)
+  local function open()
+    local server = guarded(calls.server())
+    server.refusal = refusal
+    return assert(dqlite.connect(server.address, { loop = server.loop })), server
+  end
+  local writes, changed = { "DELETE FROM t", "DELETE FROM u" }, { rows_affected = 1 }
+  return scenario(name, open, function(conn)
+    return conn:atomic { { writes[1] }, { "SELECT ?", ("x"):rep(999) }, { writes[2] } }
+  end, { { changed, { { a = 1 } }, changed } }, calls.all_or_nothing(writes))
+end
+
 return {
   scenario("connect", function() return calls.server() end, connect, { true }, after_connect),
   connects("connect: no leader",
@@ -80,6 +94,8 @@ return {
     if not results then return nil, err end
     return results[1], results[2].error.kind, results[3].error.kind
   end, { { { a = 1 } }, "closed", "closed" }),
+  atomic "atomic: in a group",
+  atomic("atomic: refused by the node", 1100),
   scenario("rows: a step after their end", {}, function(conn)
     local step = conn:rows "SELECT a FROM t"
     assert(conn:ping())

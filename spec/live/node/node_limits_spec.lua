@@ -53,6 +53,21 @@ describe("a node", function()
     assert.equal(300000, #assert(conn:fetch(ENDLESS .. " SELECT n, 'x' FROM c LIMIT 300000")))
   end)
 
+  it_limits("undoes an atomic list that exceeds a limit", function(limit)
+    local conn = connect { statement_timeout = limit, transaction_size = 2 ^ 23 }
+    local small = { "INSERT INTO t VALUES (1)" }
+    for text, name in pairs {
+      [ENDLESS .. " SELECT count(*) FROM c"] = "statement_timeout",
+      ["INSERT INTO t " .. ENDLESS .. " SELECT n FROM c WHERE n < 0"] = "statement_timeout",
+      ["INSERT INTO t VALUES (zeroblob(1 << 24))"] = "transaction_size",
+    } do
+      local _, err = conn:atomic { small, { text }, small }
+      assert.matches(name, err.message)
+      assert.same({ 2, 0 }, { err.index, conn:fetchval "SELECT count(*) FROM t" })
+    end
+    assert(conn:atomic { small })
+  end)
+
   it("applies statement_timeout to writes that could share a commit", function()
     local conn = connect { statement_timeout = 0.001 }
     local costly = "INSERT INTO t " .. ENDLESS

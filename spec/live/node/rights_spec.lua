@@ -163,6 +163,18 @@ describe("certificates with rights", function()
     assert.equal(1, connect("web", "blog"):fetchval("SELECT 2 IN (?)", dqlite.list { 1, 2 }))
   end)
 
+  it("apply to each statement of an atomic list, which may span several TLS records", function()
+    local read, pool = { "SELECT length(?) n", ("x"):rep(40000) }, open_pool("web", "shop")
+    local list = { read, read, { "DELETE FROM t WHERE 0" } }
+    assert.equal(40000, assert(pool:atomic(list))[2][1].n)
+    assert.equal(0, pool:stats().atomic_fallbacks)
+    refused("shadow tables", pool:atomic { read, { "DELETE FROM words_data" } })
+    local reader = connect("reader", "shop")
+    refused("lacks the right to write", reader:atomic(list))
+    assert.equal(3, select(2, reader:atomic(list)).index)
+    assert.equal(2, #assert(reader:atomic { read, read }))
+  end)
+
   it("do not gain the rights of another database by a second OPEN", function()
     local raw = open_session("web", "blog")
     assert.is_nil(raw:request("OPEN", { database = "shop" }))

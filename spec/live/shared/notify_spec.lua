@@ -60,6 +60,9 @@ describe("a commit", function()
       assert((sql:find "RETURNING" and writer.fetch or writer.script)(writer, sql))
       assert.equal(before + i, count(before, 1000))
     end
+    before = count()
+    assert(writer:atomic { { "SELECT 1" }, { "UPDATE t SET a = 3" }, { "UPDATE t SET a = 4" } })
+    assert.equal(before + 1, count(before, 1000))
   end)
 
   it("wakes all watches of a pool, long before their next poll", function()
