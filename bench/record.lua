@@ -13,7 +13,8 @@ local PARTS = {
   { title = "Failover after a kill", target = "bench-failover", "--failure kill --rounds 3" },
   { title = "Failover after a clean stop", target = "bench-failover", "--failure stop --rounds 3" },
   { title = "nginx", target = "bench-nginx" },
-  { title = "Writes", target = "bench-writes" },
+  { title = "Writes", target = "bench-writes", "--loads put pool transaction dict:set dict:incr" },
+  { title = "Transactions", target = "bench-writes", "--loads pgbench --rounds 5 --seconds 2" },
   { title = "Clients", target = "bench" },
   { title = "Large databases", target = "bench-size", "--compare --sizes 3 300" },
 }

@@ -1,15 +1,24 @@
 -- The loads of make bench-writes. `take_sample(cluster, load, seconds)` returns the `count` and
 -- `rate` of writes, their latencies `p50` and `p99` in seconds, the number of `errors`, the
 -- `last_error`, and the members' `cpu` seconds and peak `memory`. Except under nginx it also
--- returns `fairness`: the slowest writer's count divided by the fastest writer's.
+-- returns `fairness`: the slowest writer's count divided by the fastest writer's, and the number of
+-- writes that were `acknowledged`, including those outside the measurement.
+local tpcb = require "bench.writes.tpcb"
 local with_nginx = require "bench.writes.with_nginx"
+local with_pgbench = require "bench.writes.with_pgbench"
 local with_writers = require "bench.writes.with_writers"
 
-local loads = { NAMES = { "put", "pool", "transaction", "dict:set", "dict:incr" } }
+local loads = { NAMES = { "put", "pool", "transaction", "dict:set", "dict:incr", "pgbench" } }
 
 local MAX_PROCESSES, DEFAULT_WRITERS = 4, 64
 
--- `kinds` lists the kinds of system that can run the load.
+local function tpcb_variant(label, kinds, operation, take_sample)
+  return { label = label, kinds = kinds, operation = operation,
+    take_sample = tpcb.verified(take_sample) }
+end
+
+-- `kinds` lists the kinds of system that can run the load, and `prepare(cluster)` runs before the
+-- first round. Each of the `variants` overrides some fields, and gets its own row with its `label`.
 local DEFINITIONS = {
   put = { operation = "put", kinds = "dqlite etcd postgresql", take_sample = with_writers,
     writers = { 1, 4, 16, 64, 256 } },
@@ -18,6 +27,12 @@ local DEFINITIONS = {
     take_sample = with_writers },
   ["dict:set"] = { operation = "set", kinds = "dqlite", take_sample = with_nginx, processes = 2 },
   ["dict:incr"] = { operation = "incr", kinds = "dqlite", take_sample = with_nginx, processes = 2 },
+  pgbench = { writers = { 1, 64 }, prepare = tpcb.prepare, variants = {
+    tpcb_variant("atomic", "dqlite", "tpcb_atomic", with_writers),
+    tpcb_variant("transaction", "dqlite", "tpcb_transaction", with_writers),
+    tpcb_variant("plain", "postgresql", "plain", with_pgbench),
+    tpcb_variant("pipelined", "postgresql", "pipelined", with_pgbench),
+  } },
 }
 
 --- Returns the loads that the options select, one for each number of writers.
@@ -34,8 +49,15 @@ function loads.select(options)
   return list
 end
 
-function loads.can_run(load, system)
-  return load.kinds:find(system.kind, 1, true) ~= nil
+--- Returns the variants of a load that a system can run. Each is itself a load.
+function loads.variants(load, system)
+  local list = {}
+  for _, fields in ipairs(load.variants or { {} }) do
+    local variant = setmetatable({}, { __index = load })
+    for name, value in pairs(fields) do variant[name] = value end
+    if variant.kinds:find(system.kind, 1, true) then list[#list + 1] = variant end
+  end
+  return list
 end
 
 return loads

@@ -1,12 +1,12 @@
--- Formats the table of make bench-writes. A row has a `delay_ms`, a `load`, a `system` and a list
--- of `samples`.
+-- Formats the table of make bench-writes. A row has a `delay_ms`, a `load` and a `system`.
 local markdown = require "bench.support.markdown"
 local statistics = require "bench.support.statistics"
 
 local report = {}
 
 report.HEADER = markdown.header { "added ms", "load", "writers", "processes", "system", "writes/s",
-  "p50 ms", "p99 ms", "slowest / fastest", "errors", "servers' CPU us/write", "peak MB" }
+  "first / this", "p50 ms", "p99 ms", "slowest / fastest", "errors",
+  "servers' CPU us/write", "peak MB" }
 
 local function median(samples, field, factor)
   local value = statistics.median(samples, field)
@@ -14,14 +14,17 @@ local function median(samples, field, factor)
 end
 
 --- Formats a row. Errors are summed, memory is the maximum, and all other columns are medians.
-function report.line(row)
-  local samples, errors, memory, costs = row.samples, 0, 0, {}
+-- `first` has the samples of the load's first row, whose rate is compared round by round.
+function report.line(row, samples, first)
+  local errors, memory, costs = 0, 0, {}
   for i, sample in ipairs(samples) do
     errors, memory = errors + sample.errors, math.max(memory, sample.memory)
     costs[i] = { cpu = sample.count > 0 and sample.cpu / sample.count or nil }
   end
   return markdown.row { row.delay_ms, row.load.name, row.load.writers, row.load.processes,
-    row.system.name, markdown.summary(statistics.column(samples, "rate")),
+    table.concat({ row.system.name, row.load.label }, ", "),
+    markdown.summary(statistics.column(samples, "rate")),
+    samples == first and "-" or markdown.summary(statistics.rate_ratios(first, samples)),
     median(samples, "p50", 1e3), median(samples, "p99", 1e3), median(samples, "fairness", 1),
     markdown.integer(errors), median(costs, "cpu", 1e6), markdown.integer(memory / 1e6) }
 end

@@ -3,6 +3,7 @@
 --
 -- A module in servers/ is a function of a sandbox, a network, the system and the largest number of
 -- writers. It starts a cluster and returns the addresses for clients and the members' processes.
+-- An SQL server also returns `query(sql)`, whose result is the number that the statement selects.
 local harness = require "bench.support.harness"
 local loads = require "bench.writes.loads"
 local machine = require "bench.support.machine"
@@ -21,10 +22,10 @@ local function read_options()
   parser:option("--checkout", "Also measure this built source tree. The shell, by default `sh -c`,"
     .. " runs its nodes."):args "2-3":count "*":argname { "<name>", "<dir>", "<shell>" }
   parser:option("--loads", "Default: all. put: single writes from up to four processes; pool: from"
-    .. " one; transaction: read a counter and write it; dict: in nginx."):args "+"
-    :choices(loads.NAMES)
-  parser:option("--writers", "Default: 1 4 16 64 256 for put, otherwise 64."):args "+"
-    :convert(tonumber)
+    .. " one; transaction: read a counter and write it; dict: in nginx; pgbench: its"
+    .. " transaction of five statements."):args "+":choices(loads.NAMES)
+  parser:option("--writers", "Default: 1 4 16 64 256 for put, 1 64 for pgbench, otherwise 64.")
+    :args "+":convert(tonumber)
   parser:option("--delays", "Milliseconds added to a round trip between members. Default: 0 2.")
     :args "+":convert(tonumber)
   parser:option("--dir", "Directory for the data, on a disk. Default: the build directory.")
@@ -44,26 +45,29 @@ local chosen_systems, chosen_loads = systems.select(options), loads.select(optio
 
 local function start_cluster(sandbox, system, delay_ms)
   local max_writers = math.max(table.unpack(statistics.column(chosen_loads, "writers")))
-  local addresses, members = require("bench.writes.servers." .. system.kind)(sandbox,
+  local addresses, members, query = require("bench.writes.servers." .. system.kind)(sandbox,
     network.new(sandbox, options.build, delay_ms), system, max_writers)
-  return { system = system, sandbox = sandbox, addresses = addresses, members = members }
+  return { system = system, sandbox = sandbox, addresses = addresses, members = members,
+    query = query }
+end
+
+local function take_sample(row)
+  local sample = row.load.take_sample(row.cluster, row.load, options.seconds)
+  if sample.last_error then io.stderr:write(row.system.name, ": ", sample.last_error, "\n") end
+  return sample
 end
 
 local function measure_load(clusters, load, delay_ms)
-  local capable = {}
+  local rows = {}
   for _, cluster in ipairs(clusters) do
-    if loads.can_run(load, cluster.system) then capable[#capable + 1] = cluster end
+    for _, variant in ipairs(loads.variants(load, cluster.system)) do
+      if variant.prepare then variant.prepare(cluster) end
+      rows[#rows + 1] = { delay_ms = delay_ms, load = variant, system = cluster.system,
+        cluster = cluster }
+    end
   end
-  local samples = harness.run_rounds(options.rounds, capable, function(cluster)
-    local sample = load.take_sample(cluster, load, options.seconds)
-    local err = sample.last_error
-    if err then io.stderr:write(cluster.system.name, ": ", err, "\n") end
-    return sample
-  end)
-  for _, cluster in ipairs(capable) do
-    print(report.line { delay_ms = delay_ms, load = load, system = cluster.system,
-      samples = samples[cluster] })
-  end
+  local samples = harness.run_rounds(options.rounds, rows, take_sample)
+  for _, row in ipairs(rows) do print(report.line(row, samples[row], samples[rows[1]])) end
 end
 
 io.stdout:setvbuf "line"

@@ -2,13 +2,11 @@
 local cjson = require "cjson"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
-local histogram = require "bench.writes.histogram"
-local statistics = require "bench.support.statistics"
+local samples = require "bench.writes.samples"
 local usage = require "bench.support.usage"
 local uv = require "luv"
 
 local WRITER = "env %s lua5.4 bench/writes/writer.lua %s %s %s %d"
-local WARM_UP_SECONDS = 0.2
 
 local function await_output(process, pattern)
   return eventually("a writer prints " .. pattern, function()
@@ -35,33 +33,21 @@ local function signal_all(processes, name)
 end
 
 local function collect(processes)
-  local sample, counts, latencies = { rate = 0, count = 0, errors = 0 }, {}, {}
-  for _, process in ipairs(processes) do
-    local report = cjson.decode(await_output(process, "({.*})\n"))
+  local reports = {}
+  for i, process in ipairs(processes) do
+    reports[i] = cjson.decode(await_output(process, "({.*})\n"))
     process:kill()
-    for _, count in ipairs(report.counts) do
-      counts[#counts + 1] = count
-      sample.count, sample.rate = sample.count + count, sample.rate + count / report.seconds
-    end
-    histogram.merge(latencies, report.latencies)
-    sample.errors = sample.errors + report.errors
-    sample.last_error = report.last_error or sample.last_error
   end
-  local _, slowest, fastest = statistics.summarize(counts)
-  sample.fairness = slowest / math.max(fastest, 1)
-  sample.p50, sample.p99 = histogram.percentile(latencies, 50), histogram.percentile(latencies, 99)
-  return sample
+  return reports
 end
 
 return function(cluster, load, seconds)
   local processes = start_writers(cluster, load)
-  dqlite.sleep(WARM_UP_SECONDS)
+  dqlite.sleep(samples.WARM_UP_SECONDS)
   local read_meter = usage.start_meter(cluster.members)
   signal_all(processes, "sigusr1")
   dqlite.sleep(seconds)
   local cpu, memory = read_meter() -- while PostgreSQL still has a process for each writer
   signal_all(processes, "sigusr2")
-  local sample = collect(processes)
-  sample.cpu, sample.memory = cpu, memory
-  return sample
+  return samples.combine(collect(processes), cpu, memory)
 end

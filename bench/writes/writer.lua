@@ -6,13 +6,14 @@
 -- `work(write)` concurrently for each writer; `write()` returns a true value, or nil and an error.
 local cjson = require "cjson"
 local histogram = require "bench.writes.histogram"
+local samples = require "bench.writes.samples"
 local uv = require "luv"
 
 local client, operation, writers = require("bench.writes.clients." .. arg[1]), arg[2], arg[4] + 0
 local addresses = {}
 for address in arg[3]:gmatch "[^,]+" do addresses[#addresses + 1] = address end
 
-local report = { counts = {}, latencies = {}, errors = 0, seconds = nil, last_error = nil }
+local report = samples.new_report()
 local started, finished = 0, 0
 local began, ended -- when SIGUSR1 and SIGUSR2 arrived
 
@@ -28,6 +29,7 @@ local function write_once(writer, write)
   local sent = now()
   local ok, err = write()
   if not ok then report.errors, report.last_error = report.errors + 1, tostring(err) end
+  if ok then report.acknowledged = report.acknowledged + 1 end
   if not (ok and began) then return end
   histogram.record(report.latencies, now() - sent)
   if not ended then report.counts[writer] = report.counts[writer] + 1 end

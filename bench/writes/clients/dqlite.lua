@@ -1,6 +1,7 @@
 -- The client for lua-dqlite. All writers of a process share one pool with default options.
 local data = require "bench.writes.data"
 local dqlite = require "dqlite"
+local tpcb = require "bench.writes.tpcb"
 
 local client = {}
 
@@ -13,9 +14,20 @@ local function increment(conn)
   return conn:execute("UPDATE counters SET n = ? WHERE id = ?", n + 1, id)
 end
 
+local function run_each(conn)
+  for _, entry in ipairs(tpcb.random_statements()) do
+    local method = entry[1]:find "^SELECT" and conn.fetch or conn.execute
+    local result, err = method(conn, table.unpack(entry))
+    if not result then return nil, err end
+  end
+  return true
+end
+
 local OPERATIONS = {
   put = function(pool) return pool:execute(PUT, data.random_key(), data.random_value()) end,
   transaction = function(pool) return pool:transaction(increment) end,
+  tpcb_transaction = function(pool) return pool:transaction(run_each) end,
+  tpcb_atomic = function(pool) return pool:atomic(tpcb.random_statements()) end,
 }
 
 function client.run(operation, addresses, writers, work)

@@ -1,8 +1,17 @@
 -- Starts three nodes from a built source tree. Clients get all addresses.
 local data = require "bench.writes.data"
+local dqlite = require "dqlite"
 local nodes = require "bench.support.nodes"
 local quote = require "spec.support.subprocess".quote
 local statistics = require "bench.support.statistics"
+
+local function query(addresses, sql)
+  local conn = assert(dqlite.connect(addresses))
+  local value, err = conn[sql:find "^SELECT" and "fetchval" or "execute"](conn, sql)
+  conn:close()
+  assert(not err, err)
+  return value
+end
 
 return function(sandbox, network, system)
   local addresses = nodes.free_addresses()
@@ -17,5 +26,6 @@ return function(sandbox, network, system)
   assert(conn:script((data.SCHEMA:gsub("%$options", "WITHOUT ROWID"))))
   conn:close()
   cluster:close()
-  return addresses, statistics.column(members, "process")
+  return addresses, statistics.column(members, "process"),
+    function(sql) return query(addresses, sql) end
 end

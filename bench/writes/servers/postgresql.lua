@@ -47,5 +47,6 @@ return function(sandbox, network, _, max_writers)
   await(port, STANDBYS, "2")
   machine.output_of(psql(port, data.SCHEMA:gsub("%$options", "") .. "; ANALYZE"))
   machine.output_of("sync -f " .. sandbox.dir) -- avoids writeback during a measurement
-  return { "127.0.0.1:" .. port }, processes
+  return { "127.0.0.1:" .. port }, processes,
+    function(sql) return tonumber(machine.output_of(psql(port, sql))) end
 end
