@@ -14,7 +14,10 @@ local PARTS = {
   { title = "Failover after a clean stop", target = "bench-failover", "--failure stop --rounds 3" },
   { title = "nginx", target = "bench-nginx" },
   { title = "Writes", target = "bench-writes", "--loads put pool transaction dict:set dict:incr" },
-  { title = "Transactions", target = "bench-writes", "--loads pgbench --rounds 5 --seconds 2" },
+  { title = "Transactions", target = "bench-writes",
+    "--systems lua-dqlite postgresql --loads pgbench --rounds 5 --seconds 2" },
+  { title = "Pool options", target = "bench-writes",
+    "--systems lua-dqlite --loads options:put options:get --delays 0 --rounds 5" },
   { title = "Clients", target = "bench" },
   { title = "Large databases", target = "bench-size", "--compare --sizes 3 300" },
 }

@@ -8,9 +8,16 @@ local with_nginx = require "bench.writes.with_nginx"
 local with_pgbench = require "bench.writes.with_pgbench"
 local with_writers = require "bench.writes.with_writers"
 
-local loads = { NAMES = { "put", "pool", "transaction", "dict:set", "dict:incr", "pgbench" } }
+local loads = { NAMES = { "put", "pool", "transaction", "dict:set", "dict:incr", "options:put",
+  "options:get", "pgbench" } }
 
 local MAX_PROCESSES, DEFAULT_WRITERS = 4, 64
+
+local function compare_options(operation)
+  return { kinds = "dqlite", take_sample = with_writers, processes = 1, writers = { 128 },
+    variants = { { label = "with options", operation = operation .. "+options" },
+      { label = "default", operation = operation } } }
+end
 
 local function tpcb_variant(label, kinds, operation, take_sample)
   return { label = label, kinds = kinds, operation = operation,
@@ -27,6 +34,8 @@ local DEFINITIONS = {
     take_sample = with_writers },
   ["dict:set"] = { operation = "set", kinds = "dqlite", take_sample = with_nginx, processes = 2 },
   ["dict:incr"] = { operation = "incr", kinds = "dqlite", take_sample = with_nginx, processes = 2 },
+  ["options:put"] = compare_options "put",
+  ["options:get"] = compare_options "get",
   pgbench = { writers = { 1, 64 }, prepare = tpcb.prepare, variants = {
     tpcb_variant("atomic", "dqlite", "tpcb_atomic", with_writers),
     tpcb_variant("transaction", "dqlite", "tpcb_transaction", with_writers),

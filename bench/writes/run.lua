@@ -23,9 +23,10 @@ local function read_options()
     .. " runs its nodes."):args "2-3":count "*":argname { "<name>", "<dir>", "<shell>" }
   parser:option("--loads", "Default: all. put: single writes from up to four processes; pool: from"
     .. " one; transaction: read a counter and write it; dict: in nginx; pgbench: its"
-    .. " transaction of five statements."):args "+":choices(loads.NAMES)
-  parser:option("--writers", "Default: 1 4 16 64 256 for put, 1 64 for pgbench, otherwise 64.")
-    :args "+":convert(tonumber)
+    .. " transaction of five statements; options: a pool with and without a hook and limits.")
+    :args "+":choices(loads.NAMES)
+  parser:option("--writers", "Default: 1 4 16 64 256 for put, 1 64 for pgbench, 128 for options,"
+    .. " otherwise 64."):args "+":convert(tonumber)
   parser:option("--delays", "Milliseconds added to a round trip between members. Default: 0 2.")
     :args "+":convert(tonumber)
   parser:option("--dir", "Directory for the data, on a disk. Default: the build directory.")

@@ -1,4 +1,5 @@
--- The client for lua-dqlite. All writers of a process share one pool with default options.
+-- The client for lua-dqlite. All writers of a process share one pool. It has default options,
+-- unless the name of the operation ends in "+options".
 local data = require "bench.writes.data"
 local dqlite = require "dqlite"
 local tpcb = require "bench.writes.tpcb"
@@ -6,6 +7,10 @@ local tpcb = require "bench.writes.tpcb"
 local client = {}
 
 local PUT = "INSERT INTO kv VALUES (?, ?) ON CONFLICT (k) DO UPDATE SET v = excluded.v"
+local GET = "SELECT v FROM kv WHERE k = ?"
+
+-- The limits are never reached, so only the cost of having the options is measured.
+local OPTIONS = { on_event = function() end, acquire_timeout = 10, backlog = 10000 }
 
 local function increment(conn)
   local id = data.random_id()
@@ -25,15 +30,18 @@ end
 
 local OPERATIONS = {
   put = function(pool) return pool:execute(PUT, data.random_key(), data.random_value()) end,
+  get = function(pool) return pool:fetchval(GET, data.random_key()) end,
   transaction = function(pool) return pool:transaction(increment) end,
   tpcb_transaction = function(pool) return pool:transaction(run_each) end,
   tpcb_atomic = function(pool) return pool:atomic(tpcb.random_statements()) end,
 }
 
 function client.run(operation, addresses, writers, work)
+  local name, suffix = operation:match "([^+]*)(.*)"
+  local options = suffix == "+options" and OPTIONS or nil
   dqlite.run(function()
-    local pool, tasks = assert(dqlite.create_pool(addresses)), {}
-    local function write() return OPERATIONS[operation](pool) end
+    local pool, tasks = assert(dqlite.create_pool(addresses, options)), {}
+    local function write() return OPERATIONS[name](pool) end
     assert(pool:fetchval "SELECT 1") -- finds the leader
     for i = 1, writers do tasks[i] = dqlite.spawn(work, write) end
     for _, task in ipairs(tasks) do task:wait() end
