@@ -14,7 +14,9 @@ local FLAGS = 100000 -- enough for about an hour
 
 local UPSERT = " ON CONFLICT DO UPDATE SET v = v || ' ' || excluded.v"
 local APPEND = "INSERT INTO lists VALUES (?, ?)" .. UPSERT
-local READ = "SELECT coalesce((SELECT v FROM lists WHERE k = ?), '')"
+local READ = "SELECT coalesce((SELECT v FROM lists WHERE k = ?), '') AS v"
+local APPEND_IF_EQUAL = "UPDATE lists SET v = v || ' ' || ?2 WHERE k = ?1 AND v = ?3"
+local NO_CHANGE = "DELETE FROM lists WHERE k = ''"
 local LINEARIZABLE = { consistency = "linearizable" }
 
 local kinds = {}
@@ -169,6 +171,87 @@ function kinds.once(op, pool, workload)
   return nil, rival_err.ambiguous and rival_err or err
 end
 
+-- ---- atomic lists ----
+
+-- Each of these returns an entry, whose first parameter is a key.
+local function reading() return { READ, some_key() } end
+local function appending(op) return { APPEND, record_append(op) } end
+local function returning(op) return { APPEND .. " RETURNING v", record_append(op) } end
+
+local ENTRIES = { reading, appending, returning }
+
+-- Half of the lists begin with a read, whose lost response must not lead to a retry.
+local function random_list(op)
+  local list = { random(2) == 1 and reading() or nil }
+  table.insert(list, appending(op))
+  for _ = 1, random(3) do table.insert(list, ENTRIES[random(#ENTRIES)](op)) end
+  return list
+end
+
+-- Until a list has succeeded, only its appends are recorded.
+local function record_results(op, list, results, err)
+  if not results then return nil, err end
+  op.steps = {}
+  for i, entry in ipairs(list) do
+    local key, value, row = entry[2], entry[3], results[i][1]
+    if entry[1] == APPEND_IF_EQUAL then record_read(op, key, entry[4]) end
+    if value then table.insert(op.steps, { key = key, append = value }) end
+    if row or entry[1] == READ then record_read(op, key, row.v) end
+  end
+  return results
+end
+
+local function run_list(op, pool, list, opts)
+  return record_results(op, list, pool:atomic(list, opts))
+end
+
+function kinds.atomic(op, pool)
+  return run_list(op, pool, random_list(op))
+end
+
+function kinds.atomic_read(op, pool)
+  op.max_age = 0
+  return run_list(op, pool, { reading(), reading(), reading() })
+end
+
+-- It needs the write lock, but no commit.
+function kinds.atomic_unchanged(op, pool)
+  op.max_age = 0
+  return run_list(op, pool, { reading(), { NO_CHANGE }, reading() })
+end
+
+-- A result of this size does not fit into a shared commit, so the node undoes the first attempt.
+function kinds.atomic_fallback(op, pool)
+  local list = random_list(op)
+  table.insert(list, { READ .. ", zeroblob(70000)", some_key() })
+  return run_list(op, pool, list)
+end
+
+local FAILING = {
+  { NO_CHANGE, required = true },
+  { "SELECT 1 WHERE 0", required = true },
+  { "INSERT INTO lists VALUES ('', NULL)" },
+  { "INSERT OR ROLLBACK INTO lists VALUES ('', NULL)" },
+}
+
+function kinds.atomic_failing(op, pool)
+  local list = random_list(op)
+  table.insert(list, random(#list + 1), FAILING[random(#FAILING)])
+  local results, err = pool:atomic(list)
+  assert(not results, "a list with a failing entry succeeded")
+  return expect("constraint", nil, err)
+end
+
+function kinds.atomic_optimistic(op, pool)
+  local key = some_key()
+  local text, err = pool:fetchval(READ, key)
+  if not text then return nil, err end
+  local first = appending(op)
+  local _, value = record_append(op, key)
+  return expect("constraint",
+    run_list(op, pool, { first, { APPEND_IF_EQUAL, key, value, text, required = true } }))
+end
+
 -- ---- timeouts that may be shorter than a failover ----
 
 local function short_timeout(op)
@@ -182,6 +265,10 @@ end
 
 function kinds.hurried_once(op, pool)
   return append_once(pool, short_timeout(op), record_append(op))
+end
+
+function kinds.hurried_atomic(op, pool)
+  return run_list(op, pool, random_list(op), short_timeout(op))
 end
 
 function kinds.hurried_read(op, pool)
@@ -244,6 +331,13 @@ kinds.undo_insert = undo(statement "REPLACE INTO flags VALUES (-?, 'y')",
   statement "DELETE FROM flags WHERE k = -?")
 kinds.undo_set = undo(function(pool, flag) return pool:dict "flags":set(flag, 1) end,
   function(pool, flag) return pool:dict "flags":delete(flag) end)
+
+-- A deposed leader must not claim that the row is missing.
+kinds.undo_atomic = undo(statement "REPLACE INTO flags VALUES (-?, 'y')", function(pool, flag)
+  local results, err = pool:atomic { { "DELETE FROM flags WHERE k = -?", flag, required = true } }
+  assert(results or err.kind ~= "constraint", "a list missed a confirmed row")
+  return results, err
+end)
 
 -- ---- the final state ----
 

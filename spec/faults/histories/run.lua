@@ -82,10 +82,12 @@ local function excuse_errors(ops, period)
   if count > 0 then print(("SKIP %d errors in a handover: the machine paused"):format(count)) end
 end
 
-local function print_outcomes(ops)
+local function print_outcomes(ops, title, pattern)
   local counts = { ok = 0, failed = 0, ambiguous = 0 }
-  for _, op in ipairs(ops) do counts[op.outcome] = counts[op.outcome] + 1 end
-  print(("calls: %d ok, %d not applied, %d ambiguous"):format(counts.ok, counts.failed,
+  for _, op in ipairs(ops) do
+    if op.kind:find(pattern) then counts[op.outcome] = counts[op.outcome] + 1 end
+  end
+  print(("%s: %d ok, %d not applied, %d ambiguous"):format(title, counts.ok, counts.failed,
     counts.ambiguous))
 end
 
@@ -107,7 +109,8 @@ end
 local function check(final)
   local run, passed = { ops = history.read(PATH), final = final, is_strict = IS_STRICT,
     stale_seconds = IS_STRICT and 0 or STALE_SECONDS }, 0
-  print_outcomes(run.ops)
+  print_outcomes(run.ops, "calls", "")
+  print_outcomes(run.ops, "of which atomic", "atomic")
   for _, period in ipairs(disturbed) do excuse_errors(run.ops, period) end
   for _, entry in ipairs(checker) do
     if run_check(entry, run) then passed = passed + 1 end

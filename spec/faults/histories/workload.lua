@@ -29,22 +29,29 @@ end
 local COMMON = { append = 20, two_rows = 6, returning = 6, insert = 3, immediate = 4, deferred = 1,
   read = 30, cached = 5, linearizable = 4, read_only = 3, unchanged = 1, once = 1, lock = 1,
   incr = 3, add = 2, undo_set = 2 }
-local UNDO = os.getenv "MIXED" and {} or { undo_update = 2, undo_insert = 2 } -- 1.1.0 loses these
-local FRAGILE = { hurried_append = 2, hurried_once = 1, hurried_read = 1, without_pool = 1 }
+local ATOMIC = { atomic = 8, atomic_read = 2, atomic_unchanged = 1, atomic_fallback = 1,
+  atomic_failing = 2, atomic_optimistic = 2 }
+-- 1.1.0 loses these.
+local UNDO = os.getenv "MIXED" and {} or { undo_update = 2, undo_insert = 2, undo_atomic = 1 }
+local FRAGILE = { hurried_append = 2, hurried_once = 1, hurried_atomic = 2, hurried_read = 1,
+  without_pool = 1 }
 
-local PLANNED, UNPLANNED = weighted(COMMON, UNDO), weighted(COMMON, UNDO, FRAGILE)
-local READS = weighted { read = 6, cached = 1, read_only = 1 }
+local PLANNED, UNPLANNED = weighted(COMMON, ATOMIC, UNDO), weighted(COMMON, ATOMIC, UNDO, FRAGILE)
+local MOSTLY_ATOMIC = weighted(ATOMIC, { append = 3, read = 3 })
+local READS = weighted { read = 6, cached = 1, read_only = 1, atomic_read = 1 }
 
 -- Quiet faults alternate between these. The second may block a deposed leader, and hide the first.
 local QUIET = {
-  { reads = READS, writes = weighted { append = 6, undo_update = 1, undo_insert = 1 } },
-  { reads = weighted { read = 6, linearizable = 1, unchanged = 1 },
-    writes = weighted { append = 4, undo_set = 1, once = 1 } },
+  { reads = READS,
+    writes = weighted { append = 6, undo_update = 1, undo_insert = 1, undo_atomic = 1 } },
+  { reads = weighted { read = 6, linearizable = 1, unchanged = 1, atomic_unchanged = 1 },
+    writes = weighted { append = 4, atomic = 1, undo_set = 1, once = 1 } },
 }
 
 -- `rate` is in calls per second. A "new" client creates a pool for each burst.
 local CLIENTS = {
   { role = "busy", count = 2, rate = 200 },
+  { role = "saturated", count = 1, rate = 80, max_size = 1 },
   { role = "idle", count = 4, rate = 10 },
   { role = "reader", count = 3, rate = 40 },
   { role = "new", count = 1, rate = 50 },
@@ -94,15 +101,16 @@ local function perform(self, kind, pool, name)
   set_outcome(op, pcall(operations.kinds[kind], op, pool, self))
   op.ended, op.lag = self:now(), update_lag(self) - lag
   op.fault, op.is_planned = self.phase.fault, phase.is_planned and self.phase.is_planned
-  if kind == "append" and op.outcome == "ok" then self.writes = self.writes + 1 end
+  if op.outcome == "ok" and self.writes[kind] then self.writes[kind] = self.writes[kind] + 1 end
   history.write(self.file, op)
 end
 
 -- ---- clients ----
 
-local function create_pool(self, address, translate)
+local function create_pool(self, address, translate, max_size)
   return assert(dqlite.create_pool(address or self.cluster.addresses, { min_size = 0,
-    timeout = watchdog.SECONDS, busy_timeout = watchdog.SECONDS, translate = translate }))
+    timeout = watchdog.SECONDS, busy_timeout = watchdog.SECONDS, translate = translate,
+    max_size = max_size }))
 end
 
 -- Returns the operations that a client chooses from, or nil if it is inactive.
@@ -110,6 +118,7 @@ local function current_mix(phase, role)
   if role == "proxied" then return phase.is_proxied and UNPLANNED end
   if phase.quiet and role == "new" then return phase.successor and phase.quiet.writes end
   if phase.quiet then return phase.successor and phase.quiet.reads or READS end
+  if role == "saturated" then return MOSTLY_ATOMIC end
   return role == "reader" and READS or phase.is_planned and PLANNED or UNPLANNED
 end
 
@@ -139,7 +148,7 @@ local function add_client(self, plan, name)
   if plan.role == "proxied" then
     client.pool = create_pool(self, nil, self.cluster.translate)
   elseif plan.role ~= "new" then
-    client.pool = create_pool(self)
+    client.pool = create_pool(self, nil, nil, plan.max_size)
     table.insert(self.pools, client.pool)
   end
   table.insert(self.tasks, dqlite.spawn(run_client, self, client, plan))
@@ -192,9 +201,11 @@ end
 function Workload:await_recovery()
   self.phase.quiet, self.phase.successor, self.phase.is_proxied = nil, nil, nil
   await_health(self.cluster)
-  local target = self.writes + PROGRESS_WRITES
+  self.writes = { append = 0, atomic = 0 }
   dqlite.sleep(CALM_SECONDS)
-  eventually("writes succeed", function() return self.writes >= target end)
+  eventually("writes succeed", function()
+    return math.min(self.writes.append, self.writes.atomic) >= PROGRESS_WRITES
+  end)
 end
 
 -- Calls fn(pool) until it succeeds.
@@ -230,6 +241,6 @@ end
 -- @tparam string path of the history
 return function(cluster, path)
   return start(setmetatable({ cluster = cluster, file = assert(io.open(path, "w")), pools = {},
-    tasks = {}, phase = { fault = "start" }, quiet_turns = {}, writes = 0, epoch = core.now(),
+    tasks = {}, phase = { fault = "start" }, quiet_turns = {}, writes = {}, epoch = core.now(),
     lag = 0, next_tick = core.now(), is_stopping = false, is_over = false }, Workload))
 end
