@@ -1,5 +1,5 @@
---- Concurrent writers of single statements, for the crash specs. They write at the same moments,
--- so that their writes wait for the lock together and can share a commit.
+--- Concurrent writers for the crash specs. They write at the same moments, so that their writes
+-- wait for the lock together and can share a commit.
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"

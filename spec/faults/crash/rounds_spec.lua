@@ -16,7 +16,7 @@ local NO_APPEND = "!(append *)"
 local INSTALLING = "@(* *snapshot*|* tmp-*|unlink 0*|sync data)"
 
 local rig, generator, victims
-local totals = { rounds = 0, power_cuts = 0, all_down = 0, planned = 0 }
+local totals = { rounds = 0, power_cuts = 0, all_down = 0, planned = 0, lists = 0 }
 
 -- From 0 to n
 local function upto(n)
@@ -154,7 +154,9 @@ local function play(name, count, cuts_power)
   victims[1]:plan()
   for _, each in ipairs(victims) do start(each) end
   if name == "first" then rig:create_tables() end
+  local earlier_lists = rig.ledgers.first:count_lists()
   rig:verify()
+  totals.lists = totals.lists + rig.ledgers.first:count_lists() - earlier_lists
   for _, each in ipairs(rig) do assert(not each:has "repair", each:describe()) end
 end
 
@@ -166,6 +168,7 @@ describe("three machines", function()
     rigs.close_all()
     print(("\n%d rounds: %d with a power cut, %d with all nodes down, %d at a chosen file call")
       :format(totals.rounds, totals.power_cuts, totals.all_down, totals.planned))
+    print(("%d atomic lists were confirmed"):format(totals.lists))
   end)
 
   for round = 1, ROUNDS do

@@ -13,6 +13,11 @@ local function say(...)
   io.write(table.concat({ ... }, " ") .. "\n")
 end
 
+local function new_number()
+  next_number = next_number + 1
+  return next_number - 1
+end
+
 -- ---- writes: each returns the id of its row, 0 if that is unknown ----
 
 local function insert(target, number)
@@ -31,14 +36,37 @@ local function insert_half(target, number)
   return done and -1, err
 end
 
-local MIX = { insert, insert, insert_returning, insert, insert, insert_returning, insert_half }
+-- Returns a list that inserts this row and another. It begins with a read, whose lost response must
+-- not lead to a retry.
+local function list_of(number, last_entry)
+  local other = new_number()
+  say("paired", number, other)
+  return { { "SELECT max(id) FROM t" }, { INSERT, number }, { INSERT, other }, last_entry }
+end
+
+local function insert_pair(target, number, last_entry)
+  local results, err = target:atomic(list_of(number, last_entry))
+  return results and (results[2].last_insert_id or 0), err
+end
+
+-- A result of this size does not fit into a shared commit.
+local function insert_pair_alone(target, number)
+  return insert_pair(target, number, { "SELECT zeroblob(70000)" })
+end
+
+local function insert_no_pair(target, number)
+  local id, err = insert_pair(target, number, { "DELETE FROM t WHERE id = 0", required = true })
+  return id and -1, err
+end
+
+local MIX = { insert, insert_pair, insert, insert_returning, insert_pair, insert, insert_no_pair,
+  insert, insert_pair, insert_returning, insert_half, insert_pair, insert_pair_alone }
 local INCREMENT_EVERY = 8
 
 -- ---- writers ----
 
 local function write_row(target, write)
-  local number = next_number
-  next_number = number + 1
+  local number = new_number()
   local id, err = write(target, number)
   if id then say("confirmed", number, id) elseif not err.ambiguous then say("refused", number) end
   return id
