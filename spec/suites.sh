@@ -400,6 +400,29 @@ matrix() {
   with DQLITE_LOOP=luv live_files "statement matrix${CELLS:+, $CELLS cells}" matrix
 }
 
+# random_lists [TAG]: on the nodes with this tag; by default, on all kinds
+random_lists() {
+  local lua=${LUA:-lua5.4} loop=${DQLITE_LOOP:-luv}
+  with DQLITE_LOOP="$loop" suite live "random lists, $lua, $loop" \
+    "$(specs "$lua" "$(files live random_lists) ${1:+--tags=$1}")"
+}
+
+random_lists_on_loops() {
+  local loop
+  for loop in blocking luv cqueues host; do DQLITE_LOOP=$loop random_lists; done
+  LUA=luajit random_lists
+  suite live 'random lists, nginx' "$(specs lua5.4 "$(files nginx random_lists)")"
+}
+
+# Random atomic lists on every loop and server, and on nodes of version 1.1.0 or of MIXED
+lists() {
+  local earlier=${MIXED:-$build/1.1.0}
+  [ -n "${MIXED:-}" ] || quietly bash -c "mkdir -p $earlier && git archive 87b0dddc |
+    tar -xC $earlier && make -C $earlier -j $(nproc) LUA=lua5.4 BUILD=build all"
+  with MIXED="$earlier" random_lists_on_loops
+  with MIXED= on_other_releases random_lists
+}
+
 power_cuts() {
   with ROUNDS=3 suite live 'crash rounds' "$(with_network "$(files faults/crash rounds)")"
 }
@@ -432,6 +455,7 @@ gate() {
   on_other_releases leadership
   leadership
   matrix
+  random_lists guarded
   pages
   on_other_releases power_cuts
   power_cuts
@@ -488,6 +512,7 @@ long() {
   on_other_releases node
   with CELLS=1000 matrix
   on_other_releases matrix
+  with SEEDS=50 lists
   with DATABASES=1000 round_trips
   with DATABASES=1000 on_other_releases round_trips
   long_histories
@@ -549,6 +574,7 @@ choose() {
     core) suite alone 'core in C' "make -j $(nproc) run-c-tests" ;;
     unit | oom) each "$target" ;;
     live | hostile) on_loops "$target" ;;
+    lists) with SEEDS="${SEEDS:-3}" lists ;;
     asan) sanitized_node ;;
     luas) other_luas ;;
     coverage) V=1; coverage ;;
@@ -568,6 +594,7 @@ prepare() {
     all) "$setup" build test all install go && compile built ;;
     long) "$setup" build test all install cross machines && compile built ;;
     servers) "$setup" servers ;;
+    lists) "$setup" build test all servers && compile built ;;
     deb) "$setup" machines ;;
     lint) "$setup" build test lint && compile LUA=lua5.4 all spec-modules ;;
     quick | node) "$setup" build "${target/quick/test}" && compile LUA=lua5.4 all spec-modules ;;

@@ -19,10 +19,10 @@ local services = {}
 local Service = {}
 Service.__index = Service
 
---- Starts the command, with its options in variables.
+--- Starts the command, with its options in variables. The field `checkout` selects another version.
 function Service:start()
   local command = COMMAND:format(self.dir, self.address, self.http, self.variables,
-    subprocess.lua_command("bin/luadqlite", "node"))
+    subprocess.luadqlite(self.checkout) .. " node")
   self.process = leashed.start(faults.preload(self.dir, command), self.place:fresh "log")
 end
 

@@ -152,6 +152,8 @@ local function one_of(self, templates)
   return { sql, sql:find "?" and some_text(self) or nil }
 end
 
+Generator.one_of = one_of
+
 local function write(self)
   return one_of(self, self.random:chance(0.4) and ORDINARY or ODD)
 end

@@ -1,0 +1,36 @@
+-- `atomic` must give the results, errors and tables of BEGIN and COMMIT. SEEDS=n SEED=n runs more
+-- lists, and MIXED=/path/to/checkout adds a node of that version, which must predate `atomic`.
+local comparison = require "spec.support.atomic.comparison"
+local dqlite = require "dqlite"
+local live = require "spec.support.live"
+local servers = require "spec.support.atomic.servers"
+
+local function run_in_turn(jobs)
+  for _, job in ipairs(jobs) do job() end
+end
+
+local function run_concurrently(jobs)
+  local tasks = {}
+  for i, job in ipairs(jobs) do tasks[i] = dqlite.spawn(pcall, job) end
+  for _, task in ipairs(tasks) do assert(task:wait()) end
+end
+
+for _, kind in ipairs(servers.KINDS) do
+  describe("random atomic lists on " .. kind.name, function()
+    local server, cluster
+
+    lazy_setup(function()
+      server, cluster = servers.start(kind)
+      server.run_all = live.is_concurrent and run_concurrently or run_in_turn
+    end)
+    lazy_teardown(function() cluster:stop() end)
+
+    for seed = servers.FIRST_SEED, servers.LAST_SEED do
+      for _, route in ipairs(comparison.ROUTES) do
+        it(("agree with BEGIN and COMMIT through %s, SEED=%d"):format(route.name, seed), function()
+          comparison.run(server, route, seed)
+        end)
+      end
+    end
+  end)
+end
