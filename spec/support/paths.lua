@@ -40,10 +40,12 @@ local function first_result(results, err)
 end
 
 --- Calls a method of a connection, a pool or a statement, and returns one result, or nil and the
--- error. That is a list for `rows`, and the first result for `pipeline`.
+-- error. That is a list for `rows`, and the first result for `pipeline` and `atomic`.
 function paths.call(target, method, ...)
   if method == "rows" then return all_rows(target, ...) end
-  if method == "pipeline" then return first_result(target:pipeline(...)) end
+  if method == "pipeline" or method == "atomic" then
+    return first_result(target[method](target, ...))
+  end
   return target[method](target, ...)
 end
 

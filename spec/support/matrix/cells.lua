@@ -26,7 +26,7 @@ local OPTIONS = {
   { { max_result_bytes = 100000 }, except = "rows" },
   { { idempotent = true }, except = "rows" },
   { { row_types = true }, only = "query" },
-  { { arrays = true }, only = "rows pipeline" },
+  { { arrays = true }, only = "rows pipeline atomic" },
   { { consistency = "leader" }, except = "executemany script" },
   { { consistency = "linearizable" }, except = "executemany script" },
 }
@@ -175,7 +175,8 @@ local function run_steps(cell, target, sqlite)
     step.number = number
     local found = send(cell.route, target, step)
     if not (found.err and is_refused(cell, step, found.err)) then
-      local expected = (step.call.undoes and expect_atomic or expect)(step, sqlite)
+      local is_atomic = step.call.undoes or step.call.name == "atomic"
+      local expected = (is_atomic and expect_atomic or expect)(step, sqlite)
       local difference = ways.difference(expected, found)
       if difference then return ("call %d: %s"):format(number, difference) end
     end

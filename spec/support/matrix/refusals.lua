@@ -16,6 +16,7 @@ return {
       and (cell.class == "connection change" or cell.class == "transaction control")
   end },
   { "cannot run in a pipeline", function(cell) return cell.class == "transaction control" end },
+  { "cannot run in an atomic list", function(cell) return cell.class == "transaction control" end },
   { "cannot be used in a pipeline outside a transaction", function(cell)
     local sql = cell.statement.sql
     return not cell.context.ending and (sql:find "OR FAIL" or sql:find "RETURNING")
@@ -32,7 +33,10 @@ return {
     return cell.context.ending and cell.option.consistency == "linearizable"
   end },
   { "foreign keys cannot be turned off in a transaction", function(cell)
-    return cell.context.ending and cell.statement.disables_keys
+    return (cell.context.ending or cell.call.name == "atomic") and cell.statement.disables_keys
+  end },
+  { "attempt to write a readonly database", function(cell) -- BEGIN IMMEDIATE does
+    return cell.call.name == "atomic" and cell.statement.sql:find "query_only"
   end },
   { "PRAGMA foreign_keys", function(cell)
     return cell.route.driver and cell.statement.cascades

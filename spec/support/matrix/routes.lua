@@ -51,7 +51,9 @@ end
 
 local function send(target, step)
   local method = step.call.name
-  if method ~= "pipeline" then return paths.call(target, method, step.sql, arguments(step)) end
+  if method ~= "pipeline" and method ~= "atomic" then
+    return paths.call(target, method, step.sql, arguments(step))
+  end
   return paths.call(target, method, { { step.sql, params = step.values } }, step.options)
 end
 
@@ -206,6 +208,7 @@ CALLS.luasql = { name = "conn:execute", counts = true, of_rows = CALLS.fetch.of_
   of_counts = function(counts) return counts.rows_affected or 0 end }
 CALLS.lsqlite3 = { name = "step", counts = true, of_rows = CALLS.fetch.of_rows, no_options = true,
   of_counts = function() return {} end }
+CALLS.atomic = { name = "atomic", counts = true, of_rows = CALLS.fetch.of_rows }
 CALLS.resty = CALLS["resty.dqlite's query"]
 
 local SINGLE = "query execute fetch fetchall fetchone fetchval fetchcol"
@@ -227,6 +230,7 @@ routes.all = {
   { name = "a prepared statement", open = connection(), send = send_prepared, prepares = true,
     calls = SINGLE .. " rows executemany", contexts = { AUTOCOMMIT, UNDONE, READ_ONLY } },
   { name = "a pipeline", open = connection(), calls = "pipeline", contexts = BOTH },
+  { name = "an atomic list", open = connection(), calls = "atomic", contexts = EVERY },
   { name = "a strict connection", open = strict(connection { statement_cache = 0 }), calls = ALL },
   { name = "a pool", open = pool(), pooled = true, calls = ALL, contexts = BOTH },
   { name = "a pool's pipeline", open = pool(), pooled = true, calls = "pipeline" },
@@ -234,6 +238,8 @@ routes.all = {
   { name = "a strict pool with hooks", pooled = true, calls = ALL, contexts = BOTH,
     open = strict(pool { setup = function() end, on_event = function() end }) },
   routes.SATURATED,
+  { name = "a saturated pool's atomic list", open = pool { max_size = 1 }, send = send_saturated,
+    pooled = true, calls = "atomic" },
   { name = "a cache", open = pool(), pooled = true, options = { max_age = 60 } },
   { name = "a saturated cache", open = pool { max_size = 1 }, send = send_saturated, pooled = true,
     options = { max_age = 60 } },
