@@ -12,6 +12,7 @@
 
 #define MAX_WRITES 1000
 #define MAX_COPIED_BYTES (1 << 20)
+#define MAX_COMPARED_TEXTS 32
 
 /* dqlite.client.atomic knows these limits, too. */
 #define MAX_LIST_STATEMENTS 100
@@ -72,38 +73,53 @@ static int can_join(const struct dqn_client *client,
 
 /* Requests that are malformed, or use the format for more than 255 parameters,
  * are left to libdqlite. */
-static int find_params(const struct dqc_frame *request,
-                       struct dqc_bytes *params)
+static int decode(struct dqc_frame request, struct dqc_message *message)
 {
-  struct dqc_message message;
-  if (request->schema != 0 ||
-      dqc_message_decode(request, DQC_TO_SERVER, &message) ||
-      message.fields[0].word != 0)
-    return 0;
-  *params = message.fields[2].bytes;
-  return 1;
+  request.schema &= (uint8_t)~DQC_LIST_FLAGS;
+  return dqn_runs_statement(request.type) && request.schema == 0 &&
+         !dqc_message_decode(&request, DQC_TO_SERVER, message) &&
+         message->fields[0].word == 0;
+}
+
+/* Returns the text of a valid request, or NULL unless it is groupable. Lists
+ * tend to repeat the first statements of the group, which need no new scan. */
+static const char *groupable_sql(const struct dqn_group *group,
+                                 const struct dqc_frame *request,
+                                 const struct dqn_prepared *prepared)
+{
+  int has_text = request->type == DQC_REQUEST_EXEC_SQL ||
+                 request->type == DQC_REQUEST_QUERY_SQL;
+  const struct dqn_write *known =
+      has_text && dqn_list_flags(request) ? group->first : NULL;
+  for (int i = 0; known && i < MAX_COMPARED_TEXTS; i++, known = known->next) {
+    if (known->request_type == request->type &&
+        strcmp(known->sql, (const char *)request->body.ptr + DQC_WORD) == 0)
+      return known->sql;
+  }
+  return dqn_examine(request, prepared).sql;
 }
 
 /* Returns NULL unless the input begins with a whole groupable request. */
-static struct dqn_write *copy_write(struct dqc_bytes input,
+static struct dqn_write *copy_write(const struct dqn_group *group,
+                                    struct dqc_bytes input,
                                     const struct dqn_prepared *prepared)
 {
   struct dqc_frame request;
-  struct dqc_bytes params;
+  struct dqc_message message;
   size_t size;
-  if (dqc_frame_next(input, DQN_SMALL_REQUEST_BYTES, &request, &size))
+  if (dqc_frame_next(input, DQN_SMALL_REQUEST_BYTES, &request, &size) ||
+      !decode(request, &message))
     return NULL;
-  struct dqn_statement_info info = dqn_examine(&request, prepared);
-  int list_flags = dqn_list_flags(&request);
-  request.schema &= (uint8_t)~DQC_LIST_FLAGS;
-  if (info.need != DQN_GROUPABLE || !find_params(&request, &params))
-    return NULL;
+  const char *sql = groupable_sql(group, &request, prepared);
+  if (!sql) return NULL;
+  struct dqc_bytes params = message.fields[2].bytes;
   struct dqn_write *write =
-      calloc(1, sizeof *write + params.len + strlen(info.sql) + 1);
+      calloc(1, sizeof *write + params.len + strlen(sql) + 1);
   if (!write) return NULL;
   write->request_bytes = size;
-  write->list_flags = list_flags;
-  write->sql = strcpy((char *)write->bytes + params.len, info.sql);
+  write->request_type = request.type;
+  write->list_flags = dqn_list_flags(&request);
+  write->sql = strcpy((char *)write->bytes + params.len, sql);
   if (params.len) params.ptr = memcpy(write->bytes, params.ptr, params.len);
   dqc_buf_init(&write->response, dqc_alloc_default);
   if (dqc_params_begin(&write->params, params, 0) == 0) return write;
@@ -113,13 +129,14 @@ static struct dqn_write *copy_write(struct dqc_bytes input,
 
 /* Copies a single write or a whole list, and advances the input past it.
  * Returns NULL if the input begins with neither. */
-static struct dqn_write *copy_transaction(struct dqc_bytes *input,
+static struct dqn_write *copy_transaction(const struct dqn_group *group,
+                                          struct dqc_bytes *input,
                                           const struct dqn_prepared *prepared)
 {
   struct dqn_write *first = NULL, **end = &first, *write;
   const uint8_t *start = input->ptr;
   for (int n = 0; n < MAX_LIST_STATEMENTS; n++, end = &write->next) {
-    if (!(*end = write = copy_write(*input, prepared))) break;
+    if (!(*end = write = copy_write(group, *input, prepared))) break;
     input->ptr += write->request_bytes;
     input->len -= write->request_bytes;
     int continues = (write->list_flags & DQC_LIST_CONTINUES) != 0;
@@ -140,7 +157,7 @@ struct dqn_write *dqn_group_add(struct dqn_client *carrier,
                             client->stream->input.size};
   if (!can_join(client, carrier)) return NULL;
   while (group->n < MAX_WRITES && group->bytes < MAX_COPIED_BYTES &&
-         (write = copy_transaction(&input, prepared))) {
+         (write = copy_transaction(group, &input, prepared))) {
     write->is_first = !*first;
     write->previous_rowid = sqlite3_last_insert_rowid(client->db);
     for (*group->end = write; write; write = write->next) {

@@ -29,6 +29,7 @@ struct dqn_write {
   int is_first; /* of its client in this group */
   int64_t previous_rowid; /* the client's last_insert_rowid(), if is_first */
   int list_flags; /* 0 for a single write (core/frame.h) */
+  int request_type;
   size_t request_bytes;
   const char *sql; /* points into `bytes` */
   struct dqc_tuple params; /* likewise */
