@@ -144,7 +144,7 @@ end
 -- @treturn table|false|nil the results; false if the node refused the list and applied nothing
 -- @treturn table|nil the error
 function atomic.receive(conn, plan)
-  local infos, channel, results = plan.infos, conn.channel, {}
+  local infos, channel, results = plan.infos, conn.channel, entries.new_list()
   for i = 1, #infos do
     if not channel.stream then return nil, lost_error(conn, plan) end
     local result, err = request.next_result(conn, infos[i].text, true)

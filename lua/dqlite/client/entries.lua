@@ -13,12 +13,20 @@ local entries = {}
 
 local MAX_UNPACKED_PARAMS = 50
 
+-- Returns an empty table with room for a short list, which saves four reallocations.
+local function new_list()
+  return { nil, nil, nil, nil, nil, nil, nil, nil }
+end
+
+entries.new_list = new_list
+
 -- Returns an entry's parameters as call arguments: unpacked, or in a table if there are many. Named
 -- parameters are always unpacked, because a table would have to use the names as keys.
 local function params_of(info, entry, n)
   if n == 0 and entry.params then return entry.params end
-  local has_names = type(info.numbering) == "userdata"
-  if n <= MAX_UNPACKED_PARAMS or has_names then return unpack(entry, 2, n + 1) end
+  if n <= MAX_UNPACKED_PARAMS or type(info.numbering) == "userdata" then
+    return unpack(entry, 2, n + 1)
+  end
   local list = { n = n }
   for i = 1, n do list[i] = entry[i + 1] end
   return list
@@ -97,9 +105,9 @@ end
 function entries.read(list, what, conn)
   local batch = {
     entries = raw_list(list, what),
-    texts = {},
-    counts = {}, -- number of parameters of each entry
-    infos = {}, -- each entry's statement, as classified by dqlite.client.statement_info
+    texts = new_list(),
+    counts = new_list(), -- number of parameters of each entry
+    infos = new_list(), -- each entry's statement, as classified by dqlite.client.statement_info
     bytes = 0, -- of all texts and blobs among the parameters
     has_fields = false, -- an entry has a named field other than `n`
   }
