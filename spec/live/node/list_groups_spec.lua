@@ -1,10 +1,14 @@
 -- Atomic lists in the groups of a guarded node (docs/internals/group-commit.md).
+local atomic = require "dqlite.client.atomic"
 local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local files = require "dqlite.node.files"
+local lifecycle = require "dqlite.client.lifecycle"
 local patient = require "spec.support.patient"
 local plain = require "spec.faults.harmful.plain"
+local state_of = require "dqlite.util.class".state_of
+local window = require "dqlite.client.window"
 local wire = require "dqlite.wire"
 
 local MEMBER, REQUIRED, CONTINUES, HAS_MORE = 0x10, 0x20, 0x40, 0x80
@@ -108,6 +112,26 @@ describe("atomic lists on a node", function()
       .. statement "SELECT last_insert_rowid() || changes() || total_changes()",
       "RESULT RESULT ROWS ROWS", { 1, 2, 3 })
     assert.equal("323", last.rows[1][1])
+  end)
+
+  it("can be pipelined by a sender, which runs the refused ones afterwards", function()
+    local conn, plans, outcomes = state_of(node:connect()), {}, {}
+    finally(function() conn:close() end)
+    assert(conn:execute "DELETE FROM t")
+    for i, text in ipairs { "SELECT 1", "SELECT changes()", insert(1), "SELECT 1" } do
+      plans[i] = assert(atomic.plan({ { text }, { insert(i) } }, nil, conn.settings))
+    end
+    assert(lifecycle.begin(conn))
+    lifecycle.leave(conn, window.run(conn, "lists", nil, {
+      send = function(_, i) return plans[i] and assert(atomic.enqueue(conn, plans[i])) end,
+      receive = function(_, i)
+        local results, err = atomic.receive(conn, plans[i])
+        outcomes[i] = err and err.kind or results and #results
+      end,
+    }))
+    assert.same({ 2, false, "constraint", 2 }, outcomes)
+    assert(atomic.fall_back(conn, plans[2], 1))
+    assert.same({ 1, 4, 2 }, conn:fetchcol "SELECT a FROM t ORDER BY rowid")
   end)
 
   it("fall back above each limit, which the pool counts", function()
