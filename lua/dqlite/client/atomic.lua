@@ -183,27 +183,12 @@ local function run_in_group(conn, plan)
   return exchange.results, exchange.err
 end
 
--- Each statement is reported with the duration and the error of the list. dqlite.client.lifecycle
--- reports the start of the first and the end of the last.
-local function run_with_events(conn, plan, run)
-  local observer, texts = conn.observer, plan.texts
-  for i = 2, #texts do observer:started(conn.address, texts[i]) end
-  local results, err = run(conn, plan)
-  local seconds = conn.channel.loop.now() - conn.core:times()
-  for i = 1, #texts - 1 do
-    observer:ended(conn.address, texts[i], lifecycle.event_error(err), seconds)
-  end
-  conn:set_sql(texts[#texts])
-  return results, err
-end
-
 -- As with any nested transaction, a list that was undone does not fail the enclosing one.
 local function perform(conn, plan, settings, run)
   if not plan.infos[1] then return {} end
-  local ready, refused = lifecycle.begin_with(conn, plan.texts[1], settings)
+  local ready, refused = lifecycle.begin_with(conn, nil, settings, plan)
   if not ready then return lifecycle.reject(conn, refused) end
-  local has_hook = conn.observer and conn.observer.hook
-  local results, err = (has_hook and run_with_events or run)(conn, plan, run)
+  local results, err = run(conn, plan)
   lifecycle.leave(conn, err)
   if err then return nil, err end
   return results

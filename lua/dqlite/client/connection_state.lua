@@ -53,7 +53,8 @@ local function new(channel, settings, observer, detected)
     detected = detected,
     savepoints = 0, -- number of open savepoints made by dqlite.client.savepoint
     mistake = false, -- a misuse error to raise when the current call ends (set_mistake)
-    sql = nil, -- the SQL text of the current call, for events
+    sql = nil, -- the SQL text of the current call
+    reported = nil, -- that text, or the list of statements, whose start `on_event` has seen
     unchecked_ids = false, -- pipelined INSERT results whose last_insert_id is not yet verified
     postpones_close = false, -- true while fatal errors must not close the channel (postpone_close)
     fatal_error = false, -- the error for which the close was postponed
@@ -143,12 +144,6 @@ function State:use_settings(settings)
   if settings == self.settings then return end
   self.settings = settings
   self:configure(settings)
-end
-
---- Sets the statement with which the end of the current call is reported.
--- @tparam string text
-function State:set_sql(text)
-  self.sql = text
 end
 
 --- Sets the number of open savepoints made by dqlite.client.savepoint.

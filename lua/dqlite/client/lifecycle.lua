@@ -95,9 +95,10 @@ end
 -- @tparam table conn
 -- @param stmt the statement to report in events
 -- @tparam[opt] number seconds the timeout; defaults to the `timeout` setting
+-- @tparam[opt] table list statements from dqlite.client.entries, to report instead of `stmt`
 -- @treturn true|nil
 -- @treturn table|nil the error
-function lifecycle.begin(conn, stmt, seconds)
+function lifecycle.begin(conn, stmt, seconds, list)
   lifecycle.check_usable(conn)
   local channel = conn.channel
   local now = channel.loop.now()
@@ -112,7 +113,10 @@ function lifecycle.begin(conn, stmt, seconds)
   conn.core:enter(now, deadline)
   lifecycle.restore_settings(conn)
   conn.sql = text_of(conn, stmt)
-  if conn.observer and conn.observer.hook then conn.observer:started(conn.address, conn.sql) end
+  if conn.observer and conn.observer.hook then
+    conn.reported = list or conn.sql
+    conn.observer:started(conn.address, conn.reported)
+  end
   return true
 end
 
@@ -120,10 +124,11 @@ end
 -- @tparam table conn
 -- @param stmt the statement to report in events
 -- @tparam table settings the settings for this call
+-- @tparam[opt] table list as for `begin`
 -- @treturn true|nil
 -- @treturn table|nil the error
-function lifecycle.begin_with(conn, stmt, settings)
-  local ready, err = lifecycle.begin(conn, stmt, settings.timeout)
+function lifecycle.begin_with(conn, stmt, settings, list)
+  local ready, err = lifecycle.begin(conn, stmt, settings.timeout, list)
   if ready and conn.configured ~= settings then conn:configure(settings) end
   return ready, err
 end
@@ -159,8 +164,6 @@ local function event_error(err)
   return err.misuse or errors.describe(err.raised)
 end
 
-lifecycle.event_error = event_error
-
 -- Raises `err` if it is a misuse (`{ misuse = text }`) or a value caught by pcall
 -- (`{ raised = value }`). Does nothing for nil and for ordinary error objects.
 local function raise(err)
@@ -190,7 +193,8 @@ function lifecycle.leave(conn, err)
   if not session:cursor_id() then lifecycle.restore_settings(conn) end
   if observer and observer.hook and session:is_busy() then
     local begun = session:times()
-    observer:ended(conn.address, conn.sql, event_error(err), conn.channel.loop.now() - begun)
+    observer:ended(conn.address, conn.reported, event_error(err), conn.channel.loop.now() - begun)
+    conn.reported = nil -- a list may be large
   end
   conn.channel:leave()
   session:leave(err ~= nil)

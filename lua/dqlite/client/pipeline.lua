@@ -241,9 +241,10 @@ function pipeline.run(conn, list, opts)
   local batch, wrong = read_entries(conn, list)
   if not batch then return lifecycle.reject(conn, wrong) end
   if not batch.infos[1] then return {} end
-  local ready, err = lifecycle.begin_with(conn, batch.widest.text, settings)
+  local ready, err = lifecycle.begin_with(conn, batch.widest.text, settings, batch)
   if not ready then return lifecycle.reject(conn, err) end
-  return lifecycle.finish(conn, perform(conn, settings, batch))
+  batch.results, err = perform(conn, settings, batch)
+  return lifecycle.finish(conn, batch.results, err)
 end
 
 return pipeline

@@ -8,7 +8,7 @@ local errors = require "dqlite.error"
 local phases = require "dqlite.nginx.phases"
 local report = require "dqlite.loop.suspend".report
 
-local pcall, setmetatable = pcall, setmetatable
+local ipairs, pcall, setmetatable, type = ipairs, pcall, setmetatable, type
 local create, resume, yield = coroutine.create, coroutine.resume, coroutine.yield
 
 local events = {}
@@ -144,8 +144,12 @@ end
 
 --- Reports the start of a call. Call it only if `self.hook` is set.
 -- @tparam string address the node's address
--- @tparam string text the SQL
+-- @tparam string|table text the SQL, or a list of statements from dqlite.client.entries
 function Observer:started(address, text)
+  if not shown[text] and type(text) == "table" then
+    for _, each in ipairs(text.texts) do self:started(address, each) end
+    return
+  end
   emit(self.hook, { name = "query_start", address = address, sql = shown[text] or show(text) })
 end
 
@@ -153,14 +157,28 @@ local function emit_end(hook, name, address, sql, err, seconds)
   emit(hook, { name = name, address = address, sql = sql, seconds = seconds, error = err })
 end
 
+-- Each statement gets the duration of the list, so only the first is reported as slow.
+local function end_list(self, address, list, err, seconds)
+  for i, text in ipairs(list.texts) do
+    local failure = err or list.results and list.results[i].error
+    if i == 1 then
+      self:ended(address, text, failure, seconds)
+    else
+      emit_end(self.hook, "query_end", address, shown[text] or show(text), failure, seconds)
+    end
+  end
+end
+
 --- Reports the end of a call, and also a slow query if it was one. Call it only if `self.hook` is
 -- set.
 -- @tparam string address the node's address
--- @tparam string text the SQL
+-- @tparam string|table text as for `started`; a pipeline has its `results`
 -- @param err an error value or a string; nil on success
 -- @tparam number seconds the duration of the call
 function Observer:ended(address, text, err, seconds)
-  local hook, sql = self.hook, shown[text] or show(text)
+  local hook, sql = self.hook, shown[text]
+  if not sql and type(text) == "table" then return end_list(self, address, text, err, seconds) end
+  sql = sql or show(text)
   emit_end(hook, "query_end", address, sql, err, seconds)
   if seconds >= self.slow_seconds then emit_end(hook, "slow_query", address, sql, err, seconds) end
 end

@@ -72,7 +72,6 @@ live.each("events", function(server)
     local calls = {
       function(c) return c:execute "INSERT INTO t VALUES (1)" end,
       function(c) return c:executemany("INSERT INTO t VALUES (?)", { { 1 }, { 2 } }) end,
-      function(c) return c:pipeline { { "SELECT 1" }, { "SELECT 2" } } end,
       function(c) return c:rows "SELECT a FROM t"() end,
       function(c) return c:prepare "SELECT 1" end,
       function(c) return c:ping() end,
@@ -86,6 +85,15 @@ live.each("events", function(server)
       assert.equal("query_start query_end", names())
       conn:close()
     end
+  end)
+
+  it("report each statement of a pipeline, with its own error", function()
+    local conn = server:connect { on_event = note, slow_query = 1e-9 }
+    seen = {}
+    assert(conn:pipeline { { "SELECT 2" }, { "SELECT missing" } })
+    assert.equal("query_start query_start query_end slow_query query_end", names())
+    assert.same({ "SELECT 2" }, { seen[3].sql, seen[3].error })
+    assert.same({ "SELECT missing", "sql" }, { seen[5].sql, seen[5].error.kind })
   end)
 
   it("never contain parameters, and limit the length of the text", function()
