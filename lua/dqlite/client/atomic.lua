@@ -2,8 +2,8 @@
 -- run them as one member of a group (docs/internals/group-commit.md). A list that it refuses, or
 -- that cannot be sent that way, is left to dqlite.client.atomic_fallback.
 --
--- `plan`, `can_send`, `enqueue`, `receive` and `fall_back` are the steps of `run`, for a sender
--- that pipelines several lists and single writes on one connection.
+-- `plan`, `can_send`, `enqueue`, `receive` and `perform` are the steps of `run`, for
+-- dqlite.pool.batch, which pipelines several lists and single writes on one connection.
 -- @module dqlite.client.atomic
 
 local entries = require "dqlite.client.entries"
@@ -114,17 +114,6 @@ function atomic.enqueue(conn, plan)
   return true
 end
 
-local function lost_error(conn, plan)
-  local cause = conn.channel.cause
-  return errors.lost(cause and cause.kind or "closed",
-    "the connection was lost before the response arrived", {
-      address = conn.address,
-      sql = plan.infos[1].text,
-      write = not conn.channel.unsent,
-      leader = cause and cause.leader,
-    })
-end
-
 -- The first error decides the outcome. In a group, a statement can only fail on a constraint; any
 -- other error is that of the commit or the connection.
 local function receive_failure(conn, plan, index, err)
@@ -146,7 +135,7 @@ end
 function atomic.receive(conn, plan)
   local infos, channel, results = plan.infos, conn.channel, entries.new_list()
   for i = 1, #infos do
-    if not channel.stream then return nil, lost_error(conn, plan) end
+    if not channel.stream then return nil, request.lost_error(conn, infos[1].text, true) end
     local result, err = request.next_result(conn, infos[i].text, true)
     if err then return receive_failure(conn, plan, i, err) end
     results[i] = result
@@ -183,25 +172,23 @@ local function run_in_group(conn, plan)
   return exchange.results, exchange.err
 end
 
--- As with any nested transaction, a list that was undone does not fail the enclosing one.
-local function perform(conn, plan, settings, run)
+--- Records that a node has refused a list, after it had used `seconds` of its `busy_timeout`.
+function atomic.mark_refused(plan, seconds)
+  local settings = { busy_timeout = math.max(0, plan.settings.busy_timeout - seconds) }
+  plan.can_group, plan.settings = false, setmetatable(settings, { __index = plan.settings })
+end
+
+--- Runs a list as a call of its own. As with any nested transaction, a list that was undone does
+-- not fail the enclosing one.
+-- @return as Connection:atomic
+function atomic.perform(conn, plan)
   if not plan.infos[1] then return {} end
-  local ready, refused = lifecycle.begin_with(conn, nil, settings, plan)
+  local ready, refused = lifecycle.begin_with(conn, plan.texts[1], plan.settings, plan)
   if not ready then return lifecycle.reject(conn, refused) end
-  local results, err = run(conn, plan)
+  local results, err = run_in_group(conn, plan)
   lifecycle.leave(conn, err)
   if err then return nil, err end
   return results
-end
-
---- Runs a list between BEGIN and COMMIT, as a call of its own. `conn.limit` caps its deadline.
--- @tparam table conn
--- @tparam table plan
--- @tparam[opt=0] number waited the seconds of `busy_timeout` that the list has already used
--- @return as Connection:atomic
-function atomic.fall_back(conn, plan, waited)
-  local settings = { busy_timeout = math.max(0, plan.settings.busy_timeout - (waited or 0)) }
-  return perform(conn, plan, setmetatable(settings, { __index = plan.settings }), fallback.run)
 end
 
 --- See Connection:atomic.
@@ -209,7 +196,7 @@ function atomic.run(conn, list, opts)
   lifecycle.check_usable(conn)
   local plan, err = atomic.plan(list, opts, conn.settings, conn)
   if not plan then return lifecycle.reject(conn, err) end
-  return perform(conn, plan, plan.settings, run_in_group)
+  return atomic.perform(conn, plan)
 end
 
 return atomic

@@ -164,7 +164,7 @@ function fallback.run(conn, plan)
   local writes = has_write(plan)
   local scope, refused = begin(conn, writes)
   if not scope then return nil, refused end
-  if scope == "transaction" and conn.observer then conn.observer:fell_back() end
+  if scope == "transaction" and conn.channel.observer then conn.channel.observer:fell_back() end
   local results, err = run_statements(conn, plan, scope)
   err = err or commit(conn, scope, writes)
   if not err then return results end

@@ -1,8 +1,9 @@
 --- The sender (dqlite.pool.sender) of the writes that arrive while all connections are in use. They
--- are pipelined on the next free one. Each remains a separate statement, but the node can commit
--- them together (docs/internals/group-commit.md).
+-- are pipelined on the next free one. Each statement or atomic list remains a transaction of its
+-- own, but the node can commit them together (docs/internals/group-commit.md).
 -- @module dqlite.pool.batch
 
+local atomic = require "dqlite.client.atomic"
 local calls = require "dqlite.client.calls"
 local errors = require "dqlite.error"
 local examined = require "dqlite.client.statement_info".examined
@@ -41,6 +42,12 @@ local function busy_timeout_of(call, conn)
   return (call.settings or conn.settings).busy_timeout
 end
 
+local function can_send(exchange, call)
+  if call.list then return atomic.can_send(exchange.conn, call.list) end
+  local info = examined[call.text]
+  return not (info.returning and calls.must_wrap(exchange:configure(call), info))
+end
+
 -- Enqueues the queued writes that have this `busy_timeout`, and returns their latest deadline. None
 -- waits for the lock beyond the earliest deadline, since it would hold up those behind it.
 local function send(exchange, busy_timeout)
@@ -54,12 +61,8 @@ local function send(exchange, busy_timeout)
   end
   conn.core:set_deadline(earliest)
   for i = 1, #list do
-    local call, info = list[i], examined[list[i].text]
-    if info.returning and calls.must_wrap(exchange:configure(call), info) then
-      queue:finish(call, "again")
-    else
-      exchange:send(call)
-    end
+    local call = list[i]
+    if can_send(exchange, call) then exchange:send(call) else queue:finish(call, "again") end
     if conn.core:pending() >= MAX_BYTES then break end
   end
   return latest
@@ -93,11 +96,13 @@ function Writes:serve(exchange)
   local deadline = send(exchange, busy_timeout)
   self:restart() -- later writes take the next connection
   local values, failures = receive(exchange, deadline)
-  local is_early = exchange.since - began + BUSY_MARGIN_SECONDS < busy_timeout
+  local waited = exchange.since - began
+  local is_early = waited + BUSY_MARGIN_SECONDS < busy_timeout
   for i = 1, #failures do
-    local err = failures[i] or nil
-    exchange:finish(values[i], err,
-      err and (err.kind == "busy" and is_early or server_features.needs_transaction(err)))
+    local err, refused_list = failures[i] or nil, values[i] == false and exchange:oldest().list
+    if refused_list then atomic.mark_refused(refused_list, waited) end
+    exchange:finish(values[i], err, refused_list
+      or err and (err.kind == "busy" and is_early or server_features.needs_transaction(err)))
   end
 end
 

@@ -4,6 +4,7 @@
 -- @module dqlite.pool.calls
 
 local cache_of = require "dqlite.pool.lifecycle".cache_of
+local atomic = require "dqlite.client.atomic"
 local calls = require "dqlite.client.calls"
 local checkout = require "dqlite.pool.checkout"
 local connection = require "dqlite.client.connection"
@@ -113,8 +114,8 @@ local function is_idempotent(opts)
   return type(opts) == "table" and opts.idempotent or false
 end
 
-local function silently(conn, name, ...)
-  local ok, value, err = conn:pcall_silently(Connection[name], conn, ...)
+local function silently(conn, method, ...)
+  local ok, value, err = conn:pcall_silently(method, conn, ...)
   if not ok then error(value, 0) end
   return value, err
 end
@@ -124,7 +125,7 @@ for _, name in ipairs(calls.NAMES) do RUNS_STATEMENT[Connection[name]] = true en
 
 -- True if a call needs no write lock. A linearizable read does on a node that cannot confirm it.
 local function only_reads(pool, method, text, ...)
-  if method == silently then return only_reads(pool, Connection[text], ...) end
+  if method == silently then return only_reads(pool, text, ...) end
   local _, opts = ...
   return RUNS_STATEMENT[method] and examined[text].is_read and (pool.slots.all_confirm
     or (type(opts) == "table" and opts.consistency or pool.settings.consistency) == "leader")
@@ -192,12 +193,17 @@ local function report_end(pool, call, ok, value, err)
   return value
 end
 
+local function run_plan(conn, _, plan)
+  return atomic.perform(conn, plan)
+end
+
 -- Runs a statement on a shared connection, and on its own if the sender gives it back.
 local function run_shared(pool, sender, deadline, cutoff, name, text, ...)
   local params, opts = ...
   local state, value, err, unreported
   if type(params) == "table" and select("#", ...) == 2 then
-    local settings = opts ~= nil and sender:settings_for(opts)
+    local settings = name == "atomic" and params.settings
+      or opts ~= nil and sender:settings_for(opts)
     state, value, err, unreported =
       pool.queue:submit(sender, deadline, cutoff, settings, name, text, params)
   else
@@ -206,11 +212,12 @@ local function run_shared(pool, sender, deadline, cutoff, name, text, ...)
   end
   if state == "done" and err then return nil, err end
   if state == "done" then return restore_id(pool, value) end
+  local method = name == "atomic" and run_plan or Connection[name]
   if not unreported then
-    return run(pool, deadline, cutoff, err, true, is_idempotent(opts), Connection[name], text, ...)
+    return run(pool, deadline, cutoff, err, true, is_idempotent(opts), method, text, ...)
   end
   return report_end(pool, unreported,
-    pcall(run, pool, deadline, cutoff, nil, true, is_idempotent(opts), silently, name, text, ...))
+    pcall(run, pool, deadline, cutoff, nil, true, is_idempotent(opts), silently, method, text, ...))
 end
 
 -- Runs a statement method with an explicit deadline, which must not be later than the timeout in
@@ -343,20 +350,28 @@ local function check_entries(list)
   end
 end
 
-local function run_list(pool, method, list, opts)
-  if type(list) == "table" then check_entries(list) end
-  local results, err = run_with(pool, opts, true, method, list, opts)
+local function restore_ids(pool, results, err)
   if not results then return nil, err end
-  for _, result in ipairs(results) do restore_id(pool, result) end
+  for i = 1, #results do restore_id(pool, results[i]) end
   return results
 end
 
 function shortcuts.pipeline(self, list, opts)
-  return run_list(self, pipeline, list, opts)
+  if type(list) == "table" then check_entries(list) end
+  return restore_ids(self, run_with(self, opts, true, pipeline, list, opts))
 end
 
 function shortcuts.atomic(self, list, opts)
-  return run_list(self, Connection.atomic, list, opts)
+  errors.check_self(self)
+  local plan, err = atomic.plan(list, opts, self.settings)
+  if not plan then return nil, err end
+  if not plan.can_group then check_entries(list) end
+  if not (plan.can_group and self.writes and self.writes:accepts()) then
+    return restore_ids(self, run_with(self, opts, true, atomic.perform, plan))
+  end
+  local deadline, cutoff = limits_of(self, opts)
+  return restore_ids(self,
+    run_shared(self, self.writes, deadline, cutoff, "atomic", plan.texts[1], plan, opts))
 end
 
 -- A script must not leave a transaction open, because the pool would silently roll it back.

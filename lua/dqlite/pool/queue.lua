@@ -74,6 +74,7 @@ local function new_call(self, loop)
     slot = false, value = false, err = false, -- the outcome
     -- A statement. Its `n` parameters are in the array part.
     name = false, text = false, settings = false, n = 0,
+    list = false, -- for `atomic`: the plan, whose first statement is `text`
     exchange = false, address = false, -- where it was sent
     in_doubt = false, -- a lost response would leave its outcome unknown
     reported_at = false, -- the time of its "query_start" event
@@ -100,7 +101,7 @@ local function recycle(self, call)
   if call.state == "left" then return end
   for i = 1, call.n do call[i] = nil end
   call.owner, call.slot, call.value, call.err, call.exchange = false, false, false, false, false
-  call.limit, call.waits_since, call.reported_at = false, false, false
+  call.limit, call.waits_since, call.reported_at, call.list = false, false, false, false
   call.spare, self.spare = self.spare, call
 end
 
@@ -317,12 +318,13 @@ end
 local function report_start(self, call, address, now)
   if call.waits_since and call.exchange then report_wait(self, call) end
   call.reported_at, call.address = now, address
-  self.pool.observer:started(call.address, call.text)
+  self.pool.observer:started(call.address, call.list or call.text)
 end
 
 --- Reports the end of a statement whose start was reported.
 function Queue:report_end(call, err)
-  self.pool.observer:ended(call.address, call.text, err, call.loop.now() - call.reported_at)
+  self.pool.observer:ended(call.address, call.list or call.text, err,
+    call.loop.now() - call.reported_at)
 end
 
 local function check_statement(self, call, now, sender)
@@ -365,7 +367,7 @@ end
 -- @tparam table|false settings the call's own, if it has options
 -- @tparam string name the method: "execute", "fetchval", ...
 -- @tparam string text the statement
--- @param ... its parameters
+-- @param ... its parameters, or the plan of an atomic list
 -- @treturn string "done", or "again" if the caller is to run it, provided that the error allows it
 -- @return the result
 -- @treturn table|nil the error
@@ -373,6 +375,7 @@ end
 function Queue:submit(sender, deadline, cutoff, settings, name, text, ...)
   local call = obtain(self)
   call.name, call.text, call.settings, call.n = name, text, settings, select("#", ...)
+  if name == "atomic" then call.list = ... end
   for i = 1, call.n do call[i] = (select(i, ...)) end
   push(self.rings[sender.kind], call, call.loop.now(), deadline, cutoff)
   await(self, call, check_statement, sender)

@@ -11,6 +11,7 @@
 -- queue. If it stalls, a new one replaces it.
 -- @module dqlite.pool.sender
 
+local atomic = require "dqlite.client.atomic"
 local checkout = require "dqlite.pool.checkout"
 local eviction = require "dqlite.pool.eviction"
 local lifecycle = require "dqlite.client.lifecycle"
@@ -50,7 +51,12 @@ function Exchange:send(call)
   if call.deadline <= self.since then return self.queue:finish(call, "again") end
   local conn, n = self:configure(call), self.sent + 1
   self.calls[n] = call -- first, because this may fail to allocate
-  local in_doubt, err = request.enqueue(conn, call.name, call.text, unpack(call, 1, call.n))
+  local in_doubt, err
+  if call.list then
+    in_doubt, err = atomic.enqueue(conn, call.list)
+  else
+    in_doubt, err = request.enqueue(conn, call.name, call.text, unpack(call, 1, call.n))
+  end
   if err then return self.queue:finish(call, "again") end
   self.sent = n
   self.queue:mark_sent(call, self, in_doubt)
@@ -61,7 +67,8 @@ end
 function Exchange:receive(call, deadline)
   local conn = self:configure(call)
   conn.core:next_call(call.began, deadline, self.has_failed)
-  local value, err = request.next_result(conn, call.text, call.in_doubt)
+  local value, err = (call.list and atomic.receive or request.next_result)(conn,
+    call.list or call.text, call.in_doubt)
   self.has_failed, self.since = err ~= nil, call.loop.now()
   return value, err
 end
@@ -84,7 +91,7 @@ end
 --- Finishes the oldest call, whose response will never arrive.
 function Exchange:finish_lost()
   local call = self:oldest()
-  request.mark_suspect(self.conn, call.text)
+  if not call.in_doubt then request.mark_suspect(self.conn, call.text) end
   self:finish(nil, request.lost_error(self.conn, call.text, call.in_doubt))
 end
 

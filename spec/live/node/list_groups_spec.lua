@@ -130,7 +130,8 @@ describe("atomic lists on a node", function()
       end,
     }))
     assert.same({ 2, false, "constraint", 2 }, outcomes)
-    assert(atomic.fall_back(conn, plans[2], 1))
+    atomic.mark_refused(plans[2], 1)
+    assert(atomic.perform(conn, plans[2]))
     assert.same({ 1, 4, 2 }, conn:fetchcol "SELECT a FROM t ORDER BY rowid")
   end)
 

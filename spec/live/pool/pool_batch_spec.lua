@@ -69,6 +69,37 @@ describe("writes that find all connections in use", function()
     assert.equal(MANY / 3, stats.query_errors - before.query_errors)
   end)
 
+  it("include atomic lists, each of which succeeds, fails or falls back alone", function()
+    local ended = 0
+    open({ nodes = 1 }, { on_event = function(event)
+      if event.name == "query_end" then ended = ended + 1 end
+    end })
+    local results = begin_batch(function(i)
+      return pool:atomic({ { "SELECT zeroblob(?)", i == 1 and 70000 or i }, { INSERT, i },
+        { "SELECT 1 WHERE ? % 2", i, required = true } }, { arrays = true })
+    end)()
+    for i = 1, MANY, 2 do
+      assert.equal(i == 1 and 70000 or i, #results[i][1][1][1][1])
+      assert.equal(3, results[i + 1][2].index)
+    end
+    assert.same({ MANY / 2, 3 * MANY }, { count(), ended })
+    local stats = pool:stats()
+    assert.is_true(stats.atomic_fallbacks > 0)
+    assert.equal(2 + stats.atomic_fallbacks, stats.acquires)
+  end)
+
+  it("never repeat a list that begins with a read and has lost its response", function()
+    open { nodes = 1, proxied = true }
+    local function add(i) return pool:atomic { { "SELECT ?", i }, { INSERT, dqlite.null } } end
+    assert(add(0))
+    local results = begin_batch(add, function()
+      nodes.nodes[1].proxy:lose_answer()
+      live.hide_pause()
+    end)()
+    for _, result in ipairs(results) do assert.is_true(result[2].ambiguous) end
+    assert.is_true(count() <= MANY + 1)
+  end)
+
   it("expand their own lists, or are refused alone", function()
     open { nodes = 1 }
     local results = begin_batch(function(i)
