@@ -226,6 +226,14 @@ function errors.with(err, changes)
   return setmetatable(fields, Error)
 end
 
+--- Returns a copy of an error with another `index`, or without one.
+-- @local
+function errors.at_index(err, index)
+  local fields = errors.with(err, {})
+  fields.index = index
+  return fields
+end
+
 --- Creates the error for a FAILURE response.
 -- @tparam number code the server's code
 -- @tparam string text the server's message

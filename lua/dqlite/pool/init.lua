@@ -129,15 +129,16 @@ end
 -- @tfield any value what the function returned, nil for NULL; the same on every call
 -- @tfield bool repeated true if it was already applied by an earlier call, or by an attempt whose
 -- response was lost
+-- @tfield[opt] {AtomicAnswer,...} results those of a list; not stored, and so nil if `repeated`
 
---- Runs a function in a transaction that is applied exactly once per request id. If the response to
+--- Runs a transaction that is applied exactly once per request id. If the response to its
 -- COMMIT is lost, the id is looked up and the value stored with it is returned. The same happens in
 -- any later call with that id, from any program. The ids are kept in the table `dqlite_once`, which
 -- the first call creates.
 -- @tparam string id chosen by the caller, and unique to the request
--- @tparam fun(conn:dqlite.connection):... fn called with a connection; returns one value that SQL
--- can store, or nothing; `nil, err` or `false, err` rolls back. It may run several times, including
--- its side effects
+-- @tparam {AtomicEntry,...}|fun(conn:dqlite.connection):... fn a list as for `atomic`, or a
+-- function. That is called with a connection, and returns one value that SQL can store, or nothing;
+-- `nil, err` or `false, err` rolls back. It may run several times, including its side effects
 -- @tparam[opt] AcquireOptions opts `timeout` covers all attempts
 -- @treturn OnceAnswer|nil
 -- @treturn dqlite.error|nil the error; if it is `ambiguous`, call again with the same id

@@ -5,11 +5,13 @@
 -- The table `dqlite_once` holds each id, the function's result, and the Unix time.
 -- @module dqlite.shared.exactly_once
 
+local atomic = require "dqlite.client.atomic"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local options = require "dqlite.config.pool_options"
+local retry = require "dqlite.client.retry"
 
-local math, rawequal, type = math, rawequal, type
+local math, ipairs, rawequal, table, type = math, ipairs, rawequal, table, type
 
 local exactly_once = {}
 
@@ -23,6 +25,7 @@ CREATE TABLE IF NOT EXISTS dqlite_once (
 local FIND = "SELECT value, is_boolean FROM dqlite_once WHERE id = ?"
 local STORE = "INSERT INTO dqlite_once (id, value, is_boolean, at)"
   .. " VALUES (?, ?, ?, CAST(strftime('%s', 'now') AS INTEGER))"
+local CLAIM = STORE .. " ON CONFLICT DO NOTHING"
 local FORGET = "DELETE FROM dqlite_once WHERE at <= CAST(strftime('%s', 'now') AS INTEGER) - ?"
 
 -- Fixed options for reading a stored result, so that NULL, 64-bit integers and blobs come back
@@ -114,13 +117,55 @@ function exactly_once.until_known(pool, fn, seconds, should_retry, prepare)
   return nil, err
 end
 
+local function until_deadline(pool, deadline)
+  return { timeout = math.max(deadline - pool.loop.now(), 0.001) }
+end
+
+-- Runs a list whose first entry stores the id, and hides that entry from the results and the error.
+local function apply_list(pool, list, deadline)
+  local results, err = pool:atomic(list, until_deadline(pool, deadline))
+  if results then
+    table.remove(results, 1)
+    return { results = results, repeated = false }
+  end
+  if err.index == 1 and err.name == "DQLITE_CONSTRAINT_REQUIRED" then return { repeated = true } end
+  if err.index == 1 and is_missing(err) then
+    local made, refused = pool:execute(CREATE, {}, until_deadline(pool, deadline))
+    if not made then return nil, refused end
+    return apply_list(pool, list, deadline)
+  end
+  return nil, errors.at_index(err, err.index and err.index > 1 and err.index - 1 or nil)
+end
+
+local function run_list(pool, id, given, seconds)
+  local is_valid, invalid = atomic.plan(given, nil, pool.settings) -- with the caller's indexes
+  if not is_valid then return nil, invalid end
+  local list, is_ambiguous = { { CLAIM, id, core.null, 0, required = true } }, false
+  for i, entry in ipairs(given) do list[i + 1] = entry end
+  local function may_repeat(problem) -- the pool has already retried what was certainly not applied
+    if not errors.is_error(problem) then return false end
+    is_ambiguous = is_ambiguous or problem.ambiguous
+    return problem.ambiguous or problem.retryable
+      and (problem.kind == "busy" or is_ambiguous and problem.kind ~= "pool")
+  end
+  pool:bind()
+  local deadline = pool.loop.now() + seconds
+  local done, err = retry.loop(pool.loop, function() return apply_list(pool, list, deadline) end,
+    deadline, math.huge, may_repeat, pool.observer)
+  if done then return done end
+  return nil, is_ambiguous and as_ambiguous(err) or err
+end
+
 --- See Pool:once.
 function exactly_once.run(pool, id, fn, opts)
   if type(id) ~= "string" then
     errors.misuse("a request id must be a string, not a " .. type(id))
   end
-  if type(fn) ~= "function" then errors.misuse("once requires a function, not a " .. type(fn)) end
   local seconds = options.acquire(opts).timeout or pool.settings.timeout
+  if type(fn) == "table" then return run_list(pool, id, fn, seconds) end
+  if type(fn) ~= "function" then
+    errors.misuse("once requires a function or a list of statements, not a " .. type(fn))
+  end
   local needs_table = false
   local function try(conn)
     if needs_table then

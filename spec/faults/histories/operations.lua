@@ -152,6 +152,9 @@ function kinds.read_only(op, pool) return transaction(op, pool, "read", false) e
 function kinds.unchanged(op, pool) return transaction(op, pool, "immediate", false) end
 
 local function append_once(pool, opts, key, value)
+  if random(2) == 1 then
+    return pool:once(value, { { READ, key }, { APPEND, key, value } }, opts)
+  end
   return pool:once(value, function(conn)
     return conn:fetchval(APPEND .. " RETURNING v", key, value)
   end, opts)
@@ -164,10 +167,11 @@ function kinds.once(op, pool, workload)
   local task = dqlite.spawn(append_once, workload:any_pool(), nil, key, value)
   local done, err = append_once(pool, nil, key, value)
   local rival, rival_err = task:wait()
-  if done and rival then
-    assert(done.value == rival.value and (done.repeated or rival.repeated), "once ran twice")
-  end
-  if done or rival then return record_read(op, key, (done or rival).value) end
+  local first, second = done and done.value, rival and rival.value -- a list has none
+  assert(not (done and rival) or done.repeated or rival.repeated, "once ran twice")
+  assert(not (first and second) or first == second, "once returned two values")
+  if first or second then return record_read(op, key, first or second) end
+  if done or rival then return true end
   return nil, rival_err.ambiguous and rival_err or err
 end
 

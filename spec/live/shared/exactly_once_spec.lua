@@ -84,6 +84,47 @@ live.each("pool:once", function(server)
     assert.is_false(pool:once("a", insert(1)).repeated)
   end)
 
+  local LIST = { { "SELECT count(*) AS n FROM t" }, { "INSERT INTO t VALUES (?)", 1 } }
+
+  it("applies a list once, and shares its ids with functions", function()
+    open(server.address)
+    local results = { { { n = 0 } }, { last_insert_id = 1, rows_affected = 1 } }
+    assert.same({ results = results, repeated = false }, pool:once("a", LIST))
+    assert.same({ repeated = true }, pool:once("a", LIST))
+    assert.same({ repeated = true }, pool:once("a", { { "DELETE FROM missing" } }))
+    assert.same({ repeated = true }, pool:once("a", insert(2)))
+    assert.equal(1, pool:fetchval "SELECT count(*) FROM t")
+  end)
+
+  it("stores nothing if a list fails, and counts its entries as the caller does", function()
+    open(server.address)
+    for _, entry in ipairs { { "DELETE FROM t WHERE 0", required = true }, { "SELECT missing" },
+      { "SELECT ?" } } do
+      assert.equal(1, select(2, pool:once("a", { entry, LIST[2] })).index)
+      assert.equal(2, select(2, pool:once("a", { LIST[2], entry })).index)
+    end
+    assert.error_matches(function() pool:once("a", { "SELECT 1" }) end, "entry 1 of")
+    assert.error_matches(function() pool:once("a", { [2] = LIST[2] }) end, "hole")
+    assert.equal(0, pool:once("a", LIST).results[1][1].n)
+  end)
+
+  it("applies a list once if several responses are lost", function()
+    local losses = 0
+    between = proxy.start(server.address)
+    open(between.address, {
+      translate = function() return between.address end,
+      on_event = function(event)
+        if losses == 0 or event.name ~= "query_start" or event.sql ~= LIST[2][1] then return end
+        losses = losses - 1
+        between:lose_answer()
+      end,
+    })
+    assert(pool:once("a", LIST))
+    losses = 3
+    assert(pool:once("b", LIST))
+    assert.same({ 0, 2 }, { losses, pool:fetchval "SELECT count(*) FROM t" })
+  end)
+
   it("can forget ids", function()
     open(server.address)
     assert.equal(0, pool:forget_requests(0))
