@@ -22,6 +22,14 @@ function busy_retry.note_level(conn)
   in_transaction[conn] = conn.level and true or nil
 end
 
+--- True if the running coroutine has opened a transaction, for whose lock its writes could wait.
+function busy_retry.has_transaction()
+  for conn in pairs(in_transaction) do
+    if conn.level.owner == loops.running() then return true end
+  end
+  return false
+end
+
 --- Detects a self-deadlock: a pool call that would wait for a write lock which its own coroutine
 -- holds through another connection.
 -- @tparam table conn

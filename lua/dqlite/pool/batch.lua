@@ -4,6 +4,7 @@
 -- @module dqlite.pool.batch
 
 local atomic = require "dqlite.client.atomic"
+local busy_retry = require "dqlite.client.busy_retry"
 local calls = require "dqlite.client.calls"
 local errors = require "dqlite.error"
 local examined = require "dqlite.client.statement_info".examined
@@ -16,6 +17,7 @@ local math, setmetatable = math, setmetatable
 
 -- The node does not read while it writes a response, so a batch must fit into the socket's buffers.
 local MAX_CALLS, MAX_BYTES = 256, 256 * 1024
+local ACTIVE_SECONDS = 0.005
 local BUSY_MARGIN_SECONDS = 0.01 -- the node may report "busy" this much before busy_timeout
 
 local batches = {}
@@ -25,12 +27,19 @@ Writes.__index = senders.extend(Writes)
 
 --- Creates the sender of a pool that is bound to a loop.
 function batches.new(pool)
-  return setmetatable({ pool = pool, exchange = false }, Writes)
+  return setmetatable({ pool = pool, exchange = false, active_until = false }, Writes)
+end
+
+--- True just after a batch of several writes. Their callers tend to write again at once, which is
+-- cheaper in one batch than on all the connections that are free by then.
+function Writes:is_active()
+  return self.active_until and self.pool.loop.now() < self.active_until
 end
 
 function Writes:accepts()
   local slots = self.pool.slots
-  return slots.has_group_commit and not slots:has_free() and self:is_available()
+  return slots.has_group_commit and (self:is_active() or not slots:has_free())
+    and not busy_retry.has_transaction() and self:is_available()
 end
 
 --- A write that was sent is never sent again on suspicion.
@@ -96,6 +105,7 @@ function Writes:serve(exchange)
   local deadline = send(exchange, busy_timeout)
   self:restart() -- later writes take the next connection
   local values, failures = receive(exchange, deadline)
+  self.active_until = #failures > 1 and exchange.since + ACTIVE_SECONDS
   local waited = exchange.since - began
   local is_early = waited + BUSY_MARGIN_SECONDS < busy_timeout
   for i = 1, #failures do

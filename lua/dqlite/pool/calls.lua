@@ -283,7 +283,10 @@ for _, name in ipairs(calls.NAMES) do
       local now, seconds = self.loop.now(), lifecycle.timeout_of(opts, self.settings)
       return run_shared(self, self.reads, now + seconds, cutoff_of(now, seconds), name, text, ...)
     end
-    local conn, slot = take_ready(slots, self.cluster.changes)
+    local conn, slot
+    if not (info.can_batch and self.writes and self.writes:is_active()) then
+      conn, slot = take_ready(slots, self.cluster.changes)
+    end
     if conn then
       local want, result, err = call(conn.core, text, ...)
       if not want and info.is_read then

@@ -100,6 +100,25 @@ describe("writes that find all connections in use", function()
     assert.is_true(count() <= MANY + 1)
   end)
 
+  it("stay together when their callers write again", function()
+    open { nodes = 1 }
+    eventually("the second writes follow at once", function()
+      local before = pool:stats().acquires
+      begin_batch(function() return assert(insert(dqlite.null)), assert(insert(dqlite.null)) end)()
+      return pool:stats().acquires - before == 3
+    end)
+  end)
+
+  it("do not include one that would wait for its own transaction", function()
+    open { nodes = 1 }
+    local results = begin_batch(function(i)
+      assert(insert(i))
+      if i > 1 then return end
+      return pcall(other.transaction, other, function() return insert(0) end)
+    end)()
+    assert.matches("would wait for itself", results[1][2])
+  end)
+
   it("expand their own lists, or are refused alone", function()
     open { nodes = 1 }
     local results = begin_batch(function(i)
