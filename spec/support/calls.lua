@@ -311,12 +311,16 @@ add("a pipeline in a transaction",
   within(pipeline({ { STAR }, { INSERT, "four" }, { ONE } }, { arrays = true })),
   { right = { ARRAYS, INSERTED, { { 1 } } }, writes = { INSERT } })
 
+local function atomic(list, opts)
+  return function(conn) return conn:atomic(list, opts) end
+end
+
 local LIST = { { ONE }, { INSERT, "four" }, { DELETE, 1, required = true } }
-add("an atomic list", does("atomic", LIST),
+add("an atomic list", atomic(LIST),
   { right = { { { a = 1 } }, INSERTED, CHANGED }, writes = { INSERT, DELETE } })
-add("an atomic list in a transaction", within(does("atomic", LIST, { arrays = true })),
+add("an atomic list in a transaction", within(atomic(LIST, { arrays = true })),
   { right = { { { 1 } }, INSERTED, CHANGED }, writes = { INSERT, DELETE } })
-add("an atomic list that fails", does("atomic", { { DELETE, 1 }, { NONE, required = true } }),
+add("an atomic list that fails", atomic({ { DELETE, 1 }, { NONE, required = true } }),
   { fails = { name = "DQLITE_CONSTRAINT_REQUIRED", index = 2 } })
 
 add("a script", does("script", SECOND .. ";" .. CREATE),
