@@ -7,6 +7,7 @@ local EXCEPTIONS = {
   { "lua/dqlite/client/last_insert_id.lua", "result", "C makes the results" },
   { "lua/dqlite/client/lifecycle.lua", "conn", "it records the SQL of the current call" },
   { "lua/dqlite/client/preflight.lua", "conn.detected", "it is a list of what was found out" },
+  { "lua/dqlite/client/server_features.lua", "conn.detected", "likewise" },
   { "lua/dqlite/util/class.lua", "class", "it is being defined" },
   { "lua/dqlite/util/class.lua", "state", "all objects with one have this field" },
   { "lua/dqlite/command.lua", "parser", "argparse calls its method `error`" },

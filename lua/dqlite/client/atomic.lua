@@ -48,8 +48,8 @@ local function check_fields(entry, i)
 end
 
 -- A result above the call's limits must undo the list, which a group would have committed already.
-local function can_group(plan)
-  local infos, settings = plan.infos, plan.settings
+local function can_group(batch, settings)
+  local infos = batch.infos
   local has_limit = settings.max_rows < MAX_RESULT_ROWS
     or settings.max_result_bytes < MAX_RESULT_BYTES
   local writes = false
@@ -58,7 +58,7 @@ local function can_group(plan)
     if not info.can_group or has_limit and info.yields_rows then return false end
     writes = writes or info.writes
   end
-  return writes and #infos <= MAX_STATEMENTS and plan.bytes < MAX_LIST_BYTES
+  return writes and #infos <= MAX_STATEMENTS and batch.bytes < MAX_LIST_BYTES
 end
 
 --- Validates a list and its options. Raises if they are malformed.
@@ -71,24 +71,21 @@ end
 -- @treturn table|nil the error for an entry that cannot be sent
 function atomic.plan(list, opts, settings, conn)
   if opts ~= nil then settings = options.call(opts, settings, "pipeline") end
-  local plan, err = entries.read(list, WHAT, conn)
-  if not plan then return nil, err end
-  if plan.has_fields then
-    for i, entry in ipairs(plan.entries) do check_fields(entry, i) end
+  local batch, err = entries.read(list, WHAT, conn)
+  if not batch then return nil, err end
+  if batch.has_fields then
+    for i, entry in ipairs(batch.entries) do check_fields(entry, i) end
   end
-  plan.settings = settings
-  plan.can_group = can_group(plan)
-  return plan
+  return { entries = batch.entries, texts = batch.texts, counts = batch.counts, infos = batch.infos,
+    bytes = batch.bytes, settings = settings, can_group = can_group(batch, settings) }
 end
 
 -- ---- sending a list to a group ----
 
---- True if the list may be passed to `enqueue`. Nodes that do not confirm their leadership are
--- older than lists.
+--- True if the list may be passed to `enqueue`.
 function atomic.can_send(conn, plan)
-  return plan.can_group and not (conn.level or conn.detected.refuses_lists)
-    and not conn.core:transaction() and conn.core:confirms_leadership()
-    and server_features.group_commit(conn)
+  return plan.can_group and not conn.level and not conn.core:transaction()
+    and server_features.lists(conn)
 end
 
 --- Queues all statements of a list, or none. It never waits. If it raises, for lack of memory, the
@@ -121,7 +118,7 @@ local function receive_failure(conn, plan, index, err)
     if conn.channel.stream then request.next_result(conn, plan.infos[i].text, true) end
   end
   if index == 1 and (err.code == LIST_REFUSED or err.code == ALL_LISTS_REFUSED) then
-    if err.code == ALL_LISTS_REFUSED then conn.detected.refuses_lists = true end
+    if err.code == ALL_LISTS_REFUSED then server_features.disable_lists(conn) end
     return false
   end
   return nil, err.kind == "constraint" and fallback.blame(err, index) or err

@@ -20,8 +20,8 @@ local BEGIN = "BEGIN"
 
 --- Gives an error the index of its entry, unless it concerns the connection. Returns the error.
 function fallback.blame(err, index)
-  if not err.fatal then err.index = index end
-  return err
+  if err.fatal or not errors.is_error(err) then return err end
+  return errors.with(err, { index = index })
 end
 
 -- ---- the statements ----

@@ -44,11 +44,18 @@ end
 
 -- Validates the entries and returns them as a batch, or nil and the error.
 local function read_entries(conn, list)
-  local batch, err = entries.read(list, "a pipeline", conn)
-  if not batch then return nil, err end
-  batch.first = {} -- flag in TRAITS -> index of the first entry that has it
-  batch.widest = NO_PARAMS -- the statement with the most parameters
-  local infos, has_fields, seen = batch.infos, batch.has_fields, {}
+  local valid, err = entries.read(list, "a pipeline", conn)
+  if not valid then return nil, err end
+  local infos, has_fields, seen = valid.infos, valid.has_fields, {}
+  local batch = {
+    entries = valid.entries,
+    texts = valid.texts,
+    counts = valid.counts,
+    infos = infos,
+    first = {}, -- flag in TRAITS -> index of the first entry that has it
+    widest = NO_PARAMS, -- the statement with the most parameters
+    results = nil, -- for `on_event`
+  }
   for i = 1, #infos do
     local info = infos[i]
     if not seen[info] then

@@ -84,6 +84,18 @@ function server_features.group_commit(conn)
   return protection.has(conn.core:node_features() or protection.NONE, protection.GROUP_COMMIT)
 end
 
+--- Returns true if the node may run an atomic list in a group. Nodes that do not confirm their
+-- leadership are older than such lists.
+function server_features.lists(conn)
+  return not conn.detected.refuses_lists and conn.core:confirms_leadership()
+    and server_features.group_commit(conn)
+end
+
+--- Records that the node refuses all atomic lists on this connection.
+function server_features.disable_lists(conn)
+  conn.detected.refuses_lists = true
+end
+
 local SQLITE_AUTH = 23
 
 --- Returns true if the node rejected a RETURNING statement because no transaction was open.
