@@ -192,12 +192,12 @@ function State:set_lease(lease, finalizer)
   self.lease, self.finalizer = lease, finalizer
 end
 
---- Calls a function in protected mode, without reporting the calls that it makes on this
--- connection to `on_event`: the caller reports its statements itself.
+--- Calls a function that uses this connection, in protected mode.
+-- @tparam boolean is_reported true if the caller reports the statements to `on_event` itself
 -- @return the first three results of pcall
-function State:pcall_silently(fn, ...)
+function State:pcall(is_reported, fn, ...)
   local observer = self.observer
-  self.observer = false
+  self.observer = not is_reported and observer
   local ok, value, err = pcall(fn, ...)
   self.observer = observer
   return ok, value, err

@@ -11,7 +11,6 @@ local eviction = require "dqlite.pool.eviction"
 local loops = require "dqlite.loop"
 local new_pool = require "dqlite.pool".new
 local options = require "dqlite.config.options"
-local outages = require "dqlite.pool.outage"
 local pool_calls = require "dqlite.pool.calls"
 local pool_options = require "dqlite.config.pool_options"
 local slot_of = require "dqlite.pool.slots".of
@@ -151,9 +150,7 @@ end
 -- @treturn table|nil the error
 function keepalive.acquire(pool, seconds)
   pool:bind()
-  seconds = keepalive.throttle(pool, seconds)
-  local now = pool.loop.now()
-  return pool_calls.take(pool, now, now + seconds, outages.cutoff(now, seconds))
+  return pool_calls.acquire(pool, keepalive.throttle(pool, seconds))
 end
 
 local function is_count(value)

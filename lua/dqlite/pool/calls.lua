@@ -10,7 +10,6 @@ local checkout = require "dqlite.pool.checkout"
 local connection = require "dqlite.client.connection"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local eviction = require "dqlite.pool.eviction"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.pool_options"
@@ -28,8 +27,6 @@ local pool_calls = { shortcuts = shortcuts }
 
 local BEGIN = core.wants.BEGIN -- returned by a C call that needs Lua's setup before it can send
 
-local SETUP_FAILED = true -- returned by `take`, after the error, if the `setup` hook failed
-
 local Connection = connection.Connection
 local cutoff_of = outages.cutoff
 local go_on, give_ready = calls.resume, checkout.give_ready
@@ -37,47 +34,18 @@ local take_ready, put_ready = pool_slots.take_ready, pool_slots.put_ready
 
 -- ---- borrowing a connection, and retrying a call ----
 
--- Runs the `setup` hook, and returns the connection to the pool if the hook fails.
-local function set_up(pool, conn, deadline, limit)
-  local ok, done, err = pcall(checkout.run_user, pool, pool.options.setup, conn, deadline)
-  conn:set_limit(limit)
-  if ok and done then return conn end
-  pcall(checkout.give, pool, conn, false)
-  if not ok then error(done, 0) end
-  return nil, err, SETUP_FAILED
-end
-
---- Takes a connection from the pool and runs `setup` on it.
--- @tparam table pool already bound to a loop
--- @tparam number now the loop's current time
--- @tparam number deadline covers waiting, connecting and `setup`
--- @tparam number|false cutoff fail fast if an outage began before this time; false for never
--- @tparam[opt] number limit the deadline for all calls on the connection
--- @tparam[opt] boolean is_internal true if the application will never see the connection
--- @tparam[opt] boolean is_read true if the call will not wait for the write lock
--- @treturn table|nil
--- @treturn table|nil the error
--- @treturn boolean|nil true if a connection was obtained but `setup` failed
-function pool_calls.take(pool, now, deadline, cutoff, limit, is_internal, is_read)
-  limit = limit or false
-  eviction.sweep(pool, now)
-  local slot, err = pool.queue:take(now, deadline, cutoff, nil, is_read)
+--- Checks out a connection for the application, within `seconds`. Returns it, or nil and the error.
+function pool_calls.acquire(pool, seconds)
+  pool:bind()
+  local now = pool.loop.now()
+  local deadline, cutoff = now + seconds, cutoff_of(now, seconds)
+  local slot, err = pool.queue:take(now, deadline, cutoff)
   if not slot then return nil, err end
-  local conn
-  conn, err = checkout.lease(pool, slot, deadline, cutoff, is_internal and not pool.options.setup,
-    limit)
-  if not (conn and pool.options.setup) then return conn, err end
-  return set_up(pool, conn, deadline, limit)
+  return checkout.lease(pool, slot, deadline, cutoff, false, false)
 end
 
---- Returns a connection to the pool, then returns or re-raises the outcome of its use.
--- @tparam table pool
--- @tparam table conn
--- @tparam boolean is_internal true if the application has never seen the connection
--- @tparam boolean ok the first result of pcall; the other results follow
-function pool_calls.give_back(pool, conn, is_internal, ok, ...)
-  -- `setup` may have kept a reference to the connection object, so the next user gets a new one.
-  is_internal = is_internal and not pool.options.setup
+-- Returns a connection to the pool, then returns or re-raises the results of pcall.
+local function give_back(pool, conn, is_internal, ok, ...)
   if not ok then
     pcall(checkout.give, pool, conn, is_internal)
     error((...), 0)
@@ -86,20 +54,11 @@ function pool_calls.give_back(pool, conn, is_internal, ok, ...)
   return ...
 end
 
---- Runs a function and returns the connection to the pool when the function or its coroutine ends.
--- @tparam table pool
--- @tparam table conn
--- @tparam function fn
--- @param ... its arguments
+--- Calls `fn(...)`, and returns the connection to the pool when the function or its coroutine ends.
 -- @return the function's results; its errors are re-raised
 function pool_calls.with(pool, conn, fn, ...)
   pool_slots.mark_scoped(conn.lease)
-  return pool_calls.give_back(pool, conn, false, pcall(fn, ...))
-end
-
--- Takes a connection for a call, waiting at most `acquire_timeout`.
-local function take(pool, now, deadline, cutoff, ...)
-  return pool_calls.take(pool, now, pool.queue:limit(now, deadline), cutoff, deadline, ...)
+  return give_back(pool, conn, false, pcall(fn, ...))
 end
 
 -- Returns a call's deadline and its cutoff (the call fails fast if an outage began before that
@@ -114,53 +73,55 @@ local function is_idempotent(opts)
   return type(opts) == "table" and opts.idempotent or false
 end
 
-local function silently(conn, method, ...)
-  local ok, value, err = conn:pcall_silently(method, conn, ...)
-  if not ok then error(value, 0) end
-  return value, err
+-- Returns what all attempts of a call have in common.
+local function new_call(opts, deadline, cutoff)
+  return {
+    deadline = deadline, cutoff = cutoff,
+    may_repeat = true, -- retry if it was definitely not applied
+    once_more = is_idempotent(opts), -- also retry once if the outcome is unknown
+    is_read = false, -- it will not wait for the write lock
+    is_reported = false, -- the queue reports it to `on_event`
+  }
 end
 
-local RUNS_STATEMENT = {}
-for _, name in ipairs(calls.NAMES) do RUNS_STATEMENT[Connection[name]] = true end
-
--- True if a call needs no write lock. A linearizable read does on a node that cannot confirm it.
-local function only_reads(pool, method, text, ...)
-  if method == silently then return only_reads(pool, text, ...) end
-  local _, opts = ...
-  return RUNS_STATEMENT[method] and examined[text].is_read and (pool.slots.all_confirm
-    or (type(opts) == "table" and opts.consistency or pool.settings.consistency) == "leader")
+-- Checks out a connection for an attempt, within `acquire_timeout`. See checkout.lease.
+local function take(pool, call, is_internal)
+  local now = pool.loop.now()
+  local limit = pool.queue:limit(now, call.deadline)
+  local slot, err = pool.queue:take(now, limit, call.cutoff, nil, call.is_read)
+  if not slot then return nil, err end
+  return checkout.lease(pool, slot, limit, call.cutoff, is_internal, call.deadline)
 end
 
--- Calls a method on a pooled connection until it succeeds, fails permanently, or times out. If the
--- very first attempt cannot connect, there is no retry. If the method returns both a result and an
--- error, as a pipeline can, the error only triggers a retry; without one, the result is returned.
--- * `err`: the error of an earlier attempt, if any.
--- * `may_repeat`: retry if the call was definitely not applied.
--- * `once_more`: also retry once if the outcome is unknown.
-local function run(pool, deadline, cutoff, err, may_repeat, once_more, method, ...)
+local function use_once_more(call, err)
+  if not (call.once_more and retry.is_in_doubt(err)) then return false end
+  call.once_more = false
+  return true
+end
+
+-- Calls a method on a pooled connection until it succeeds, fails permanently, or times out. `err`
+-- is that of an earlier attempt, if any. If the very first attempt cannot connect, there is no
+-- retry. An error that comes with a result, as from a pipeline, only triggers a retry.
+local function run(pool, call, err, method, ...)
   local tries, was_lost, result = err and 1 or 0, err ~= nil, nil
-  local is_read = only_reads(pool, method, ...)
   while true do
     if err then
-      local again = was_lost and may_repeat and retry.is_lost(err)
-      if once_more and retry.is_in_doubt(err) then again, once_more = true, false end
-      if not again or not retry.pause(pool.loop, tries, deadline) then
-        if result ~= nil then return result end
-        return nil, err
-      end
+      local again = was_lost and call.may_repeat and retry.is_lost(err) or use_once_more(call, err)
+      if not (again and retry.pause(pool.loop, tries, call.deadline)) then break end
       pool.observer:retried(err, tries)
     end
-    tries = tries + 1
     local conn, refused
-    conn, err, refused = take(pool, pool.loop.now(), deadline, cutoff, true, is_read)
-    was_lost, result = was_lost or conn or refused, nil
+    conn, err, refused = take(pool, call, true)
+    tries, was_lost, result = tries + 1, was_lost or conn or refused, nil
     if conn then
-      result, err = pool_calls.give_back(pool, conn, true, pcall(method, conn, ...))
+      result, err = give_back(pool, conn, true, conn:pcall(call.is_reported, method, conn, ...))
       if err == nil then return restore_id(pool, result) end
-    elseif pool.outage:rejects(deadline, cutoff) then
-      return nil, err
+    elseif pool.outage:rejects(call.deadline, call.cutoff) then
+      break
     end
   end
+  if result ~= nil then return result end
+  return nil, err
 end
 
 -- ---- pool:fetch, pool:execute, etc.: borrow a connection for one call ----
@@ -174,50 +135,35 @@ local function refuse_stateful(info)
       or "use the pool's `init` option for all connections, or pool:with for one"))
 end
 
--- Handles a failure on the fast path (`take_ready`): returns the connection to the pool, then
--- re-raises a Lua error, or retries the call within its original deadline if that is safe.
-local function recover(pool, name, conn, ok, raised, err, ...)
-  pool_calls.give_back(pool, conn, true, ok, raised)
-  local _, params, opts = ...
-  local began, deadline = conn.core:times()
-  local seconds = lifecycle.timeout_of(type(params) == "table" and opts, pool.settings)
-  return run(pool, deadline, cutoff_of(began, seconds), err, true, is_idempotent(opts),
-    Connection[name], ...)
-end
-
--- Reports the end of a statement whose start the queue has reported. Takes the results of pcall.
-local function report_end(pool, call, ok, value, err)
-  pool.queue:report_end(call, not ok and errors.describe(value) or err)
-  if not ok then error(value, 0) end
-  if err then return nil, err end
-  return value
-end
-
 local function run_plan(conn, _, plan)
   return atomic.perform(conn, plan)
 end
 
+-- Runs a statement on a connection of its own. `err` and `reported` are from Queue:submit.
+local function run_alone(pool, deadline, cutoff, err, reported, name, text, ...)
+  local _, opts = ...
+  local call, method = new_call(opts, deadline, cutoff), Connection[name]
+  if name == "atomic" then
+    method = run_plan
+  else -- a linearizable read writes on a node that cannot confirm its leadership
+    call.is_read = examined[text].is_read and (pool.slots.all_confirm
+      or (type(opts) == "table" and opts.consistency or pool.settings.consistency) == "leader")
+  end
+  if not reported then return run(pool, call, err, method, text, ...) end
+  call.is_reported = true
+  local ok, value, failure = pcall(run, pool, call, err, method, text, ...)
+  pool.queue:report_end(reported, not ok and errors.describe(value) or failure)
+  if not ok then error(value, 0) end
+  if failure then return nil, failure end
+  return value
+end
+
 -- Runs a statement on a shared connection, and on its own if the sender gives it back.
-local function run_shared(pool, sender, deadline, cutoff, name, text, ...)
-  local params, opts = ...
-  local state, value, err, unreported
-  if type(params) == "table" and select("#", ...) == 2 then
-    local settings = name == "atomic" and params.settings
-      or opts ~= nil and sender:settings_for(opts)
-    state, value, err, unreported =
-      pool.queue:submit(sender, deadline, cutoff, settings, name, text, params)
-  else
-    state, value, err, unreported =
-      pool.queue:submit(sender, deadline, cutoff, false, name, text, ...)
-  end
-  if state == "done" and err then return nil, err end
-  if state == "done" then return restore_id(pool, value) end
-  local method = name == "atomic" and run_plan or Connection[name]
-  if not unreported then
-    return run(pool, deadline, cutoff, err, true, is_idempotent(opts), method, text, ...)
-  end
-  return report_end(pool, unreported,
-    pcall(run, pool, deadline, cutoff, nil, true, is_idempotent(opts), silently, method, text, ...))
+local function run_shared(pool, sender, deadline, cutoff, ...)
+  local state, value, err, reported = pool.queue:submit(sender, deadline, cutoff, ...)
+  if state ~= "done" then return run_alone(pool, deadline, cutoff, err, reported, ...) end
+  if err then return nil, err end
+  return restore_id(pool, value)
 end
 
 -- Runs a statement method with an explicit deadline, which must not be later than the timeout in
@@ -230,7 +176,7 @@ local function run_until(pool, deadline, cutoff, name, text, ...)
     return run_shared(pool, sender, deadline, cutoff, name, text, ...)
   end
   pool:bind()
-  return run(pool, deadline, cutoff, nil, true, is_idempotent(opts), Connection[name], text, ...)
+  return run_alone(pool, deadline, cutoff, nil, nil, name, text, ...)
 end
 
 --- Runs a call with its own timeout and no other options.
@@ -253,13 +199,37 @@ local function fetch_cached(self, name, text, params, opts)
   if entry then return entry.value end
   local info = examined[text]
   if info.problem or info.kind == "unknown" then -- let the call report what is wrong with the SQL
-    local deadline, cutoff = limits_of(self, opts)
-    return run(self, deadline, cutoff, nil, true, false, Connection[name], text, params)
+    return run(self, new_call(nil, limits_of(self, opts)), nil, Connection[name], text, params)
   elseif name == "execute" or not info.is_read then
     errors.misuse "option 'max_age' applies only to fetch calls whose statement writes nothing"
   end
   self:bind()
   return cache_of(self, run_until):call(name, text, params, opts)
+end
+
+local function enqueue(pool, name, text, ...)
+  local params, opts = ...
+  local deadline, cutoff = limits_of(pool, type(params) == "table" and opts)
+  return run_until(pool, deadline, cutoff, name, text, ...)
+end
+
+-- Completes a call that C has begun on the fast path, and retries it if that is safe.
+local function complete(pool, conn, name, want, result, err, ...)
+  if want == BEGIN and not loops.can_wait(pool.loop) then
+    checkout.give(pool, conn, true)
+    return enqueue(pool, name, ...)
+  end
+  local ok = true
+  if want then ok, result, err = pcall(go_on, conn, name, want, result, err, ...) end
+  if ok and not err then
+    give_ready(pool, conn)
+    return restore_id(pool, result)
+  end
+  local began, deadline = conn.core:times()
+  give_back(pool, conn, true, ok, result)
+  local _, params, opts = ...
+  local seconds = lifecycle.timeout_of(type(params) == "table" and opts, pool.settings)
+  return run_alone(pool, deadline, cutoff_of(began, seconds), err, nil, name, ...)
 end
 
 for _, name in ipairs(calls.NAMES) do
@@ -272,9 +242,8 @@ for _, name in ipairs(calls.NAMES) do
     if (opts ~= nil or count ~= 1 and (count > 1 or params)) -- spares most calls the next tests
       and (type(params) == "table" or select(count + 1, ...)) then
       params, opts = split(count, ...)
-      if type(opts) == "table" and opts.max_age ~= nil then
-        return fetch_cached(self, name, text, params, opts)
-      end
+      local is_cached = type(opts) == "table" and opts.max_age ~= nil
+      if is_cached then return fetch_cached(self, name, text, params, opts) end
       -- The routes below expect options to follow a parameter table.
       if opts and params ~= ... then return shortcuts[name](self, text, params, opts) end
     end
@@ -282,46 +251,32 @@ for _, name in ipairs(calls.NAMES) do
       and self.reads:accepts(info) then
       local now, seconds = self.loop.now(), lifecycle.timeout_of(opts, self.settings)
       return run_shared(self, self.reads, now + seconds, cutoff_of(now, seconds), name, text, ...)
+    elseif info.can_batch and self.writes and self.writes:is_active() then
+      return enqueue(self, name, text, ...)
     end
-    local conn, slot
-    if not (info.can_batch and self.writes and self.writes:is_active()) then
-      conn, slot = take_ready(slots, self.cluster.changes)
-    end
-    if conn then
-      local want, result, err = call(conn.core, text, ...)
-      if not want and info.is_read then
-        put_ready(slots, slot, conn)
-        return result
-      elseif want ~= BEGIN or loops.can_wait(self.loop) then
-        local ok = true
-        if want then ok, result, err = pcall(go_on, conn, name, want, result, err, text, ...) end
-        if not ok or err then return recover(self, name, conn, ok, result, err, text, ...) end
-        give_ready(self, conn)
-        if want and info.writes then return restore_id(self, result) end
-        return result
-      end
-      checkout.give(self, conn, true)
-    end
-    local deadline, cutoff = limits_of(self, type(params) == "table" and opts)
-    return run_until(self, deadline, cutoff, name, text, ...)
+    local conn, slot = take_ready(slots, self.cluster.changes)
+    if not conn then return enqueue(self, name, text, ...) end
+    local want, result, err = call(conn.core, text, ...)
+    local is_done = not want and info.is_read
+    if not is_done then return complete(self, conn, name, want, result, err, text, ...) end
+    put_ready(slots, slot, conn)
+    return result
   end
 end
 
 shortcuts.fetch_arrays = shortcuts.fetchall
 
 -- Runs a connection method with retries. `opts` are the call's options, `...` its arguments.
-local function run_with(pool, opts, may_repeat, method, ...)
-  local deadline, cutoff = limits_of(pool, opts)
-  return run(pool, deadline, cutoff, nil, may_repeat, is_idempotent(opts), method, ...)
+local function run_with(pool, opts, method, ...)
+  return run(pool, new_call(opts, limits_of(pool, opts)), nil, method, ...)
 end
 
 function shortcuts.executemany(self, text, list, opts)
   if type(list) ~= "function" then
-    return run_with(self, opts, true, Connection.executemany, text, list, opts)
+    return run_with(self, opts, Connection.executemany, text, list, opts)
   end
   -- An iterator may yield and cannot be restarted, so there is no retry.
-  local deadline, cutoff = limits_of(self, opts)
-  local conn, err = take(self, self.loop.now(), deadline, cutoff, false)
+  local conn, err = take(self, new_call(opts, limits_of(self, opts)), false)
   if not conn then return nil, err end
   return pool_calls.with(self, conn, Connection.executemany, conn, text, list, opts)
 end
@@ -361,7 +316,7 @@ end
 
 function shortcuts.pipeline(self, list, opts)
   if type(list) == "table" then check_entries(list) end
-  return restore_ids(self, run_with(self, opts, true, pipeline, list, opts))
+  return restore_ids(self, run_with(self, opts, pipeline, list, opts))
 end
 
 function shortcuts.atomic(self, list, opts)
@@ -370,7 +325,7 @@ function shortcuts.atomic(self, list, opts)
   if not plan then return nil, err end
   if not plan.can_group then check_entries(list) end
   if not (plan.can_group and self.writes and self.writes:accepts()) then
-    return restore_ids(self, run_with(self, opts, true, atomic.perform, plan))
+    return restore_ids(self, run_with(self, opts, atomic.perform, plan))
   end
   local deadline, cutoff = limits_of(self, opts)
   return restore_ids(self,
@@ -388,11 +343,13 @@ end
 
 -- A failed script may have been partly applied, so it is retried only if it is idempotent.
 function shortcuts.script(self, text, opts)
-  return run_with(self, opts, is_idempotent(opts), script, text, opts)
+  local call = new_call(opts, limits_of(self, opts))
+  call.may_repeat = call.once_more
+  return run(self, call, nil, script, text, opts)
 end
 
 function shortcuts.ping(self)
-  return run_with(self, nil, true, Connection.ping)
+  return run_with(self, nil, Connection.ping)
 end
 
 -- ---- transactions ----
@@ -410,16 +367,16 @@ function pool_calls.transact(pool, fn, seconds, retries, should_retry)
   pool:bind()
   local loop, has_connected, is_rejected = pool.loop, false, false
   local began = loop.now()
-  local deadline, cutoff = began + seconds, cutoff_of(began, seconds)
+  local call = new_call(nil, began + seconds, cutoff_of(began, seconds))
   local function try()
-    local conn, err, refused = take(pool, loop.now(), deadline, cutoff, false)
-    is_rejected = not conn and pool.outage:rejects(deadline, cutoff)
+    local conn, err, refused = take(pool, call, false)
+    is_rejected = not conn and pool.outage:rejects(call.deadline, call.cutoff)
     has_connected = has_connected or conn ~= nil or refused
     if not conn then return nil, err end
     return pool_calls.with(pool, conn, fn, conn)
   end
   local function may_repeat(problem) return has_connected and should_retry(problem, is_rejected) end
-  return retry.loop(loop, try, deadline, retries, may_repeat, pool.observer)
+  return retry.loop(loop, try, call.deadline, retries, may_repeat, pool.observer)
 end
 
 --- See Pool:transaction.
@@ -430,12 +387,9 @@ function pool_calls.transaction(pool, fn, opts)
   end
   local conn_opts, seconds, retries, once_more = options.transaction(opts,
     pool.settings.timeout, pool.options.retries)
+  local call = { once_more = once_more }
   local function should_retry(problem, is_rejected)
-    if is_rejected then return false end
-    if retry.is_undone(problem) then return true end
-    if not (once_more and retry.is_in_doubt(problem)) then return false end
-    once_more = false
-    return true
+    return not is_rejected and (retry.is_undone(problem) or use_once_more(call, problem))
   end
   local function apply(conn) return conn:transaction(fn, conn_opts) end
   return pool_calls.transact(pool, apply, seconds, retries, should_retry)

@@ -55,15 +55,8 @@ end
 
 -- ---- taking a connection ----
 
---- Runs the `init` or `setup` hook, which may fail with `nil, err` or `false, err`. Connection
--- state that the hook sets (a PRAGMA, a temporary table) is kept for later users.
--- @tparam table pool
--- @tparam function fn
--- @tparam table conn
--- @tparam number deadline applies to the hook's calls on the connection
--- @treturn true|nil
--- @return the error
-function checkout.run_user(pool, fn, conn, deadline)
+-- Runs the `init` or `setup` hook, which may fail with `nil, err` or `false, err`.
+local function run_hook(pool, fn, conn, deadline)
   conn:set_limit(deadline)
   local done, err = fn(conn.public)
   if errors.is_failure(done, err) then return nil, err end
@@ -116,7 +109,7 @@ local function dial(pool, slot, deadline, cutoff)
     channel:is_shareable() and not pool.options.setup)
   pool.observer:connected(channel, slot.since - began)
   if pool.slots.closed or not pool.options.init then return true end
-  return checkout.run_user(pool, pool.options.init, slot.conn, deadline)
+  return run_hook(pool, pool.options.init, slot.conn, deadline)
 end
 
 local function check_or_dial(pool, slot, deadline, cutoff)
@@ -141,21 +134,32 @@ local function ensure_connection(pool, slot, deadline, cutoff)
   return nil, err or queues.closed_error()
 end
 
+local function set_up(pool, conn, deadline, limit)
+  local ok, done, err = pcall(run_hook, pool, pool.options.setup, conn, deadline)
+  conn:set_limit(limit)
+  if ok and done then return conn end
+  pcall(checkout.give, pool, conn, false)
+  if not ok then error(done, 0) end
+  return nil, err, "setup"
+end
+
 --- Hands out a connection that works, as far as the client can tell. If the user leaks it, the slot
 -- is freed when the connection is garbage-collected.
 -- @tparam table pool
 -- @tparam table slot from dqlite.pool.queue; it is returned to the pool if this fails
--- @tparam number deadline for checking or opening the connection, on the loop's clock
+-- @tparam number deadline for checking or opening the connection and for `setup`
 -- @tparam number|false cutoff fail fast if an outage began before this time; false for never
 -- @tparam boolean is_internal true if the application will never see the connection
 -- @param limit the deadline for all calls on the connection, or false
 -- @treturn table|nil the connection
 -- @treturn table|nil the error
+-- @treturn string|nil "setup" if there was a connection, but that hook failed
 function checkout.lease(pool, slot, deadline, cutoff, is_internal, limit)
   if (idle_seconds(pool, slot, pool.loop.now()) or math.huge) > core.IDLE_CHECK_SECONDS then
     local is_ready, err = ensure_connection(pool, slot, deadline, cutoff)
     if not is_ready then return nil, err end
   end
+  is_internal = is_internal and not pool.options.setup -- which may keep a reference
   if not is_internal then
     local is_held, err = slot.holder:hold()
     if not is_held then
@@ -164,7 +168,9 @@ function checkout.lease(pool, slot, deadline, cutoff, is_internal, limit)
     end
   end
   slot.conn:set_limit(limit)
-  return pool.slots:use(slot, is_internal)
+  local conn = pool.slots:use(slot, is_internal)
+  if pool.options.setup then return set_up(pool, conn, deadline, limit) end
+  return conn
 end
 
 --- Opens an idle connection in advance, unless the pool is full.
@@ -223,6 +229,7 @@ function checkout.give(pool, conn, is_internal)
   if pool.cache and conn.core:take_write_flag() then pool.cache:invalidate() end
   local slot = pool_slots.of(conn.lease)
   if not slot then return end
+  is_internal = is_internal and not pool.options.setup
   if is_internal and is_ready(conn) then
     if conn.limit then conn:set_limit(false) end
     return put(pool, slot, conn)

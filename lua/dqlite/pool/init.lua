@@ -17,7 +17,6 @@ local lifecycle = require "dqlite.pool.lifecycle"
 local mark_acquired = require "dqlite.pool.slots".mark_acquired
 local metrics = require "dqlite.pool.metrics"
 local options = require "dqlite.config.pool_options"
-local outages = require "dqlite.pool.outage"
 local pool_calls = require "dqlite.pool.calls"
 local strict = require "dqlite.client.strict"
 
@@ -52,10 +51,7 @@ end
 -- ---- connections ----
 
 local function acquire(self, opts)
-  local seconds = options.acquire(opts).timeout or self.acquire_timeout
-  self:bind()
-  local now = self.loop.now()
-  local conn, err = pool_calls.take(self, now, now + seconds, outages.cutoff(now, seconds))
+  local conn, err = pool_calls.acquire(self, options.acquire(opts).timeout or self.acquire_timeout)
   if not conn then return nil, err end
   mark_acquired(conn.lease, not self.options.debug or traceback("", 3))
   return conn

@@ -11,11 +11,12 @@
 -- @module dqlite.pool.queue
 
 local errors = require "dqlite.error"
+local eviction = require "dqlite.pool.eviction"
 local loops = require "dqlite.loop"
 local write_lock = require "dqlite.client.write_lock"
 
 local math, error, pairs, pcall = math, error, pairs, pcall
-local select, setmetatable = select, setmetatable
+local select, setmetatable, type = select, setmetatable, type
 
 local queues = {}
 
@@ -294,6 +295,7 @@ end
 function Queue:take(now, deadline, cutoff, sender, is_read)
   local slots, me = self.pool.slots, loops.running()
   if slots.closed then return nil, queues.closed_error() end
+  eviction.sweep(self.pool, now)
   if not slots:has_free() and not self:oldest "slot" then slots:reclaim(me) end
   if slots:has_free() then return slots:take_free(me) end
   local holder = lock_holder(self)
@@ -364,18 +366,21 @@ end
 -- @tparam table sender from dqlite.pool.sender
 -- @tparam number deadline on the loop's clock
 -- @tparam number|false cutoff fail fast if an outage began before this time; false for never
--- @tparam table|false settings the call's own, if it has options
 -- @tparam string name the method: "execute", "fetchval", ...
 -- @tparam string text the statement
--- @param ... its parameters, or the plan of an atomic list
+-- @param ... its parameters, or the plan of an atomic list. Options may follow a table
 -- @treturn string "done", or "again" if the caller is to run it, provided that the error allows it
 -- @return the result
 -- @treturn table|nil the error
 -- @treturn table|nil the call, if the caller must pass it to `report_end` after running it
-function Queue:submit(sender, deadline, cutoff, settings, name, text, ...)
-  local call = obtain(self)
-  call.name, call.text, call.settings, call.n = name, text, settings, select("#", ...)
-  if name == "atomic" then call.list = ... end
+function Queue:submit(sender, deadline, cutoff, name, text, ...)
+  local call, n, params, opts = obtain(self), select("#", ...), ...
+  call.name, call.text, call.n, call.settings = name, text, n, false
+  if name == "atomic" then
+    call.list, call.settings = params, params.settings
+  elseif n == 2 and type(params) == "table" then
+    call.n, call.settings = 1, opts ~= nil and sender:settings_for(opts)
+  end
   for i = 1, call.n do call[i] = (select(i, ...)) end
   push(self.rings[sender.kind], call, call.loop.now(), deadline, cutoff)
   await(self, call, check_statement, sender)

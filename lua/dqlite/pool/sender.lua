@@ -13,7 +13,6 @@
 
 local atomic = require "dqlite.client.atomic"
 local checkout = require "dqlite.pool.checkout"
-local eviction = require "dqlite.pool.eviction"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.options"
@@ -115,7 +114,6 @@ end
 -- Returns false if the remaining calls had better try for themselves.
 local function check_out_and_serve(self, exchange)
   local pool, queue = self.pool, self.pool.queue
-  eviction.sweep(pool, pool.loop.now())
   exchange.since, exchange.is_waiting = math.huge, true
   local slot = queue:take(pool.loop.now(), math.huge, false, self, self.kind == "read")
   exchange.is_waiting = false
@@ -129,7 +127,7 @@ local function check_out_and_serve(self, exchange)
     return pool.loop.now() >= limit
   end
   exchange.conn, exchange.since = conn, pool.loop.now()
-  local ok, is_usable = conn:pcall_silently(serve, self, exchange)
+  local ok, is_usable = conn:pcall(true, serve, self, exchange)
   exchange.conn = false
   checkout.give(pool, conn, true)
   return ok and is_usable
