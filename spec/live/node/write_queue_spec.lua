@@ -288,6 +288,42 @@ describe("group commit", function()
   end)
 end)
 
+describe("the commit delay", function()
+  local INSERT = insert "NULL"
+
+  before_each(function() start { nodes = 1, faulty = true } end)
+  after_each(stop)
+
+  -- Commits a slow group of eight writers. The last `n` write again meanwhile, and join the
+  -- queue right after their responses. Returns the number of entries that all of this took.
+  local function write_again(n)
+    local waiting = queue { INSERT, INSERT, INSERT, INSERT, INSERT, INSERT, INSERT, INSERT }
+    local before = count_entries()
+    node:set_fault("plan", "hang 0 0 append *")
+    assert(gate:execute "ROLLBACK")
+    dqlite.sleep(0.02)
+    for i = #waiting - n + 1, #waiting do waiting[i]:send(INSERT) end
+    node:set_fault "plan"
+    for _, each in ipairs(waiting) do assert.equal("RESULT", each:receive().name) end
+    for i = #waiting - n + 1, #waiting do assert.equal("RESULT", waiting[i]:receive().name) end
+    return count_entries() - before
+  end
+
+  it("keeps the first writer that returns from committing alone", function()
+    local entries
+    for _ = 1, 20 do -- on a busy machine, the delay can end before the node runs again
+      entries = write_again(6)
+      if entries == 2 then break end
+    end
+    assert.equal(2, entries)
+  end)
+
+  it("ends although most writers do not return", function()
+    write_again(2)
+    assert.equal(10, gate:fetchval "SELECT count(*) FROM t")
+  end)
+end)
+
 describe("DQLITE_GROUP_COMMIT=0", function()
   after_each(stop)
 

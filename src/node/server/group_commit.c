@@ -12,6 +12,9 @@
 
 #define MAX_WRITES 1000
 #define MAX_COPIED_BYTES (1 << 20)
+
+#define DELAY_MIN_WRITES 8
+#define MAX_DELAY_MS 2
 #define MAX_COMPARED_TEXTS 32
 
 /* dqlite.client.atomic knows these limits, too. */
@@ -147,6 +150,11 @@ static struct dqn_write *copy_transaction(const struct dqn_group *group,
   return NULL;
 }
 
+static int has_room(const struct dqn_group *group)
+{
+  return group->n < MAX_WRITES && group->bytes < MAX_COPIED_BYTES;
+}
+
 struct dqn_write *dqn_group_add(struct dqn_client *carrier,
                                 struct dqn_client *client,
                                 const struct dqn_prepared *prepared)
@@ -156,7 +164,7 @@ struct dqn_write *dqn_group_add(struct dqn_client *carrier,
   struct dqc_bytes input = {client->stream->input.bytes,
                             client->stream->input.size};
   if (!can_join(client, carrier)) return NULL;
-  while (group->n < MAX_WRITES && group->bytes < MAX_COPIED_BYTES &&
+  while (has_room(group) &&
          (write = copy_transaction(group, &input, prepared))) {
     write->is_first = !*first;
     write->previous_rowid = sqlite3_last_insert_rowid(client->db);
@@ -226,4 +234,19 @@ int dqn_group_answer(const struct dqn_write *first, struct dqn_client *client,
     write = write->next;
   } while (write && !write->is_first && write->outcome == DQN_ANSWERED);
   return 0;
+}
+
+/* ---- the commit delay ---- */
+
+/* After a group that has reached a limit, the next could be no larger. */
+uint64_t dqn_commit_delay_ms(const struct dqn_client *carrier,
+                             uint64_t elapsed_ms)
+{
+  const struct dqn_group *group = carrier->group;
+  if (group->n < DELAY_MIN_WRITES || !has_room(group)) return 0;
+  for (struct dqn_write *write = group->first; write; write = write->next) {
+    if (write->outcome != DQN_ANSWERED) return 0;
+  }
+  uint64_t quarter_ms = elapsed_ms / 4;
+  return quarter_ms < MAX_DELAY_MS ? quarter_ms : MAX_DELAY_MS;
 }

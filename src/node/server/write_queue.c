@@ -36,6 +36,8 @@ struct dqn_write_queue {
   size_t n_writers;
   struct dqn_writer *holder; /* the writer that holds the lock, or NULL */
   uint64_t held_since_ms;
+  uint64_t delay_until_ms; /* the commit delay ends then, */
+  size_t n_expected; /* or when this many writers are waiting */
   uint64_t last_arrival_rank;
   struct dqn_writer *first,
       **end; /* grouped writers first, then waiting ones by arrival_rank */
@@ -135,6 +137,30 @@ static void form_group(struct dqn_writer *first)
     dqn_group_end(carrier);
 }
 
+/* The next group waits for three quarters of the writers that are present. */
+static void start_delay(const struct dqn_writer *carrier, size_t n_present)
+{
+  struct dqn_write_queue *queue = carrier->queue;
+  uv_update_time(queue->timer.loop);
+  uint64_t now = uv_now(queue->timer.loop);
+  queue->delay_until_ms =
+      now + dqn_commit_delay_ms(carrier->client, now - queue->held_since_ms);
+  queue->n_expected = n_present - n_present / 4;
+}
+
+/* A group cannot grow beyond a writer that is not groupable. */
+static uint64_t remaining_delay_ms(const struct dqn_write_queue *queue)
+{
+  uint64_t now = uv_now(queue->timer.loop);
+  size_t n = 0;
+  if (queue->holder || now >= queue->delay_until_ms) return 0;
+  for (const struct dqn_writer *writer = queue->first; writer;
+       writer = writer->next) {
+    if (!is_groupable(writer) || ++n >= queue->n_expected) return 0;
+  }
+  return queue->delay_until_ms - now;
+}
+
 static int can_grant(const struct dqn_write_queue *queue)
 {
   return !queue->holder && !queue->node->n_draining;
@@ -145,6 +171,7 @@ static int can_grant(const struct dqn_write_queue *queue)
 static void grant(struct dqn_write_queue *queue)
 {
   struct dqn_writer *writer = queue->first;
+  queue->delay_until_ms = 0;
   set_holder(queue, writer);
   form_group(writer);
   if (!writer->client->group) unlink_writer(writer, DQN_WRITER_ADMITTED);
@@ -213,7 +240,9 @@ static void on_timer(uv_timer_t *timer)
   drop_departed(queue);
   if (queue->holder && has_lost_lock(queue->holder)) queue->holder = NULL;
   if (!queue->first) return;
-  uv_timer_start(timer, on_timer, TICK_MS, 0);
+  uint64_t delay_ms = remaining_delay_ms(queue);
+  uv_timer_start(timer, on_timer, delay_ms ? delay_ms : TICK_MS, 0);
+  if (delay_ms) return;
   if (can_grant(queue)) {
     struct dqn_stream *stream = queue->first->client->stream;
     grant(queue);
@@ -291,9 +320,9 @@ void dqn_writer_enqueue(struct dqn_writer *writer,
   if (queue->holder && (is_overdue(writer) || has_lost_patience(writer)))
     return;
   link_writer(writer);
-  if (queue->first == writer && can_grant(queue))
+  if (queue->first == writer && can_grant(queue) && !remaining_delay_ms(queue))
     grant(queue);
-  else if (!uv_is_active((uv_handle_t *)&queue->timer))
+  else if (!queue->holder || !uv_is_active((uv_handle_t *)&queue->timer))
     uv_timer_start(&queue->timer, on_timer, queue->holder ? TICK_MS : 0, 0);
 }
 
@@ -341,14 +370,17 @@ static void answer(struct dqn_writer *writer, uv_buf_t commit)
 /* Writers whose writes have not run keep their positions. */
 static void finish_group(struct dqn_writer *carrier, uv_buf_t commit)
 {
+  size_t n_present = dqn_count_waiting(carrier);
   dqc_buf_free(&carrier->responses);
   for (struct dqn_writer *writer = carrier->queue->first, *next;
        writer && writer->state == DQN_WRITER_GROUPED; writer = next) {
     next = writer->next;
+    n_present++;
     writer->state = DQN_WRITER_WAITING;
     if (writer->writes->outcome == DQN_RUN_ALONE) writer->need = DQN_LOCKS;
     if (writer->writes->outcome == DQN_ANSWERED) answer(writer, commit);
   }
+  start_delay(carrier, n_present);
   dqn_group_end(carrier->client);
   set_holder(carrier->queue, NULL);
 }
