@@ -7,7 +7,7 @@ local tls = require "spec.support.tls"
 local servers = {}
 
 local FIRST_SEED, SEEDS = tonumber(os.getenv "SEED" or 1), tonumber(os.getenv "SEEDS" or 1)
-local MIXED = os.getenv "MIXED"
+local MIXED = (os.getenv "MIXED" or ""):match ".+"
 
 --- The range of the seeds to run.
 servers.FIRST_SEED, servers.LAST_SEED = FIRST_SEED, FIRST_SEED + SEEDS - 1
