@@ -336,9 +336,10 @@ kinds.undo_insert = undo(statement "REPLACE INTO flags VALUES (-?, 'y')",
 kinds.undo_set = undo(function(pool, flag) return pool:dict "flags":set(flag, 1) end,
   function(pool, flag) return pool:dict "flags":delete(flag) end)
 
--- A deposed leader must not claim that the row is missing.
+-- A deposed leader must not claim that the row is missing. The PRAGMA makes the list fall back.
 kinds.undo_atomic = undo(statement "REPLACE INTO flags VALUES (-?, 'y')", function(pool, flag)
-  local results, err = pool:atomic { { "DELETE FROM flags WHERE k = -?", flag, required = true } }
+  local results, err = pool:atomic { { "DELETE FROM flags WHERE k = -?", flag, required = true },
+    random(2) == 1 and { "PRAGMA user_version" } or nil }
   assert(results or err.kind ~= "constraint", "a list missed a confirmed row")
   return results, err
 end)
