@@ -48,6 +48,11 @@ local ODD_WRITES = {
   "UPDATE t SET WHERE id = $key",
 }
 
+-- One list must not resolve another's violation of a deferred foreign key. The first lists consist
+-- of these alone, so that they meet in a group.
+local DEFERRED_LISTS = 12
+local DEFERRED = { "INSERT INTO child (later) VALUES (-1)", "DELETE FROM child WHERE later = -1" }
+
 local COUNTERS = {
   "SELECT last_insert_rowid() AS id",
   "SELECT changes() AS n",
@@ -160,7 +165,7 @@ end
 -- connection, a call that `writes` also adds its number to the table `applied`.
 function Generator:call()
   local random, list = self.random, {}
-  local parts = random:pick(STYLES)
+  local parts = self.count < DEFERRED_LISTS and { from(DEFERRED) } or random:pick(STYLES)
   self.count = self.count + 1
   for _ = 1, random:upto(5) do
     if parts ~= READING and random:chance(0.01) then add_bulk(self, list) end
