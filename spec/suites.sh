@@ -450,7 +450,8 @@ gate() {
   unit luajit
   suite cpu layers "tools/check_layers.sh $build"
   lint
-  with STRICT=1 FAULTS='quiet_isolate kill handover restart_leader quiet_isolate' histories short
+  with STRICT=1 FAULTS='quiet_isolate kill handover restart_leader quiet_isolate lose_responses' \
+    histories short
   on_other_releases short_node
   on_other_releases leadership
   leadership

@@ -221,6 +221,17 @@ faults.reset = proxied(function(cluster)
   end
 end)
 
+-- Writes are committed, but their clients never learn of it.
+faults.lose_responses = proxied(function(_, leader)
+  for _ = 1, 8 do
+    leader:hang_after(0)
+    dqlite.sleep(0.1)
+    leader:cut()
+    leader:pass()
+    dqlite.sleep(0.2)
+  end
+end)
+
 faults.refuse = proxied(function(_, leader)
   leader:refuse()
   leader:cut()

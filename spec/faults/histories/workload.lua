@@ -115,7 +115,7 @@ end
 
 -- Returns the operations that a client chooses from, or nil if it is inactive.
 local function current_mix(phase, role)
-  if role == "proxied" then return phase.is_proxied and UNPLANNED end
+  if role == "proxied" then return phase.is_proxied and pick { UNPLANNED, MOSTLY_ATOMIC } end
   if phase.quiet and role == "new" then return phase.successor and phase.quiet.writes end
   if phase.quiet then return phase.successor and phase.quiet.reads or READS end
   if role == "saturated" then return MOSTLY_ATOMIC end
