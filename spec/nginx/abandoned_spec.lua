@@ -46,6 +46,17 @@ local PHASES = [[
     }
     content_by_lua_block { ngx.sleep(3600) }
   }
+  location /replace {
+    content_by_lua_block {
+      require "dqlite".connect(require "spec_where"):transaction(function(conn)
+        ngx.ctx = {}
+        if ngx.req.is_internal() then require "dqlite.nginx.transactions".check() end
+        if ngx.var.arg_leave then ngx.exec "/endless" end
+        return conn:execute "INSERT INTO t VALUES (1)"
+      end)
+    }
+  }
+  location /rewritten { rewrite ^ /replace last; }
   location /both {
     access_by_lua_block {
       ngx.ctx.conn = require "dqlite".connect(require "spec_where")
@@ -119,6 +130,19 @@ describe("a transaction in nginx", function()
     local sent = server:send { path = "/access" }
     assert_rolled_back(1)
     sent:close()
+  end)
+
+  it("survives a replaced ngx.ctx in an internal request, but not ngx.exec", function()
+    start()
+    server:get "/rewritten"
+    inside "ngx.location.capture '/replace'"
+    assert.equal(2, db:execute "DELETE FROM t".rows_affected)
+    assert.same({}, server:errors())
+    for i, path in ipairs { "/rewritten", "/replace" } do
+      local sent = server:send { path = path .. "?leave=1" }
+      assert_rolled_back(i)
+      sent:close()
+    end
   end)
 
   local KILL = [[

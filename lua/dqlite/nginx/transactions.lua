@@ -10,6 +10,7 @@ local requests = require "dqlite.nginx.request"
 local ngx, next, pairs, pcall, select, setmetatable = ngx, next, pairs, pcall, select, setmetatable
 local running, status = coroutine.running, coroutine.status
 local lua_status = rawget(coroutine, "_status") -- unlike nginx's, it knows nothing of kills
+local registry = debug.getregistry()
 
 local transactions = {}
 
@@ -26,9 +27,21 @@ local monitors = {} -- the set of active monitors
 local Monitor = {}
 Monitor.__index = Monitor
 
--- An internal redirect replaces ngx.ctx, but so can the application.
+local function is_internal()
+  return select(2, pcall(ngx.req.is_internal)) == true
+end
+
+-- An internal redirect replaces ngx.ctx, but so can the application. Only after a redirect does
+-- lua-resty-core keep the previous table as well.
 local function was_redirected(self)
-  return ngx.ctx ~= self.ctx and select(2, pcall(ngx.req.is_internal)) == true
+  local previous = self.ctx
+  self.ctx = ngx.ctx
+  if self.ctx == previous or not is_internal() then return false end
+  if not self.was_internal then return true end
+  for _, ctx in pairs(registry.ngx_lua_ctx_tables or {}) do
+    if ctx == previous then return true end
+  end
+  return false
 end
 
 local function is_complete()
@@ -135,6 +148,7 @@ function transactions.monitor(conn)
     owns_request = not watched,
     pcall_as_owner = request:is_current() and requests.bound_pcall(),
     ctx = ngx.ctx,
+    was_internal = is_internal(),
     phase = phase,
     was_abandoned = false,
     thread = light_thread(),
