@@ -172,6 +172,17 @@ describe("a transaction in nginx", function()
       final_errors()
       assert.equal(3, count_reports())
     end)
+
+    it(("frees its slot if it is killed before BEGIN, %s timers"):format(name), function()
+      start()
+      inside(before .. " assert(pool:ping())")
+      inside [[
+        local own = assert(dqlite.create_pool(where, { max_size = 1, min_size = 0 }))
+        local thread = ngx.thread.spawn(own.transaction, own, error)
+        assert(own:stats().size == 1 and ngx.thread.kill(thread))
+        assert(own:transaction(function() return thread end))]]
+      assert.same({}, final_errors())
+    end)
   end
 
   it("is not logged if the application ends it", function()

@@ -8,6 +8,7 @@ local errors = require "dqlite.error"
 local jobs = require "dqlite.nginx.jobs"
 
 local setmetatable = setmetatable
+local running, status = coroutine.running, coroutine.status
 
 local Holder = { __mode = "v" }
 Holder.__index = Holder
@@ -19,7 +20,7 @@ function Holder:on_reserved()
 end
 
 function Holder:hold()
-  requests[self] = requests[self] or self.loop.watch_request()
+  if not requests[self] then requests[self], self.watcher = self.loop.watch_request(), running() end
   if requests[self] then return true end
   return nil, errors.new { kind = "pool", message = NO_SOCKET, retryable = true }
 end
@@ -39,6 +40,13 @@ local function is_overdue(self)
   return jobs.responsive_time() - self.reserved_at > jobs.WAKE_SECONDS
 end
 
+-- nginx can report a killed light thread only to its own request, which must be alive.
+local function was_killed(self, request)
+  local thread = self.thread
+  return thread and thread == self.watcher and request:can_tell() and request:is_current()
+    and status(thread) == "dead"
+end
+
 --- Returns true if the holder will never return the slot.
 -- @tparam[opt] table channel the slot's channel
 -- @tparam[opt] boolean is_reserved true if the holder has not begun to use the connection
@@ -49,7 +57,7 @@ function Holder:is_gone(channel, is_reserved)
   -- A socket that closed with the previous holder's request says nothing about this one.
   local is_relevant = channel and (not is_reserved or channel.stream and channel:is_shareable())
   if is_relevant and channel:was_left() then return true end
-  return Base.is_gone(self)
+  return request and was_killed(self, request) or Base.is_gone(self)
 end
 
 return Holder
