@@ -16,16 +16,22 @@ local events = {}
 local Observer = {}
 Observer.__index = Observer
 
+local function report_failure(ok, err)
+  if not ok then report("the on_event function failed: " .. errors.describe(err)) end
+end
+
 local function call_hooks(hook, event)
-  hook(event)
-  hook, event = nil, nil -- luacheck: ignore 311 (the idle coroutine must not keep them alive)
-  return call_hooks(yield(call_hooks))
+  while true do
+    hook(event)
+    hook, event = nil, nil -- luacheck: ignore 311 (the idle coroutine must not keep them alive)
+    hook, event = yield(call_hooks)
+  end
 end
 
 local idle_thread -- runs `call_hooks`, and is reused
 
--- Like pcall, but in a coroutine, so that a hook that tries to wait is detected and abandoned.
-local function call_isolated(hook, event)
+-- Runs the hook in a coroutine, so that a hook that tries to wait is detected and abandoned.
+local function emit(hook, event)
   local thread = idle_thread or create(call_hooks)
   idle_thread = nil
   local ok, result = resume(thread, hook, event)
@@ -33,16 +39,14 @@ local function call_isolated(hook, event)
     idle_thread = thread
   elseif ok then
     report("the on_event function cannot wait")
+  else
+    report_failure(ok, result)
   end
-  return ok, result
 end
 
 -- nginx's coroutines belong to one request, and nginx lets them wait anyway.
-local call_hook = phases.current() and pcall or call_isolated
-
-local function emit(hook, event)
-  local ok, err = call_hook(hook, event)
-  if not ok then report("the on_event function failed: " .. errors.describe(err)) end
+if phases.current() then
+  function emit(hook, event) report_failure(pcall(hook, event)) end
 end
 
 local MAX_SHOWN_BYTES = 256 * 1024
@@ -146,11 +150,12 @@ end
 -- @tparam string address the node's address
 -- @tparam string|table text the SQL, or a list of statements from dqlite.client.entries
 function Observer:started(address, text)
-  if not shown[text] and type(text) == "table" then
+  local sql = shown[text]
+  if not sql and type(text) == "table" then
     for _, each in ipairs(text.texts) do self:started(address, each) end
     return
   end
-  emit(self.hook, { name = "query_start", address = address, sql = shown[text] or show(text) })
+  emit(self.hook, { name = "query_start", address = address, sql = sql or show(text) })
 end
 
 local function emit_end(hook, name, address, sql, err, seconds)
@@ -179,7 +184,9 @@ function Observer:ended(address, text, err, seconds)
   local hook, sql = self.hook, shown[text]
   if not sql and type(text) == "table" then return end_list(self, address, text, err, seconds) end
   sql = sql or show(text)
-  emit_end(hook, "query_end", address, sql, err, seconds)
+  local event = { name = "query_end", address = address, sql = sql, seconds = seconds }
+  if err then event.error = err end -- a fifth field doubles the size of the table
+  emit(hook, event)
   if seconds >= self.slow_seconds then emit_end(hook, "slow_query", address, sql, err, seconds) end
 end
 

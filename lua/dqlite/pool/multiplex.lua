@@ -94,7 +94,7 @@ function Reads:serve(exchange)
     end
     exchange:finish(value, err, err and (not errors.is_error(err) or err.kind == "busy"))
     if not conn.channel.stream then return end
-    send(self, exchange, yield_at)
+    if exchange.sent - exchange.finished <= self.window / 2 then send(self, exchange, yield_at) end
   end
   request.end_pipeline(conn)
 end

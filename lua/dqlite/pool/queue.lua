@@ -240,22 +240,17 @@ end
 
 -- Waits until the call has ended, or until `check` returns no future time to wake up at.
 local function wait(self, call, check, sender)
-  local now = call.began
+  local now, is_woken, kind, reason = call.began
   while call.state == "queued" or call.state == "sent" do
     local wake_at = check(self, call, now, sender)
-    if not wake_at or wake_at <= now then return end
-    local is_woken, kind, reason = call.cond:wait(wake_at)
-    if kind then errors.misuse(reason) end
-    if call.state == "done" then return end
+    if not wake_at or wake_at <= now then break end
+    is_woken, kind, reason = call.cond:wait(wake_at)
+    if kind or call.state == "done" then break end
     now = call.loop.now()
-    if not (is_woken or sender) and now < wake_at then return end -- no other coroutine can run
+    if not (is_woken or sender) and now < wake_at then break end -- no other coroutine can run
   end
-end
-
-local function await(self, call, check, sender)
-  local ok, raised = pcall(wait, self, call, check, sender)
-  if not ok or call.state == "queued" or call.state == "sent" then cancel(self, call) end
-  if not ok then error(raised, 0) end
+  if kind or call.state ~= "done" and call.state ~= "again" then cancel(self, call) end
+  if kind then errors.misuse(reason) end
   if call.waits_since then report_wait(self, call) end
 end
 
@@ -307,7 +302,11 @@ function Queue:take(now, deadline, cutoff, sender, is_read)
   call.may_exceed = is_holder or is_read or false
   push(is_holder and head.next or head, call, now, deadline, cutoff) -- the holder goes first
   if not sender then admit(self, call, now) end
-  await(self, call, check_slot, sender)
+  local ok, raised = pcall(wait, self, call, check_slot, sender)
+  if not ok then
+    cancel(self, call)
+    error(raised, 0)
+  end
   local slot = call.slot
   if not slot then return nil, call.err or failure(self, call) end
   recycle(self, call)
@@ -320,7 +319,7 @@ end
 local function report_start(self, call, address, now)
   if call.waits_since and call.exchange then report_wait(self, call) end
   call.reported_at, call.address = now, address
-  self.pool.observer:started(call.address, call.list or call.text)
+  self.pool.observer:started(address, call.list or call.text)
 end
 
 --- Reports the end of a statement whose start was reported.
@@ -381,12 +380,13 @@ function Queue:submit(sender, deadline, cutoff, name, text, ...)
   elseif n == 2 and type(params) == "table" then
     call.n, call.settings = 1, opts ~= nil and sender:settings_for(opts)
   end
-  for i = 1, call.n do call[i] = (select(i, ...)) end
+  call[1] = params
+  for i = 2, call.n do call[i] = (select(i, ...)) end
   push(self.rings[sender.kind], call, call.loop.now(), deadline, cutoff)
-  await(self, call, check_statement, sender)
+  wait(self, call, check_statement, sender)
   local state, value, err = call.state, call.value, call.err or nil
   if state == "left" then state, err = outcome_of_left(self, call) end
-  if self.pool.observer.hook and call.exchange and not call.reported_at then
+  if not call.reported_at and self.pool.observer.hook and call.exchange then
     report_start(self, call, call.address, call.began)
   end
   if call.reported_at then
