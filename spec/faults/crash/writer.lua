@@ -59,8 +59,15 @@ local function insert_no_pair(target, number)
   return id and -1, err
 end
 
-local MIX = { insert, insert_pair, insert, insert_returning, insert_pair, insert, insert_no_pair,
-  insert, insert_pair, insert_returning, insert_half, insert_pair, insert_pair_alone }
+local function insert_pair_once(target, number)
+  if not target.once then return insert_pair(target, number) end -- a connection
+  local done, err = target:once(tostring(number), list_of(number))
+  return done and 0, err
+end
+
+local MIX = { insert, insert_pair, insert, insert_returning, insert_pair_once, insert,
+  insert_no_pair, insert, insert_pair, insert_returning, insert_half, insert_pair,
+  insert_pair_alone }
 local INCREMENT_EVERY = 8
 
 -- ---- writers ----
