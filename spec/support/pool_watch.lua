@@ -23,7 +23,7 @@ end
 -- ---- who waits ----
 
 local function is_locked(pool)
-  return write_lock.holder(pool.loop, pool.settings.database)
+  return write_lock.holder(pool)
 end
 
 -- A read that gets the extra connection is served out of turn.

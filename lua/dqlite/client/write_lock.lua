@@ -12,21 +12,22 @@ function write_lock.track(channel, database)
   databases[channel] = database
 end
 
-local function is_at(channel, leader)
+-- The pool's own transactions count even on a former leader: they must finish to be retried.
+local function is_in_cluster(channel, pool)
+  local leader = pool.cluster.leader_name
   return not leader or leader == channel.name or leader == channel.leader_name
+    or channel.observer == pool.observer
 end
 
 --- Returns who has a transaction that holds the write lock.
--- @tparam table loop only its connections count
--- @tparam string database
--- @tparam[opt] string leader the name of the cluster's leader, if it is known
+-- @tparam table pool only connections with the same loop, cluster and database count
 -- @treturn "caller"|"other"|false "caller" if the running coroutine has taken the lock
-function write_lock.holder(loop, database, leader)
-  local holder = false
+function write_lock.holder(pool)
+  local loop, database, holder = pool.loop, pool.settings.database, false
   for channel, name in pairs(databases) do
     if not channel.stream then
       databases[channel] = nil
-    elseif name == database and channel.loop == loop and is_at(channel, leader) then
+    elseif name == database and channel.loop == loop and is_in_cluster(channel, pool) then
       local is_held, is_mine = channel.core:has_write_lock()
       if is_mine then return "caller" end
       holder = holder or is_held and "other"

@@ -12,8 +12,8 @@
 
 local errors = require "dqlite.error"
 local eviction = require "dqlite.pool.eviction"
+local lock_holder = require "dqlite.client.write_lock".holder
 local loops = require "dqlite.loop"
-local write_lock = require "dqlite.client.write_lock"
 
 local math, error, pairs, pcall = math, error, pairs, pcall
 local select, setmetatable, type = select, setmetatable, type
@@ -164,17 +164,12 @@ end
 -- program holds the lock, `max_size` may be exceeded by one: by the holder, and by any read, since
 -- a read does not wait for the lock, and the holder may be waiting for its result.
 
-local function lock_holder(self)
-  local pool = self.pool
-  return write_lock.holder(pool.loop, pool.settings.database, pool.cluster.leader_name)
-end
-
 --- Returns the call that is to get the next slot, if any.
 -- @tparam number room see Slots:room
 function Queue:next_served(room)
   local call = self:oldest "slot"
   if room > 0 or not call then return call end
-  if room < 0 or not lock_holder(self) then return nil end
+  if room < 0 or not lock_holder(self.pool) then return nil end
   while call and not call.may_exceed do call = self:oldest("slot", call) end
   return call
 end
@@ -225,7 +220,7 @@ local function admit(self, call, now)
   local pool = self.pool
   local is_full = self.waiting >= pool.options.backlog
   call.waits_since, self.waiting = now, self.waiting + 1
-  if not is_full or lock_holder(self) == "caller" then return end
+  if not is_full or lock_holder(pool) == "caller" then return end
   set_state(self, call, "done")
   call.err = pool.outage:error(MIN_OUTAGE_SECONDS) or pool_error(true, "all %d connections are in"
     .. " use, and %d calls are already waiting for one", pool.slots.max_size, self.waiting)
@@ -293,7 +288,7 @@ function Queue:take(now, deadline, cutoff, sender, is_read)
   eviction.sweep(self.pool, now)
   if not slots:has_free() and not self:oldest "slot" then slots:reclaim(me) end
   if slots:has_free() then return slots:take_free(me) end
-  local holder = lock_holder(self)
+  local holder = lock_holder(self.pool)
   local is_holder = holder == "caller" and not sender
   local extra = (is_holder or holder and is_read) and 1 or 0
   if slots:room() + extra > 0 then return slots:take_free(me) end
@@ -340,7 +335,7 @@ local function check_statement(self, call, now, sender)
     call.limit = call.limit or self:limit(now, limit)
     limit = math.min(call.limit, pool.outage:limit(limit, call.cutoff))
     local must_wait = exchange.is_waiting or now == call.began and not pool.slots:has_free()
-    if must_wait and sender.kind == "read" and pool.slots:room() == 0 and lock_holder(self) then
+    if must_wait and sender.kind == "read" and pool.slots:room() == 0 and lock_holder(pool) then
       self:unblock()
     elseif must_wait and not call.waits_since then
       admit(self, call, now)

@@ -63,6 +63,18 @@ describe("a pool on a cluster", function()
       conn:release()
     end)
 
+  it("retries a transaction that reads through the full pool after a leader change", function()
+    open { max_size = 1 }
+    local tries = 0
+    assert(pool:transaction(function(conn)
+      tries = tries + 1
+      if tries == 1 then flip() end
+      for _ = 1, 2 do assert.same({ 0 }, { pool:fetchval "SELECT count(*) FROM t" }) end
+      return conn:execute "INSERT INTO t VALUES (1)"
+    end))
+    assert.same({ 2, 1 }, { tries, pool:fetchval "SELECT count(*) FROM t" })
+  end)
+
   it("closes idle connections to a former leader at once, and others after their use", function()
     open { min_size = 4, max_size = 4 }
     local used, first = assert(pool:acquire()), assert(pool:acquire())
