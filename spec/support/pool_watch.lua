@@ -103,9 +103,14 @@ local function stop_waiting(self, thread)
   end
 end
 
---- Starts to watch a pool. A statement on a shared connection waits until it is sent.
+--- Starts to watch a pool. A statement on a shared connection waits until it is sent, or until
+-- its sender gets a slot if it is the oldest.
 function Watch:attach(pool)
-  local mark_sent = pool.queue.mark_sent
+  local mark_sent, grant = pool.queue.mark_sent, pool.queue.grant
+  function pool.queue.grant(queue, call, slot)
+    if call.sender then stop_waiting(self, queue.rings[call.sender.kind].next.owner) end
+    return grant(queue, call, slot)
+  end
   function pool.queue.mark_sent(queue, call, ...)
     stop_waiting(self, call.owner)
     return mark_sent(queue, call, ...)

@@ -47,10 +47,14 @@ end
 
 -- ---- the states of a call ----
 
+local function leave_backlog(self, call)
+  if call.in_backlog then call.in_backlog, self.waiting = false, self.waiting - 1 end
+end
+
 local function set_state(self, call, state)
   if call.state == "queued" then
     call.previous.next, call.next.previous = call.next, call.previous
-    if call.waits_since then self.waiting = self.waiting - 1 end
+    if call.waits_since then leave_backlog(self, call) end
   end
   call.state = state
 end
@@ -71,6 +75,8 @@ local function new_call(self, loop)
     cutoff = false, -- fail fast if an outage began before this time
     limit = false, -- when it must have a connection; false while its sender has one
     waits_since = false, -- when it found all connections in use
+    in_backlog = false, -- it counts in `waiting`
+    sender = false, -- the sender that needs the slot, on behalf of its oldest call
     may_exceed = false, -- it may get the extra connection
     slot = false, value = false, err = false, -- the outcome
     -- A statement. Its `n` parameters are in the array part.
@@ -143,6 +149,7 @@ end
 --- Ends the wait of `next_served` with a slot that is reserved for its owner.
 function Queue:grant(call, slot)
   call.slot = slot
+  if call.sender then leave_backlog(self, self.rings[call.sender.kind].next) end
   self:finish(call, "done")
 end
 
@@ -219,7 +226,7 @@ end
 local function admit(self, call, now)
   local pool = self.pool
   local is_full = self.waiting >= pool.options.backlog
-  call.waits_since, self.waiting = now, self.waiting + 1
+  call.waits_since, call.in_backlog, self.waiting = now, true, self.waiting + 1
   if not is_full or lock_holder(pool) == "caller" then return end
   set_state(self, call, "done")
   call.err = pool.outage:error(MIN_OUTAGE_SECONDS) or pool_error(true, "all %d connections are in"
@@ -294,7 +301,7 @@ function Queue:take(now, deadline, cutoff, sender, is_read)
   if slots:room() + extra > 0 then return slots:take_free(me) end
   if slots:held_by(me) >= slots.max_size + extra then return nil, deadlock_error(slots) end
   local call, head = obtain(self), self.rings.slot
-  call.may_exceed = is_holder or is_read or false
+  call.may_exceed, call.sender = is_holder or is_read or false, sender or false
   push(is_holder and head.next or head, call, now, deadline, cutoff) -- the holder goes first
   if not sender then admit(self, call, now) end
   local ok, raised = pcall(wait, self, call, check_slot, sender)

@@ -97,6 +97,14 @@ describe("the queue of a pool", function()
       assert.equal(MANY - 5, pool:stats().timeouts)
     end)
 
+    it("frees a place in the backlog as soon as " .. name .. " get a connection", function()
+      local held, first = saturate { backlog = 1 }, dqlite.spawn(fetcher(text), 1)
+      for _ = 1, 2 do dqlite.spawn(function() end):wait() end -- its sender is waiting too
+      held:release()
+      assert(pool:fetchall(text, 2))
+      assert(first:wait())
+    end)
+
     it("never sends " .. name .. " that have exceeded acquire_timeout", function()
       local held = saturate { acquire_timeout = 0.05, timeout = live.FOREVER }
       for _, result in ipairs(run_many(nil, fetcher(text))) do
