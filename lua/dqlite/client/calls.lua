@@ -85,10 +85,10 @@ end
 
 -- ---- running a statement, wrapped in a transaction if necessary ----
 
+-- True if a limit is stricter than the default. A result never has more rows than bytes.
 local function has_result_limit(settings)
-  local defaults = options.DEFAULTS
-  return settings.max_rows < defaults.max_rows
-    or settings.max_result_bytes < defaults.max_result_bytes
+  local default = options.DEFAULTS.max_result_bytes
+  return settings.max_rows < default or settings.max_result_bytes < default
 end
 
 --- Returns true if no transaction is open and the statement must be wrapped in one:

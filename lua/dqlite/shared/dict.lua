@@ -316,13 +316,18 @@ local function increment(self, conn, key, value, init, init_ttl)
   return tonumber(conn:fetchval(self.select, key) or 0) -- errors surface through the transaction
 end
 
+-- Under the pool's result limits, a write with RETURNING would need a transaction of its own.
+local MAX_RESULT = options.DEFAULTS.max_result_bytes
+local NO_LIMITS = options.new { max_rows = MAX_RESULT, max_result_bytes = MAX_RESULT }
+
 -- Increments with one statement, which is faster than a transaction because the node can commit it
 -- together with other writes. Returns nil without an error if no row changed or the server lacks
 -- RETURNING; the caller then falls back on a transaction.
 local function increment_in_one_statement(self, key, value, init, init_ttl)
   local params = { self.name, key, param_of(value), random() }
   if init then params[5], params[6] = param_of(init + value), param_of(init_ttl) end
-  local sum, err = entries.call(self.pool, "fetchval", init and INCR_OR_INIT or INCR_LIVE, params)
+  local sum, err = entries.call(self.pool, "fetchval", init and INCR_OR_INIT or INCR_LIVE, params,
+    NO_LIMITS)
   if err and err.kind ~= "unsupported" then return nil, err end
   return sum and tonumber(sum)
 end

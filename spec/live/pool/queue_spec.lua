@@ -118,6 +118,17 @@ describe("the queue of a pool", function()
     end)
   end
 
+  for _, limit in ipairs { "max_rows", "max_result_bytes" } do
+    it("batches the increments of a dictionary despite " .. limit, function()
+      saturate { [limit] = 1000 }:release()
+      local dict = pool:dict "counters"
+      assert(dict:set("n", 0))
+      local held, before = assert(pool:acquire()), pool:stats().acquires
+      run_many(held, function() return dict:incr("n", 1) end)
+      assert.same({ before + 1, MANY }, { pool:stats().acquires, (dict:get "n") })
+    end)
+  end
+
   for _, option in ipairs { "timeout", "busy_timeout" } do
     it("lets each write of a batch wait for the lock as its " .. option .. " allows", function()
       local held = saturate { timeout = live.FOREVER, busy_timeout = live.FOREVER }
