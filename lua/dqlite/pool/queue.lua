@@ -332,7 +332,7 @@ end
 
 local function check_statement(self, call, now, sender)
   local pool, limit = self.pool, call.deadline
-  local exchange = call.exchange or sender:ensure(now)
+  local exchange = call.exchange or sender:ensure(now) or call.exchange -- it may be sent at once
   if not exchange or call.exchange and sender.is_blocked(call, now) then return nil end
   if exchange.conn then
     if pool.observer.hook and not call.reported_at then

@@ -144,4 +144,15 @@ describe("the queue of a pool", function()
       assert.equal(MANY - 1, other:fetchval "SELECT count(*) FROM t WHERE a > 1")
     end)
   end
+
+  if os.getenv "DQLITE_LOOP" ~= "luv" then return end -- in which any coroutine can wait
+
+  it("returns the result of a batched write if the loop starts coroutines at once", function()
+    saturate():release()
+    local loop, start = pool.loop, pool.loop.start
+    finally(function() loop.start = start end)
+    function loop.start(fn) coroutine.wrap(fn)() end
+    pool.writes.active_until = math.huge
+    assert.equal(1, assert(pool:execute(INSERT, 1)).rows_affected)
+  end)
 end)
