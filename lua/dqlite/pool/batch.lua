@@ -13,7 +13,7 @@ local request = require "dqlite.client.request"
 local senders = require "dqlite.pool.sender"
 local server_features = require "dqlite.client.server_features"
 
-local math, setmetatable = math, setmetatable
+local math, ipairs, setmetatable = math, ipairs, setmetatable
 
 -- The node does not read while it writes a response, so a batch must fit into the socket's buffers.
 local MAX_CALLS, MAX_BYTES = 256, 256 * 1024
@@ -69,8 +69,7 @@ local function send(exchange, busy_timeout)
     end
   end
   conn.core:set_deadline(earliest)
-  for i = 1, #list do
-    local call = list[i]
+  for _, call in ipairs(list) do
     if can_send(exchange, call) then exchange:send(call) else queue:finish(call, "again") end
     if conn.core:pending() >= MAX_BYTES then break end
   end

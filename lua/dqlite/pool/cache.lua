@@ -103,9 +103,8 @@ end
 -- parameter is used directly as the key; any other parameters are serialized to a string.
 -- Serialized keys are stored under these alternative method names, so that they cannot collide with
 -- direct keys.
-local GROUPS = { fetch = "fetch all", fetchall = "fetchall all", fetch_arrays = "fetchall all",
-  fetchone = "fetchone all", fetchval = "fetchval all", fetchcol = "fetchcol all",
-  query = "query all" }
+local GROUPS = { fetch = "fetch all", fetchall = "fetchall all", fetchone = "fetchone all",
+  fetchval = "fetchval all", fetchcol = "fetchcol all", query = "query all" }
 
 local function key_of(name, params)
   local first = params[1]

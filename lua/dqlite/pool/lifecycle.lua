@@ -173,14 +173,6 @@ function lifecycle.use_settings(pool, settings)
   pool.settings = settings
 end
 
--- Aborts all remaining connections: those in use, in `init`, or being rolled back. Their users
--- still return the slots.
-local function abort_all(pool)
-  for slot in pairs(pool.slots.all) do
-    if slot.channel then slot.channel:fail("closed", "the pool was closed") end
-  end
-end
-
 --- See Pool:close.
 -- @tparam table pool
 -- @tparam number timeout seconds
@@ -196,7 +188,9 @@ function lifecycle.close(pool, timeout)
     local _, kind, reason = slots:wait_empty(deadline)
     if kind == "misuse" then errors.misuse(reason) end
   end
-  abort_all(pool)
+  for slot in pairs(slots.all) do -- their users still return the slots
+    if slot.channel then slot.channel:fail("closed", "the pool was closed") end
+  end
 end
 
 return lifecycle
