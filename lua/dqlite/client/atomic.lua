@@ -47,6 +47,18 @@ local function check_fields(entry, i)
   end
 end
 
+-- An entry or a condition under a name would be ignored, and the list reported as applied.
+local function check_keys(list)
+  for key, value in pairs(list) do
+    if key == "n" then -- from table.pack
+      if value ~= #list then errors.misuse(WHAT .. " cannot have a hole") end
+    elseif type(key) ~= "number" then
+      errors.misuse(("%s cannot have the field '%s': write { { sql, ... }, { sql, ... } }")
+        :format(WHAT, tostring(key)))
+    end
+  end
+end
+
 -- A result above the call's limits must undo the list, which a group would have committed already.
 local function can_group(batch, settings)
   local infos = batch.infos
@@ -73,6 +85,7 @@ function atomic.plan(list, opts, settings, conn)
   if opts ~= nil then settings = options.call(opts, settings, "pipeline") end
   local batch, err = entries.read(list, WHAT, conn)
   if not batch then return nil, err end
+  check_keys(list)
   if batch.has_fields then
     for i, entry in ipairs(batch.entries) do check_fields(entry, i) end
   end

@@ -12,6 +12,7 @@ local options = require "dqlite.config.pool_options"
 local retry = require "dqlite.client.retry"
 
 local math, ipairs, rawequal, table, type = math, ipairs, rawequal, table, type
+local getmetatable = getmetatable
 
 local exactly_once = {}
 
@@ -138,6 +139,10 @@ local function apply_list(pool, list, deadline)
 end
 
 local function run_list(pool, id, given, seconds)
+  local meta = getmetatable(given)
+  if type(meta) == "table" and meta.__call and not given[1] then -- it would pass for an empty list
+    errors.misuse "once requires a function or a list of statements, not a callable table"
+  end
   local is_valid, invalid = atomic.plan(given, nil, pool.settings) -- with the caller's indexes
   if not is_valid then return nil, invalid end
   local list, is_ambiguous = { { CLAIM, id, core.null, 0, required = true } }, false

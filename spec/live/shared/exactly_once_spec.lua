@@ -105,6 +105,9 @@ live.each("pool:once", function(server)
     end
     assert.error_matches(function() pool:once("a", { "SELECT 1" }) end, "entry 1 of")
     assert.error_matches(function() pool:once("a", { [2] = LIST[2] }) end, "hole")
+    assert.error_matches(function() pool:once("a", { pay = LIST[2] }) end, "field 'pay'")
+    local callable = setmetatable({}, { __call = insert(1) })
+    assert.error_matches(function() pool:once("a", callable) end, "callable table")
     assert.equal(0, pool:once("a", LIST).results[1][1].n)
   end)
 
