@@ -30,7 +30,7 @@ local params_of = entries.params_of
 -- even if only one of its statements has them.
 local TRAITS = {
   "writes", "fails", "makes_fail", "returning", "returns_star", "rollback", "temporary",
-  "disables_foreign_keys", "drops_table", "suspected", "is_read",
+  "disables_foreign_keys", "drops_table", "suspected", "is_read", "limits_pages",
 }
 
 -- Adds a statement that is new to the batch. Records `i` as the first entry with each of its TRAITS
@@ -221,6 +221,7 @@ local CHECKS = {
   temporary = preflight.check_temporary,
   disables_foreign_keys = preflight.check_foreign_keys,
   drops_table = preflight.check_foreign_keys,
+  limits_pages = preflight.check,
   suspected = typed_columns.check,
   is_read = preflight.ensure_consistency,
 }

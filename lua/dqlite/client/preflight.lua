@@ -215,6 +215,7 @@ end
 -- @treturn table|nil the error
 function preflight.check(conn, info, ...)
   conn.core:skip_preflight()
+  if info.limits_pages then conn.detected.limits_pages = true end -- for window.is_safe
   local ready, err = true, nil
   local _, surely_open = conn.core:transaction()
   if conn.level and not surely_open and not IS_ROLLBACK[info.kind] then

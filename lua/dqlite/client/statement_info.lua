@@ -127,7 +127,7 @@ local ENDS = { commit = true, rollback = true }
 local function is_plain(info)
   return not (info.returning or info.fails or info.makes_fail or info.temporary or info.releases
     or info.disables_foreign_keys or info.drops_table or info.suspected or info.control
-    or info.params > statement_info.MAX_PORTABLE_PARAMS)
+    or info.limits_pages or info.params > statement_info.MAX_PORTABLE_PARAMS)
 end
 
 local function classify(info)
@@ -188,6 +188,7 @@ local function examine(text, scanned)
     temporary = effect == "define" and (scanned.temporary or scanned.verb == "VACUUM"),
     disables_foreign_keys = sets_foreign_keys(scanned) and not is_on(scanned.value),
     sets_foreign_keys = sets_foreign_keys(scanned),
+    limits_pages = scanned.pragma == "max_page_count" and scanned.setter,
     drops_table = effect == "define" and scanned.drops == "table", -- may cascade to other tables
     is_read = false, -- yields rows and writes nothing, so the option `consistency` applies
     is_stateful = false, -- affects only later statements on its connection, so a pool refuses it

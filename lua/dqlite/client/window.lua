@@ -35,11 +35,13 @@ local rolls_back = window.about_schema
 
 --- Returns true if the writes of a transaction can be pipelined. They cannot if one of them might
 -- roll back the transaction, because those after it would then run in autocommit mode
--- (docs/internals/server-hazards.md, Transactions and writes).
+-- (docs/internals/server-hazards.md, Transactions and writes). SQLITE_FULL can do that too, but a
+-- node that confirms its leadership is also recent enough to refuse the writes that follow.
 -- @tparam table conn a connection with a call in progress and a transaction known to be open
 -- @treturn boolean|nil
 -- @treturn table|nil the error
 function window.is_safe(conn)
+  if conn.detected.limits_pages and not conn.core:confirms_leadership() then return false end
   local found, err = request.run_internal(conn, "fetchall", rolls_back(conn))
   if not found then return nil, err end
   return found[1] == nil

@@ -19,7 +19,7 @@ static __thread int is_trusted;
 void dqn_note_rollback(struct dqn_client *client, const char *reason)
 {
   client->rollback_reason = reason;
-  client->knows_of_rollback = client->refusal == reason;
+  client->knows_of_rollback = 0;
   dqn_set_authorizer(client);
 }
 
@@ -37,8 +37,8 @@ static int check_after_rollback(struct dqn_client *client, int action,
   int is_allowed = is_control && strcmp(a, "ROLLBACK") == 0;
   if (client->knows_of_rollback) {
     is_allowed = is_control || is_read(action);
-    reason = "the transaction was already rolled back because it exceeded one "
-             "of the node's limits: end it with ROLLBACK";
+    reason = "the transaction was already rolled back because of an error or "
+             "one of the node's limits: end it with ROLLBACK";
   }
   if (client->request_type != DQC_REQUEST_PREPARE && is_control &&
       (is_allowed || strcmp(a, "COMMIT") == 0))

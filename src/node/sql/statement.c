@@ -121,6 +121,15 @@ static int step_for_reader(struct dqn_client *client, sqlite3_stmt *stmt)
       "the client certificate lacks the right to write to this database");
 }
 
+/* A constraint ends a transaction only if the SQL asks for that. Other errors,
+ * such as SQLITE_FULL, cannot be foreseen by a client that pipelines. */
+static void note_rollback(struct dqn_client *client, int rc)
+{
+  if (!client->refusal && (rc & 0xFF) == SQLITE_CONSTRAINT) return;
+  dqn_note_rollback(client, sqlite3_errstr(rc));
+  client->knows_of_rollback = 1;
+}
+
 int dqn_step(sqlite3_stmt *stmt)
 {
   if (sqlite3_stmt_readonly(stmt) && !sqlite3_stmt_isexplain(stmt))
@@ -145,9 +154,9 @@ int dqn_step(sqlite3_stmt *stmt)
   if (rc == SQLITE_ROW || rc == SQLITE_DONE) return rc;
   DQN_FOR_EACH_COMPAT (compat, on_write_error)
     rc = compat->on_write_error(client, rc);
-  if (rc != SQLITE_DONE && client->refusal && was_in_transaction &&
+  if (rc != SQLITE_DONE && was_in_transaction &&
       sqlite3_get_autocommit(client->db))
-    dqn_note_rollback(client, client->refusal);
+    note_rollback(client, rc);
   return rc;
 }
 
