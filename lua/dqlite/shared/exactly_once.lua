@@ -29,6 +29,10 @@ local STORE = "INSERT INTO dqlite_once (id, value, is_boolean, at)"
 local CLAIM = STORE .. " ON CONFLICT DO NOTHING"
 local FORGET = "DELETE FROM dqlite_once WHERE at <= CAST(strftime('%s', 'now') AS INTEGER) - ?"
 
+-- A list that is sent just before its deadline may time out, which would turn "busy" into an
+-- ambiguous error (src/lua/call/lock_wait.c).
+local RESERVE_SECONDS = 0.25
+
 -- Fixed options for reading a stored result, so that NULL, 64-bit integers and blobs come back
 -- intact whatever the pool's options are.
 local READ_OPTIONS = require "dqlite.config.options".new {
@@ -147,14 +151,17 @@ local function run_list(pool, id, given, seconds)
   if not is_valid then return nil, invalid end
   local list, is_ambiguous = { { CLAIM, id, core.null, 0, required = true } }, false
   for i, entry in ipairs(given) do list[i + 1] = entry end
+  pool:bind()
+  local deadline = pool.loop.now() + seconds
+  local retry_busy_until = deadline - math.min(RESERVE_SECONDS, seconds / 2)
   local function may_repeat(problem) -- the pool has already retried what was certainly not applied
     if not errors.is_error(problem) then return false end
     is_ambiguous = is_ambiguous or problem.ambiguous
-    return problem.ambiguous or problem.retryable
-      and (problem.kind == "busy" or is_ambiguous and problem.kind ~= "pool")
+    if not is_ambiguous then
+      return problem.kind == "busy" and pool.loop.now() < retry_busy_until
+    end
+    return problem.ambiguous or problem.retryable and problem.kind ~= "pool"
   end
-  pool:bind()
-  local deadline = pool.loop.now() + seconds
   local done, err = retry.loop(pool.loop, function() return apply_list(pool, list, deadline) end,
     deadline, math.huge, may_repeat, pool.observer)
   if done then return done end

@@ -128,6 +128,20 @@ live.each("pool:once", function(server)
     assert.same({ 0, 2 }, { losses, pool:fetchval "SELECT count(*) FROM t" })
   end)
 
+  it("does not retry a busy list so late that it might time out", function()
+    local attempts
+    open(server.address, { busy_timeout = 0, on_event = function(event)
+      if not attempts or event.name ~= "query_end" or event.sql ~= LIST[2][1] then return end
+      attempts = attempts + 1
+      if attempts == 2 then live.advance_clock(live.FOREVER - 0.2) end
+    end })
+    assert(pool:once("a", LIST))
+    assert(server:connect():begin())
+    attempts = 0
+    local _, err = pool:once("b", LIST, { timeout = live.FOREVER })
+    assert.same({ 2, "busy", false }, { attempts, err.kind, err.ambiguous })
+  end)
+
   it("can forget ids", function()
     open(server.address)
     assert.equal(0, pool:forget_requests(0))
