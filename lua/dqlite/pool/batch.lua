@@ -15,8 +15,7 @@ local server_features = require "dqlite.client.server_features"
 
 local math, ipairs, setmetatable = math, ipairs, setmetatable
 
--- The node does not read while it writes a response, so a batch must fit into the socket's buffers.
-local MAX_CALLS, MAX_BYTES = 256, 256 * 1024
+local MAX_CALLS = 256
 local ACTIVE_SECONDS = 0.005
 local BUSY_MARGIN_SECONDS = 0.01 -- the node may report "busy" this much before busy_timeout
 
@@ -71,7 +70,7 @@ local function send(exchange, busy_timeout)
   conn.core:set_deadline(earliest)
   for _, call in ipairs(list) do
     if can_send(exchange, call) then exchange:send(call) else queue:finish(call, "again") end
-    if conn.core:pending() >= MAX_BYTES then break end
+    if conn.core:pending() >= senders.MAX_BYTES then break end
   end
   return latest
 end

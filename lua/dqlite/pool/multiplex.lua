@@ -12,9 +12,8 @@ local senders = require "dqlite.pool.sender"
 local math, setmetatable = math, setmetatable
 
 local STALL_SECONDS = senders.STALL_SECONDS
-local MAX_IN_FLIGHT = 16 -- reads without a response on one connection
--- The limit for linearizable reads, which share a round trip to the followers if sent together.
-local MAX_LINEARIZABLE_IN_FLIGHT = 64
+-- Reads without a response. Sending resumes at half that number, so the node is never idle.
+local MAX_IN_FLIGHT = 64
 local MIN_IN_USE = 10 -- multiplexing pays off once this many connections are in use
 local LINGER_SECONDS = 0.001 -- short, since it delays the end of a program
 local EXCLUDE_SECONDS = 10 -- how long multiplexing stays off for a slow statement or server
@@ -30,7 +29,6 @@ function multiplex.new(pool)
   return setmetatable({
     pool = pool,
     exchange = false,
-    window = MAX_IN_FLIGHT,
     linger = is_cheap and 1 or LINGER_SECONDS,
     min_in_use = is_cheap and 0 or math.min(MIN_IN_USE, pool.slots.max_size),
     slow = setmetatable({}, { __mode = "k" }), -- statement -> until when it is not multiplexed
@@ -64,12 +62,9 @@ local function send(self, exchange, yield_at)
     or pool.slots.closed or eviction.is_stale(pool, conn.lease.slot) then
     return
   end
-  while call and exchange.sent - exchange.finished < self.window do
+  while call and exchange.sent - exchange.finished < MAX_IN_FLIGHT do
     exchange:send(call)
-    if conn.configured.consistency == "linearizable" then
-      self.window = MAX_LINEARIZABLE_IN_FLIGHT
-    end
-    call = pool.queue:oldest "read"
+    call = conn.core:pending() < senders.MAX_BYTES and pool.queue:oldest "read"
   end
 end
 
@@ -83,7 +78,6 @@ end
 function Reads:serve(exchange)
   local conn, yield_at = exchange.conn, exchange.since + STALL_SECONDS
   self.off_until = prefers_many(self, conn.core) and exchange.since + EXCLUDE_SECONDS or false
-  self.window = MAX_IN_FLIGHT
   conn.core:set_pipelined(true)
   send(self, exchange, yield_at)
   for call in exchange.oldest, exchange do
@@ -94,7 +88,8 @@ function Reads:serve(exchange)
     end
     exchange:finish(value, err, err and (not errors.is_error(err) or err.kind == "busy"))
     if not conn.channel.stream then return end
-    if exchange.sent - exchange.finished <= self.window / 2 then send(self, exchange, yield_at) end
+    local in_flight = exchange.sent - exchange.finished
+    if in_flight <= MAX_IN_FLIGHT / 2 then send(self, exchange, yield_at) end
   end
   request.end_pipeline(conn)
 end

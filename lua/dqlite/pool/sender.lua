@@ -23,7 +23,8 @@ local unpack = table.unpack or rawget(_G, "unpack")
 
 local STALL_SECONDS = 0.02 -- an exchange that makes no progress for this long has stalled
 
-local senders = { STALL_SECONDS = STALL_SECONDS }
+-- The node does not read while it writes a response, so at most about MAX_BYTES are sent at once.
+local senders = { STALL_SECONDS = STALL_SECONDS, MAX_BYTES = 256 * 1024 }
 
 local Sender, Exchange = {}, {}
 Exchange.__index = Exchange
