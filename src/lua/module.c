@@ -94,6 +94,69 @@ static int runs_only(lua_State *L)
   return 1;
 }
 
+static int resume(lua_State *thread, lua_State *from, int n_arguments)
+{
+#if LUA_VERSION_NUM >= 504
+  int n_results;
+  return lua_resume(thread, from, n_arguments, &n_results);
+#elif LUA_VERSION_NUM >= 502
+  return lua_resume(thread, from, n_arguments);
+#else
+  (void)from;
+  return lua_resume(thread, n_arguments);
+#endif
+}
+
+#define ON_FAILURE lua_upvalueindex(1)
+#define IDLE_THREAD lua_upvalueindex(2)
+
+static int call_isolated(lua_State *L)
+{
+  lua_settop(L, 2);
+  lua_State *thread = lua_tothread(L, IDLE_THREAD);
+  if (thread) lua_pushvalue(L, IDLE_THREAD);
+  if (!thread) thread = lua_newthread(L);
+  lua_insert(L, 1);
+  lua_pushnil(L); /* a nested call needs another thread */
+  lua_replace(L, IDLE_THREAD);
+  lua_xmove(L, thread, 2);
+  int status = resume(thread, L, 1);
+  if (status == 0) {
+    lua_settop(thread, 0);
+    lua_replace(L, IDLE_THREAD);
+    return 0;
+  }
+  lua_pushvalue(L, ON_FAILURE);
+  lua_pushboolean(L, status == LUA_YIELD);
+  if (status != LUA_YIELD) lua_xmove(thread, L, 1);
+  lua_call(L, lua_gettop(L) - 2, 0);
+  return 0;
+}
+
+/* isolator(on_failure) -> function(fn, argument), which calls `fn` in a
+ * coroutine. If that yields or raises, it is abandoned, and
+ * on_failure(has_yielded, error) is called. Otherwise it is reused, which Lua
+ * code cannot do with a coroutine that has ended. */
+static int isolator(lua_State *L)
+{
+  lua_settop(L, 1);
+  lua_pushnil(L);
+  lua_pushcclosure(L, call_isolated, 2);
+  return 1;
+}
+
+static void register_coroutines(lua_State *L)
+{
+#if LUA_VERSION_NUM >= 503
+  lua_pushcfunction(L, yieldable_coroutine);
+  lua_setfield(L, -2, "yieldable_coroutine");
+#endif
+  lua_pushcfunction(L, runs_only);
+  lua_setfield(L, -2, "runs_only");
+  lua_pushcfunction(L, isolator);
+  lua_setfield(L, -2, "isolator");
+}
+
 int luaopen_dqlite_core(lua_State *L)
 {
   static const luaL_Reg *const session_methods[] = {
@@ -108,12 +171,7 @@ int luaopen_dqlite_core(lua_State *L)
   lua_setfield(L, -2, "integers");
   lua_pushcfunction(L, forks);
   lua_setfield(L, -2, "forks");
-#if LUA_VERSION_NUM >= 503
-  lua_pushcfunction(L, yieldable_coroutine);
-  lua_setfield(L, -2, "yieldable_coroutine");
-#endif
-  lua_pushcfunction(L, runs_only);
-  lua_setfield(L, -2, "runs_only");
+  register_coroutines(L);
   register_private(L);
   dql_register_buf(L);
   dql_register_values(L);

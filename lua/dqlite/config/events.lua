@@ -4,50 +4,31 @@
 -- wait. An error that it raises is written to standard error and has no other effect.
 -- @module dqlite.config.events
 
+local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local phases = require "dqlite.nginx.phases"
 local report = require "dqlite.loop.suspend".report
 
 local ipairs, pcall, setmetatable, type = ipairs, pcall, setmetatable, type
-local create, resume, yield = coroutine.create, coroutine.resume, coroutine.yield
 
 local events = {}
 
 local Observer = {}
 Observer.__index = Observer
 
-local function report_failure(ok, err)
-  if not ok then report("the on_event function failed: " .. errors.describe(err)) end
+local function report_failure(has_yielded, err)
+  report(has_yielded and "the on_event function cannot wait"
+    or "the on_event function failed: " .. errors.describe(err))
 end
 
-local function call_hooks(hook, event)
-  while true do
-    hook(event)
-    hook, event = nil, nil -- luacheck: ignore 311 (the idle coroutine must not keep them alive)
-    hook, event = yield(call_hooks)
-  end
+local function emit_directly(hook, event)
+  local ok, err = pcall(hook, event)
+  if not ok then report_failure(false, err) end
 end
 
-local idle_thread -- runs `call_hooks`, and is reused
-
--- Runs the hook in a coroutine, so that a hook that tries to wait is detected and abandoned.
-local function emit(hook, event)
-  local thread = idle_thread or create(call_hooks)
-  idle_thread = nil
-  local ok, result = resume(thread, hook, event)
-  if result == call_hooks then
-    idle_thread = thread
-  elseif ok then
-    report("the on_event function cannot wait")
-  else
-    report_failure(ok, result)
-  end
-end
-
--- nginx's coroutines belong to one request, and nginx lets them wait anyway.
-if phases.current() then
-  function emit(hook, event) report_failure(pcall(hook, event)) end
-end
+-- A hook runs in a coroutine, so that one that tries to wait is detected and abandoned. That is
+-- impossible in nginx, which lets any coroutine wait.
+local emit = phases.current() and emit_directly or core.isolator(report_failure)
 
 local MAX_SHOWN_BYTES = 256 * 1024
 
