@@ -75,6 +75,12 @@ local function prefers_many(self, session)
     and session:server_capabilities()
 end
 
+-- One slow response may be a pause of the machine, which must not slow the pool down for long.
+local function exclude(self, info, now, seconds)
+  local is_first = now >= (self.slow[info] or 0)
+  self.slow[info] = now + (is_first and math.min(5 * seconds, EXCLUDE_SECONDS) or EXCLUDE_SECONDS)
+end
+
 function Reads:serve(exchange)
   local conn, yield_at = exchange.conn, exchange.since + STALL_SECONDS
   self.off_until = prefers_many(self, conn.core) and exchange.since + EXCLUDE_SECONDS or false
@@ -84,7 +90,7 @@ function Reads:serve(exchange)
     local since = exchange.since
     local value, err = exchange:receive(call, call.deadline)
     if exchange.since - since > STALL_SECONDS then
-      self.slow[examined[call.text]] = exchange.since + EXCLUDE_SECONDS
+      exclude(self, examined[call.text], exchange.since, exchange.since - since)
     end
     exchange:finish(value, err, err and (not errors.is_error(err) or err.kind == "busy"))
     if not conn.channel.stream then return end

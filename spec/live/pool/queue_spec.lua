@@ -129,6 +129,19 @@ describe("the queue of a pool", function()
     end)
   end
 
+  it("stops multiplexing a read for long only if it is slow more than once", function()
+    local SLOW =
+      "WITH c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT ?) SELECT max(i) FROM c"
+    local function excluded_seconds(slow_calls)
+      run_many(saturate(), function(i)
+        return assert(pool:fetchval(SLOW, i <= slow_calls and 500000 or 1))
+      end)
+      return (select(2, next(pool.reads.slow)) or 0) - pool.loop.now()
+    end
+    eventually("a short exclusion", function() return excluded_seconds(1) < 5 end)
+    eventually("a long exclusion", function() return excluded_seconds(3) > 5 end)
+  end)
+
   for _, option in ipairs { "timeout", "busy_timeout" } do
     it("lets each write of a batch wait for the lock as its " .. option .. " allows", function()
       local held = saturate { timeout = live.FOREVER, busy_timeout = live.FOREVER }
