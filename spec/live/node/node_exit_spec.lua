@@ -23,6 +23,19 @@ int main(int n, char **words)
   return luaL_dofile(L, "program.lua");
 }]]
 
+-- Lets each new thread finish a short task before its creator continues.
+local SLOW_CREATOR = [[
+#define _GNU_SOURCE
+#include <dlfcn.h>
+int usleep(unsigned);
+int pthread_create(void *thread, void *attributes, void *run, void *data)
+{
+  int (*create)(void *, void *, void *, void *) = dlsym(RTLD_NEXT, "pthread_create");
+  int rc = create(thread, attributes, run, data);
+  usleep(50000);
+  return rc;
+}]]
+
 local START = [[
 local function start(dir)
   local node = assert(require "dqlite.node".new { address = "127.0.0.1:0", dir = dir })
@@ -101,6 +114,16 @@ describe("a program with a node", function()
     made:issue("node", "ca", "node.test")
     assert.equal("stopped\n", run("MALLOC_PERTURB_=164", STOPS_WITH_TLS, place:fresh "data",
       "127.0.0.1:" .. ports.free(), made:path "ca", made:path "node", made:key_path "node"))
+  end)
+
+  it("can stop it if the last segment is closed at once", function()
+    scratch.write(place.path .. "/slow.c", SLOW_CREATOR)
+    assert.equal("", scratch.run(place.path, "cc -shared -fPIC -o slow.so slow.c 2>&1"))
+    local env = 'MALLOC_PERTURB_=164 LD_PRELOAD="$LD_PRELOAD %s/slow.so"'
+    local text = START .. 'local node = start(...) require "dqlite".sleep(0.5) print(node:stop())'
+    for _ = 1, 3 do -- the race does not occur every time
+      assert.equal("true\n", run(env:format(place.path), text, place:fresh "data"))
+    end
   end)
 
   it("runs statements with a stack of 1 MB", function()

@@ -152,13 +152,18 @@ void dqn_work_hand_back(struct dqn_workers *workers, struct dqn_work *work)
   uv_mutex_unlock(&workers->lock);
 }
 
+/* Work is finished one iteration of the loop after it is handed back, so never
+ * in the iteration that has queued it. A stopping raft relies on the handles
+ * that it closed then being gone, and would otherwise be closed twice. */
 static void on_wakeup(uv_async_t *wakeup)
 {
   struct dqn_workers *workers = wakeup->data;
+  struct dqn_work *work = workers->due;
   uv_mutex_lock(&workers->lock);
-  struct dqn_work *work = workers->finished;
+  workers->due = workers->finished;
   workers->finished = NULL;
   uv_mutex_unlock(&workers->lock);
+  if (workers->due) uv_async_send(wakeup);
   while (work) {
     struct dqn_work *next = work->next;
     DQN_ASSERT(workers->n_pending > 0);

@@ -24,6 +24,7 @@ struct dqn_work {
 
 struct dqn_workers {
   uv_async_t wakeup; /* keeps the loop alive while work is pending */
+  struct dqn_work *due; /* to be finished by the next wakeup; loop thread */
   int n_pending; /* work items not yet passed to dqn_work_hand_back */
   uv_mutex_t lock; /* Protects the next two. Never held while work runs. */
   struct dqn_work *finished;
