@@ -257,6 +257,27 @@ static int enqueue_in_list(lua_State *L, struct dql_session *s,
 
 /* ---- any statement ---- */
 
+static int enqueue_explicit_prepare(struct dql_session *s,
+                                    struct dql_statement *st,
+                                    struct dqc_bytes text)
+{
+  st->state = DQL_PREPARE_SENT;
+  s->call.in_doubt = 0;
+  return enqueue_sql(s, DQC_REQUEST_PREPARE,
+                     DQL_TAG(DQL_STATEMENT, DQL_PREPARE, 0), text,
+                     s->server.prepare_schema);
+}
+
+/* The discarded requests may have included GROW_BUFFER_SQL or NO_SPILL_SQL, so
+ * both are marked as not yet sent. Returns `rc`. */
+static int discard_since(struct dql_session *s, const struct dqc_mark *mark,
+                         int rc)
+{
+  dqc_session_undo(&s->core, mark);
+  s->server.has_large_buffer = s->server.has_spill_off = 0;
+  return rc;
+}
+
 int dql_enqueue(lua_State *L, struct dql_session *s, int refs,
                 enum dql_call_kind call_kind, struct dqc_bytes text,
                 const struct dql_params *params)
@@ -275,22 +296,12 @@ int dql_enqueue(lua_State *L, struct dql_session *s, int refs,
                          !dqc_session_is_guarded(&s->core);
   int rc = enqueue_before(s, st->flags, refreshes_schema);
   if (!rc && call_kind == DQL_PREPARE) {
-    st->state = DQL_PREPARE_SENT;
-    s->call.in_doubt = 0;
-    rc = enqueue_sql(s, DQC_REQUEST_PREPARE,
-                     DQL_TAG(DQL_STATEMENT, call_kind, 0), text,
-                     s->server.prepare_schema);
+    rc = enqueue_explicit_prepare(s, st, text);
   } else if (!rc) {
     rc = enqueue_statement(s, call_kind, st, text, params, lock_wait);
   }
   if (!rc) rc = enqueue_after(L, s, refs, st, text, refreshes_schema);
-  if (rc) {
-    dqc_session_undo(&s->core, &mark);
-    /* The discarded requests may have included GROW_BUFFER_SQL or
-     * NO_SPILL_SQL, so mark both as not yet sent. */
-    s->server.has_large_buffer = s->server.has_spill_off = 0;
-    return rc;
-  }
+  if (rc) return discard_since(s, &mark, rc);
   if (st->flags & DQL_ALTERS && !s->call.is_internal)
     s->effects.is_altered = 1;
   if (st->flags & DQL_WRITES) s->effects.has_written = 1;
