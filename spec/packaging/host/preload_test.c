@@ -87,6 +87,7 @@ static const char require_all[] =
              "  return err:find(\"module 'luv' not found\") "
              "    or err:find(\"module 'cqueues[.%a]*' not found\") "
              "    or err:find(\"module 'resty.core.base' not found\") "
+             "    or err:find(\"module 'ngx.semaphore' not found\") "
              "    or err:find(\"previous error loading module\") "
              "end "
              "for name in pairs(package.preload) do "
