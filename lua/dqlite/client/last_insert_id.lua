@@ -25,7 +25,7 @@ local function has_rowid(insert, rows)
   end
 end
 
--- Results whose id was removed only because it could not be checked -> { id, insert }
+-- Results whose id was removed only because it could not be checked -> { id, insert, deadline }
 local unverified = setmetatable({}, { __mode = "k" })
 
 --- Removes `last_insert_id` from a result if the statement did not assign a rowid.
@@ -41,7 +41,8 @@ function last_insert_id.check_id(conn, request, stmt, result)
       conn.channel.stream and request.run_internal(conn, "fetchall", table_list_sql(insert)))
   end
   if sets_id == nil and not conn.channel.stream then
-    unverified[result] = { id = result.last_insert_id, insert = insert }
+    local _, deadline = conn.core:times()
+    unverified[result] = { id = result.last_insert_id, insert = insert, deadline = deadline }
   end
   if not sets_id then result.last_insert_id = nil end
   if sets_id ~= nil and not insert.updates and conn.channel.stream then
@@ -52,12 +53,15 @@ end
 --- Completes the check through a pool, if the INSERT's own connection was lost during check_id.
 -- @tparam table pool
 -- @param result of any call, whose connection is back in the pool
--- @return the result
-function last_insert_id.restore(pool, result)
+-- @tparam[opt] number deadline the call's own, if it shared its connection
+-- @return the result, without the id if the deadline passes first
+function last_insert_id.restore(pool, result, deadline)
   local lost = unverified[result]
   if not lost then return result end
   unverified[result] = nil
-  if has_rowid(lost.insert, pool:query(table_list_sql(lost.insert), options.LEADER_READ)) then
+  local seconds = (deadline or lost.deadline) - pool.loop.now()
+  local opts = seconds > 0 and options.new { consistency = "leader", timeout = seconds }
+  if opts and has_rowid(lost.insert, pool:query(table_list_sql(lost.insert), opts)) then
     result.last_insert_id = lost.id
   end
   return result

@@ -163,7 +163,7 @@ local function run_shared(pool, sender, deadline, cutoff, ...)
   local state, value, err, reported = pool.queue:submit(sender, deadline, cutoff, ...)
   if state ~= "done" then return run_alone(pool, deadline, cutoff, err, reported, ...) end
   if err then return nil, err end
-  return restore_id(pool, value)
+  return restore_id(pool, value, deadline)
 end
 
 -- Runs a statement method with an explicit deadline, which must not be later than the timeout in
@@ -308,15 +308,15 @@ local function check_entries(list)
   end
 end
 
-local function restore_ids(pool, results, err)
+local function restore_ids(pool, deadline, results, err)
   if not results then return nil, err end
-  for i = 1, #results do restore_id(pool, results[i]) end
+  for i = 1, #results do restore_id(pool, results[i], deadline) end
   return results
 end
 
 function shortcuts.pipeline(self, list, opts)
   if type(list) == "table" then check_entries(list) end
-  return restore_ids(self, run_with(self, opts, pipeline, list, opts))
+  return restore_ids(self, nil, run_with(self, opts, pipeline, list, opts))
 end
 
 function shortcuts.atomic(self, list, opts)
@@ -325,10 +325,10 @@ function shortcuts.atomic(self, list, opts)
   if not plan then return nil, err end
   if not plan.can_group then check_entries(list) end
   if not (plan.can_group and self.writes and self.writes:accepts()) then
-    return restore_ids(self, run_with(self, opts, atomic.perform, plan))
+    return restore_ids(self, nil, run_with(self, opts, atomic.perform, plan))
   end
   local deadline, cutoff = limits_of(self, opts)
-  return restore_ids(self,
+  return restore_ids(self, deadline,
     run_shared(self, self.writes, deadline, cutoff, "atomic", plan.texts[1], plan, opts))
 end
 

@@ -6,12 +6,12 @@ local virtual_loop = require "spec.support.virtual_loop"
 
 local INSERT, NOT_LEADER = "REPLACE INTO t VALUES (7)", 10250
 
-local function execute(pool) return pool:execute(INSERT) end
+local function execute(pool, opts) return pool:execute(INSERT, {}, opts) end
 
 local ROUTES = {
   ["an idle connection"] = { execute },
   ["a connection that needs setup"] = { execute, setup = function() end },
-  ["a pipeline"] = { function(pool) return pool:pipeline { { INSERT } }[1] end },
+  ["a pipeline"] = { function(pool, opts) return pool:pipeline({ { INSERT } }, opts)[1] end },
 }
 
 describe("a pool keeps last_insert_id in a failover", function()
@@ -33,6 +33,22 @@ describe("a pool keeps last_insert_id in a failover", function()
         nodes[count].answers.table_list = { fake.failure(NOT_LEADER, "not leader") }
         assert.equal(7, route[1](pool).last_insert_id)
         assert.is_true(#nodes > count)
+        pool:close(0)
+      end)
+    end)
+
+    it("on " .. name .. ", but not beyond the call's timeout", function()
+      local world, node = virtual_loop.new(1), fake.server()
+      node:on(INSERT, { fake.result(7, 1) })
+      network.new(world).any = function() return node end
+      world:complete(function()
+        local pool = assert(dqlite.create_pool(fake.ADDRESS,
+          { loop = world.loop, setup = route.setup }))
+        assert(execute(pool))
+        node.answers.table_list = { fake.failure(NOT_LEADER, "not leader") }
+        local began = world.loop.now() -- a virtual clock
+        assert.same({ rows_affected = 1 }, route[1](pool, { timeout = 1 }))
+        assert.is_true(world.loop.now() - began < 1.1)
         pool:close(0)
       end)
     end)
