@@ -56,7 +56,7 @@ local function has_responded(self)
   return select(2, pcall(is_complete)) == true
 end
 
--- True if nginx has discarded the code that runs the transaction, although the request goes on.
+-- True if the request is still active, but nginx has discarded the transaction's coroutine.
 -- This must run as that request. It raises after a redirect to a location without Lua.
 local function was_discarded(self, level)
   if was_redirected(self) or has_responded(self) then return true end
