@@ -24,15 +24,15 @@ describe("a pool in a request", function()
       local affected = assert(pool:execute("INSERT INTO t VALUES (?, ?)", 1, "x")).rows_affected
       assert(pool:executemany("INSERT INTO t VALUES (?, ?)", { { 2, "y" }, { 3, "z" } }))
       local list = { pool:fetch "SELECT a FROM t WHERE a = 1", pool:fetchall "SELECT b FROM t",
-        pool:fetch_arrays "SELECT a FROM t", pool:fetchone "SELECT * FROM t",
+        pool:fetchone "SELECT * FROM t",
         pool:fetchval "SELECT max(a) FROM t", pool:fetchcol "SELECT b FROM t",
         pool:query("SELECT b FROM t WHERE a = ?", 2) }
       local piped = pool:pipeline { { "SELECT 1 AS x" }, { "SELECT 2 AS x" } }
       return affected, list, piped, pool:script "DELETE FROM t; SELECT 1", pool:ping()]]
     assert.equal(1, affected)
-    assert.same({ { { a = 1 } }, { { "x" }, { "y" }, { "z" } }, { { 1 }, { 2 }, { 3 } },
-      { a = 1, b = "x" }, 3, { "x", "y", "z" } }, { table.unpack(list, 1, 6) })
-    assert.same({ { "y" }, columns = { "b" }, types = { "TEXT" } }, list[7])
+    assert.same({ { { a = 1 } }, { { "x" }, { "y" }, { "z" } },
+      { a = 1, b = "x" }, 3, { "x", "y", "z" } }, { table.unpack(list, 1, 5) })
+    assert.same({ { "y" }, columns = { "b" }, types = { "TEXT" } }, list[6])
     assert.same({ { { x = 1 } }, { { x = 2 } } }, piped)
     assert.same({ 2, true }, { script, ping })
   end)

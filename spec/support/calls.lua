@@ -143,8 +143,6 @@ paths.each(function(path)
     lost = is_spoiled and "again again again",
   })
 end)
-add("fetch_arrays", does("fetch_arrays", ALL, 0), { right = ARRAYS })
-add("statement:fetch_arrays", does("fetch_arrays", 0), { before = prepared(ALL), right = ARRAYS })
 add("fetchone of no rows", function(conn)
   local row, err = conn:fetchone(NONE)
   if err then return nil, err end

@@ -14,7 +14,7 @@ local server_features = require "dqlite.client.server_features"
 local pairs, rawget, select, type = pairs, rawget, select, type
 
 local calls = {
-  -- The methods that run one statement. `fetch_arrays` is another name of `fetchall`.
+  -- The methods that run one statement.
   NAMES = { "execute", "fetch", "fetchall", "fetchone", "fetchval", "fetchcol", "query" },
   -- Appended to "BEGIN", "COMMIT" or "ROLLBACK" to form the error for using it in transaction(fn).
   ENDS_ITSELF = " cannot run inside transaction(), which begins and commits automatically: remove"

@@ -86,14 +86,6 @@ end
 -- @treturn {Array,...}|nil
 -- @treturn dqlite.error|nil the error
 
---- The same as `fetchall`.
--- @function Connection:fetch_arrays
--- @tparam string text one statement that yields rows
--- @param[options=FetchOptions] ... parameters
--- @treturn {Array,...}|nil
--- @treturn dqlite.error|nil the error
-Connection.fetch_arrays = Connection.fetchall
-
 --- Fetches the first row by column name.
 -- @function Connection:fetchone
 -- @tparam string text one statement that yields rows

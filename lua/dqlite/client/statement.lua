@@ -143,13 +143,6 @@ for _, name in ipairs(calls.NAMES) do
   end
 end
 
---- The same as `fetchall`.
--- @function Statement:fetch_arrays
--- @param[options=FetchOptions] ... parameters
--- @treturn {Array,...}|nil
--- @treturn dqlite.error|nil the error
-Statement.fetch_arrays = Statement.fetchall
-
 --- Iterates over rows, holding only one batch of them in memory. See `conn:rows`.
 -- @param[options=RowsOptions] ... parameters
 -- @treturn[nodiscard] fun():Row iterator. Errors are raised

@@ -264,8 +264,6 @@ for _, name in ipairs(calls.NAMES) do
   end
 end
 
-shortcuts.fetch_arrays = shortcuts.fetchall
-
 -- Runs a connection method with retries. `opts` are the call's options, `...` its arguments.
 local function run_with(pool, opts, method, ...)
   return run(pool, new_call(opts, limits_of(pool, opts)), nil, method, ...)

@@ -220,13 +220,6 @@ end
 -- @treturn {Array,...}|nil
 -- @treturn dqlite.error|nil the error
 
---- The same as `fetchall`.
--- @function Pool:fetch_arrays
--- @tparam string text one statement
--- @param[options=CachedOptions] ... parameters
--- @treturn {Array,...}|nil
--- @treturn dqlite.error|nil the error
-
 --- Fetches the first row by column name. See `conn:fetchone`.
 -- @function Pool:fetchone
 -- @tparam string text one statement

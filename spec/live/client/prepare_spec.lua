@@ -20,8 +20,8 @@ live.each("prepare", function(server)
   it("returns a statement with all fetch functions of the connection", function()
     local sql = "SELECT id, name, size FROM t WHERE id >= ? ORDER BY id"
     local statement = prepare(sql)
-    for _, name in ipairs { "fetch", "fetchall", "fetch_arrays", "fetchone", "fetchval",
-      "fetchcol", "query", "execute" } do
+    for _, name in ipairs { "fetch", "fetchall", "fetchone", "fetchval", "fetchcol", "query",
+      "execute" } do
       for _, first in ipairs { 1, 2, 4, 1 } do
         assert.same({ conn[name](conn, sql, first) }, { statement[name](statement, first) }, name)
       end

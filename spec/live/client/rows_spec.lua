@@ -88,10 +88,9 @@ live.each("a helper", function(server)
     }, conn:fetch(ALL))
   end)
 
-  it("fetchall and fetch_arrays: rows by position, without holes", function()
+  it("fetchall: rows by position, without holes", function()
     local expected = { { 1, "one", 1.5 }, { 2, null, 2.5 }, { 3, "three", null } }
     assert.same(expected, conn:fetchall(ALL))
-    assert.same(expected, conn:fetch_arrays(ALL))
     for _, row in ipairs(conn:fetchall(ALL)) do assert.equal(3, #row) end
   end)
 

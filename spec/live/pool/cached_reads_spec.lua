@@ -19,8 +19,7 @@ live.each("a cached read", function(server)
   local function queries() return pool:stats().queries end
 
   it("asks the server once", function()
-    for _, name in ipairs { "fetch", "fetchall", "fetch_arrays", "fetchone", "fetchval", "fetchcol",
-      "query" } do
+    for _, name in ipairs { "fetch", "fetchall", "fetchone", "fetchval", "fetchcol", "query" } do
       local expected = pool[name](pool, "SELECT b FROM t WHERE a = ?", { 1 })
       local first = pool[name](pool, "SELECT b FROM t WHERE a = ?", { 1 }, LONG)
       local before = queries()

@@ -32,7 +32,6 @@ live.each("a pool", function(server)
       { { 2, "two" }, { 3, "three" } }).rows_affected)
     assert.same({ { a = 1, b = "one" } }, pool:fetch "SELECT * FROM t WHERE a = 1")
     assert.same({ { 1, "one" } }, pool:fetchall "SELECT a, b FROM t WHERE a = 1")
-    assert.same({ { 1, "one" } }, pool:fetch_arrays "SELECT a, b FROM t WHERE a = 1")
     assert.same({ a = 2, b = "two" }, pool:fetchone("SELECT a, b FROM t WHERE a = :a", { a = 2 }))
     assert.equal("three", pool:fetchval("SELECT b FROM t WHERE a = ?", { 3 },
       { timeout = watchdog.SECONDS }))

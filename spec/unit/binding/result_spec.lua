@@ -25,7 +25,6 @@ describe("rows", function()
   it("come by position, with dqlite.null for NULL", function()
     local conn = open { QUERY_SQL = three_rows }
     assert.same({ { 1, "x" }, { 2, null }, { 3, "z" } }, conn:fetchall "SELECT")
-    assert.same({ { 1, "x" }, { 2, null }, { 3, "z" } }, conn:fetch_arrays "SELECT")
   end)
 
   it("come as one row, one value, one column", function()
