@@ -20,7 +20,6 @@ file = {
   "lua/dqlite/wire.lua",
   "lua/dqlite/app.lua",
   "lua/dqlite/node.lua",
-  "lua/dqlite/node/nginx.lua",
   "lua/dqlite/host.lua",
   "lua/dqlite/adapter.lua",
   "lua/dqlite/lsqlite3.lua",

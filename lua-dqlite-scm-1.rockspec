@@ -175,7 +175,6 @@ build = {
     ["dqlite.node.files"] = "lua/dqlite/node/files.lua",
     ["dqlite.node.integrity"] = "lua/dqlite/node/integrity.lua",
     ["dqlite.node.library"] = "lua/dqlite/node/library.lua",
-    ["dqlite.node.nginx"] = "lua/dqlite/node/nginx.lua",
     ["dqlite.node.options"] = "lua/dqlite/node/options.lua",
     ["dqlite.node.pages"] = "lua/dqlite/node/pages.lua",
     ["dqlite.node.preflight"] = "lua/dqlite/node/preflight.lua",

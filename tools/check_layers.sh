@@ -297,10 +297,10 @@ rule 'a folder of lua/dqlite requires only itself and what is above it in the or
   downward lua/**/*.lua
 rule 'only the file that makes an object writes its fields' \
   lua5.4 tools/foreign_fields.lua lua/**/*.lua
-# files that call nginx directly, other than its facade and the nginx part of the node
-readonly in_nginx='lua/dqlite/(nginx/\w+|config/tls|node/nginx|lsqlite3/connection_state)\.lua'
+# files that call nginx directly, other than its facade
+readonly in_nginx='lua/dqlite/(nginx/\w+|config/tls|lsqlite3/connection_state)\.lua'
 mapfile -t without_nginx < <(printf '%s\n' lua/dqlite/**/*.lua | grep -vxE "$in_nginx")
-rule 'nginx is known to its folder, config/tls, node/nginx and lsqlite3 alone' \
+rule 'nginx is known to its folder, config/tls and lsqlite3 alone' \
   uses '^[^"]*\bngx\.' "${without_nginx[@]}"
 rule 'luadqlite prints by command/output.lua alone, which notices a full disk' \
   uses '\bio\.(write|flush|stdout|output)\b|\bprint\(' \
