@@ -29,12 +29,13 @@ local RANGES = {
   [16] = { { 0xfc00, 0xfdff, PRIVATE }, { 0, 0x1fff, SPECIAL }, { 0x2002, 0x2002, SPECIAL },
     { 0x4000, 0xffff, SPECIAL } },
 }
-local TEREDO = { 0x20, 0x01, 0, 0 }
+local IPV6_LOOPBACK = ip.parse "::1"
+local TEREDO_PREFIX = ip.parse("2001::"):sub(1, 4)
 
 local function kind_of_ip(bytes)
-  if ip.format(bytes) == "::1" then return LOOPBACK end
-  if #bytes == 16 and ip.begins(bytes, TEREDO) then return SPECIAL end
-  local word = bytes[1] * 256 + bytes[2]
+  if bytes == IPV6_LOOPBACK then return LOOPBACK end
+  if #bytes == 16 and bytes:sub(1, 4) == TEREDO_PREFIX then return SPECIAL end
+  local word = bytes:byte(1) * 256 + bytes:byte(2)
   for _, range in ipairs(RANGES[#bytes]) do
     if word >= range[1] and word <= range[2] then return range[3] end
   end

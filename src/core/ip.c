@@ -3,6 +3,7 @@
 
 #include "core/ip.h"
 
+#include <arpa/inet.h>
 #include <errno.h>
 #include <netdb.h>
 #include <netinet/in.h>
@@ -26,6 +27,20 @@ int dqc_ip_parse(const struct dqc_addr *addr, struct addrinfo **list)
   host[addr->host.len] = '\0';
   snprintf(port, sizeof port, "%d", addr->port);
   return getaddrinfo(host, port, &hints, list) ? DQC_EVALUE : DQC_DONE;
+}
+
+size_t dqc_ip_normalize(struct dqc_bytes text, uint8_t bytes[16],
+                        struct dqc_ip *canonical)
+{
+  char host[DQC_IP_SIZE] = "";
+  if (text.len >= sizeof host || memchr(text.ptr, '\0', text.len)) return 0;
+  memcpy(host, text.ptr, text.len);
+  int family = strchr(host, ':') ? AF_INET6 : AF_INET;
+  if (inet_pton(family, host, bytes) != 1) return 0;
+  inet_ntop(family, bytes, canonical->text, sizeof canonical->text);
+  if (family == AF_INET6) return 16;
+  /* POSIX allows leading zeros here, which a resolver would read as octal. */
+  return strcmp(host, canonical->text) == 0 ? 4 : 0;
 }
 
 int dqc_ip_text(const struct sockaddr *sa, unsigned len, struct dqc_ip *ip)

@@ -20,6 +20,12 @@ struct dqc_ip {
  * DQC_EVALUE if the host is not numeric. */
 int dqc_ip_parse(const struct dqc_addr *addr, struct addrinfo **list);
 
+/* Reads an address in standard notation, without a zone. Stores its bytes in
+ * network order, and its canonical text. Returns the number of bytes: 4, 16,
+ * or 0 if the text is anything else. */
+size_t dqc_ip_normalize(struct dqc_bytes text, uint8_t bytes[16],
+                        struct dqc_ip *canonical);
+
 /* Converts a binary address to text. Returns DQC_DONE or DQC_EVALUE. */
 int dqc_ip_text(const struct sockaddr *sa, unsigned len, struct dqc_ip *ip);
 

@@ -104,11 +104,9 @@ end
 
 local function canonical_host(host)
   host = host:gsub("(.)%.$", "%1")
-  local bytes, zone = ip.parse(host)
-  if not bytes then return host:lower() end
-  if zone then return ip.format(bytes) .. "%" .. zone end
-  if #bytes == 16 and ip.begins(bytes, ip.MAPPED) then bytes = ip.last(bytes) end
-  return ip.format(bytes)
+  local _, text = ip.parse(host)
+  if not text then return host:lower() end
+  return text:match "^::ffff:(%d+%.[%d.]+)$" or text -- an IPv4-mapped address equals that address
 end
 
 --- Normalizes an address for comparison: host names in lower case without a trailing dot, and one

@@ -101,7 +101,6 @@ describe("an address", function()
       ["[0:0:0:0:0:0:0:1]:1"] = "[::1]:1",
       ["[2001:DB8::0:1]:1"] = "[2001:db8::1]:1",
       ["[fe80::0001%Eth0]:1"] = "[fe80::1%Eth0]:1",
-      ["[::1.2.3.4]:1"] = "[::102:304]:1",
       ["0177.0.0.1:1"] = "0177.0.0.1:1",
       [".:1"] = ".:1",
       ["[x::1]:1"] = "[x::1]:1",
@@ -113,6 +112,8 @@ describe("an address", function()
     end
     assert.is_true(addresses.same("A:1", "a.:01"))
     assert.is_true(addresses.same("[::ffff:1.2.3.4]:1", "1.2.3.4:1"))
+    assert.is_true(addresses.same("[::1.2.3.4]:1", "[::102:304]:1"))
+    assert.is_false(addresses.same("[::1.2.3.4]:1", "1.2.3.4:1"))
     assert.is_false(addresses.same("a:1", "a:2"))
     assert.is_false(addresses.same("/a", "/A"))
   end)
@@ -129,15 +130,13 @@ describe("a numeric host", function()
       ["ABCD:ef01::"] = "abcd:ef01::", ["64:ff9b::1.2.3.4"] = "64:ff9b::102:304",
       ["1:2:3:4:5:6:1.2.3.4"] = "1:2:3:4:5:6:102:304", ["0001::0"] = "1::",
     } do
-      local bytes = ip.parse(written)
-      assert.is_table(bytes, written)
-      assert.equal(form, ip.format(bytes))
+      assert.same({ ip.parse(form), form }, { ip.parse(written) })
     end
   end)
 
   it("may have a zone", function()
-    assert.same({ ip.parse "fe80::1", "eth0" }, { ip.parse "fe80::1%eth0" })
-    assert.equal("1%2", select(2, ip.parse "fe80::1%1%2"))
+    assert.same({ ip.parse "fe80::1", "fe80::1%eth0" }, { ip.parse "fe80::1%eth0" })
+    assert.equal("fe80::1%1%2", select(2, ip.parse "fe80::1%1%2"))
   end)
 
   it("is refused otherwise", function()
@@ -145,7 +144,8 @@ describe("a numeric host", function()
       "1.2.3.-4", "0x1.2.3.4", "1.2.3.4 ", "1..3.4", ":", ":::", "1:2", "1:2:3:4:5:6:7",
       "1:2:3:4:5:6:7:8:9", "1::2::3", "::1::", "1:", ":1", "1:2:3:4:5:6:7:8::", "::1:2:3:4:5:6:7:8",
       "12345::", "g::", "::1.2.3", "1.2.3.4::", "::1.2.3.4:5", "1.2.3.4::1", "::1.2.3.256", "::1%",
-      "%eth0", "1.2.3.4%eth0", "::-1", "[::1]", "1:2:3:4:5:6:7:1.2.3.4", ("1:"):rep(200) } do
+      "%eth0", "1.2.3.4%eth0", "::-1", "[::1]", "1:2:3:4:5:6:7:1.2.3.4", ("1:"):rep(200),
+      "1.2.3.4\0", "::1\0.example.com" } do
       assert.is_nil((ip.parse(text)), text)
     end
   end)

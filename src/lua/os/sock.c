@@ -280,6 +280,18 @@ static int parse_address(lua_State *L)
   return 2;
 }
 
+/* parse_ip(text) -> its 4 or 16 bytes, its canonical text | nil */
+static int parse_ip(lua_State *L)
+{
+  uint8_t bytes[16];
+  struct dqc_ip canonical;
+  size_t size = dqc_ip_normalize(dql_check_bytes(L, 1), bytes, &canonical);
+  if (size == 0) return 0;
+  lua_pushlstring(L, (const char *)bytes, size);
+  lua_pushstring(L, canonical.text);
+  return 2;
+}
+
 /* cached_addresses(host) -> the IP addresses from the last successful lookup
  * of `host` | nil */
 static int cached_addresses(lua_State *L)
@@ -331,6 +343,7 @@ void dql_register_sock(lua_State *L)
                                      {NULL, NULL}};
   static const luaL_Reg functions[] = {{"socket", new_socket},
                                        {"parse_address", parse_address},
+                                       {"parse_ip", parse_ip},
                                        {"unused_port", unused_port},
                                        {"cached_addresses", cached_addresses},
                                        {NULL, NULL}};
