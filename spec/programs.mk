@@ -80,6 +80,7 @@ $(BUILD)/sanitize/spec/core/large_messages_test: \
   $(patsubst %,$(BUILD)/sanitize/src/node/%.o,state raft/large_messages raft/message)
 $(BUILD)/sanitize/spec/core/plt_hook_test: $(BUILD)/sanitize/src/node/os/plt_hook.o
 $(BUILD)/sanitize/spec/core/plt_hook_test: LDLIBS += -lsqlite3 -ldl
+$(BUILD)/sanitize/spec/core/abi_test: LDLIBS += -lmicrohttpd -llz4 -ldl
 
 # Fuzzing -----------------------------------------------------------------------
 

@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "node/lua/microhttpd.h"
 #include "node/lua/module.h"
 #include "node/lua/values.h"
 #include "node/os/net.h"
@@ -28,40 +29,7 @@ static const char SERVER_TYPE[] = "dqlite.node_core.http";
 #define MAX_DOCUMENTS 8
 #define EXPIRY_MS 30000 /* unless the document is published again */
 
-/* ---- the library; the constants are part of its ABI ---- */
-
-#define LIBRARY "libmicrohttpd.so.12"
-
-enum { USE_INTERNAL_POLLING_THREAD = 8, USE_ITC = 1024, USE_AUTO = 65536 };
-enum {
-  OPTION_END = 0,
-  OPTION_CONNECTION_MEMORY_LIMIT = 1,
-  OPTION_CONNECTION_LIMIT = 2,
-  OPTION_CONNECTION_TIMEOUT = 3,
-  OPTION_LISTEN_SOCKET = 12,
-  OPTION_NOTIFY_CONNECTION = 27
-};
-enum { CONNECTION_NOTIFY_STARTED = 0, CONNECTION_INFO_CONNECTION_FD = 6 };
-enum { RESPMEM_MUST_COPY = 2 };
-
-typedef int request_handler(void *data, void *connection, const char *path,
-                            const char *method, const char *version,
-                            const char *upload, size_t *upload_size,
-                            void **request_data);
-
-struct library {
-  void *(*start_daemon)(unsigned flags, uint16_t port, void *accept_policy,
-                        void *policy_data, request_handler *handler,
-                        void *data, ...);
-  void (*stop_daemon)(void *daemon);
-  const int *(*get_connection_info)(void *connection, int type, ...);
-  void *(*create_response_from_buffer)(size_t size, const void *body,
-                                       int mode);
-  int (*add_response_header)(void *response, const char *name,
-                             const char *value);
-  int (*queue_response)(void *connection, unsigned status, void *response);
-  void (*destroy_response)(void *response);
-};
+/* ---- the library ---- */
 
 #define LOAD(name) (*(void **)&mhd->name = dlsym(library, "MHD_" #name))
 
@@ -79,13 +47,13 @@ static int load_library(struct library *mhd)
 struct document {
   char path[32];
   unsigned status;
-  void *response;
+  struct MHD_Response *response;
   int64_t published_at;
 };
 
 struct server {
   struct library mhd;
-  void *daemon; /* NULL once it is stopped */
+  struct MHD_Daemon *daemon; /* NULL once it is stopped */
   int listener;
   pthread_mutex_t lock; /* Protects the documents. */
   struct document documents[MAX_DOCUMENTS];
@@ -95,11 +63,12 @@ struct server {
 };
 
 /* Returns NULL if there is no memory. */
-static void *new_response(const struct library *mhd, const char *type,
-                          const char *body, size_t size)
+static struct MHD_Response *new_response(const struct library *mhd,
+                                         const char *type, const char *body,
+                                         size_t size)
 {
-  void *response =
-      mhd->create_response_from_buffer(size, body, RESPMEM_MUST_COPY);
+  struct MHD_Response *response =
+      mhd->create_response_from_buffer(size, (void *)body, RESPMEM_MUST_COPY);
   if (!response) return NULL;
   mhd->add_response_header(response, "Content-Type", type);
   mhd->add_response_header(response, "Cache-Control", "no-store");
@@ -119,18 +88,21 @@ static struct document *find(struct server *server, const char *path)
   return NULL;
 }
 
-static int send_error(const struct library *mhd, void *connection,
-                      unsigned status, const char *text)
+static unsigned send_error(const struct library *mhd,
+                           struct MHD_Connection *connection, unsigned status,
+                           const char *text)
 {
-  void *response = new_response(mhd, "text/plain", text, strlen(text));
-  int is_queued =
+  struct MHD_Response *response =
+      new_response(mhd, "text/plain", text, strlen(text));
+  unsigned is_queued =
       response && mhd->queue_response(connection, status, response);
   if (response) mhd->destroy_response(response);
   return is_queued;
 }
 
-static int send_document(struct server *server, void *connection,
-                         const char *path)
+static unsigned send_document(struct server *server,
+                              struct MHD_Connection *connection,
+                              const char *path)
 {
   const struct document *document = find(server, path);
   if (!document || !document->response)
@@ -144,10 +116,10 @@ static int send_document(struct server *server, void *connection,
 
 /* The library closes a connection that is answered at the first call, before
  * the request has ended. Returns false to close it at once. */
-static int on_request(void *data, void *connection, const char *path,
-                      const char *method, const char *version,
-                      const char *upload, size_t *upload_size,
-                      void **request_data)
+static unsigned on_request(void *data, struct MHD_Connection *connection,
+                           const char *path, const char *method,
+                           const char *version, const char *upload,
+                           size_t *upload_size, void **request_data)
 {
   struct server *server = data;
   (void)version;
@@ -160,16 +132,17 @@ static int on_request(void *data, void *connection, const char *path,
   }
   if (*upload_size > 0) return 0;
   pthread_mutex_lock(&server->lock);
-  int is_queued = send_document(server, connection, path);
+  unsigned is_queued = send_document(server, connection, path);
   pthread_mutex_unlock(&server->lock);
   return is_queued;
 }
 
-static void on_connection(void *data, void *connection, void **slot, int event)
+static void on_connection(void *data, struct MHD_Connection *connection,
+                          void **slot, unsigned event)
 {
   struct server *server = data;
-  int fd = *server->mhd.get_connection_info(connection,
-                                            CONNECTION_INFO_CONNECTION_FD);
+  int fd = *(const int *)server->mhd.get_connection_info(
+      connection, CONNECTION_INFO_CONNECTION_FD);
   if (event == CONNECTION_NOTIFY_STARTED) {
     int *oldest = &server->sockets[server->next_socket++ % MAX_CONNECTIONS];
     if (*oldest >= 0) shutdown(*oldest, SHUT_RDWR);
@@ -183,13 +156,14 @@ static void on_connection(void *data, void *connection, void **slot, int event)
 static int start(void *data)
 {
   struct server *server = data;
+  connection_handler *notify = on_connection;
   server->daemon = server->mhd.start_daemon(
       USE_INTERNAL_POLLING_THREAD | USE_ITC | USE_AUTO, 0, NULL, NULL,
       on_request, server, OPTION_LISTEN_SOCKET, server->listener,
       OPTION_CONNECTION_LIMIT, MAX_CONNECTIONS + CLOSING_CONNECTIONS,
       OPTION_CONNECTION_TIMEOUT, IDLE_TIMEOUT_S,
       OPTION_CONNECTION_MEMORY_LIMIT, (size_t)CONNECTION_BYTES,
-      OPTION_NOTIFY_CONNECTION, on_connection, server, OPTION_END);
+      OPTION_NOTIFY_CONNECTION, notify, server, OPTION_END);
   return server->daemon != NULL;
 }
 
@@ -212,7 +186,7 @@ static int server_publish(lua_State *L)
                           .published_at = dqn_now()};
   if (!next.response) return luaL_error(L, "not enough memory");
   snprintf(next.path, sizeof next.path, "%s", path);
-  void *previous = document->response;
+  struct MHD_Response *previous = document->response;
   pthread_mutex_lock(&server->lock);
   *document = next;
   pthread_mutex_unlock(&server->lock);

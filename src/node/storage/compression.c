@@ -12,21 +12,11 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "node/storage/lz4.h"
+
 #define CHUNK_BYTES ((size_t)1 << 16)
 
-/* From lz4frame.h, whose ABI is stable */
-#define LZ4F_VERSION 100
-#define LZ4F_GENERIC_ERROR ((size_t)-1)
-
-static struct {
-  size_t (*create)(void **context, unsigned version);
-  size_t (*free)(void *context);
-  size_t (*decompress)(void *context, void *output, size_t *output_size,
-                       const void *input, size_t *input_size,
-                       const void *options);
-  unsigned (*is_error)(size_t code);
-  const char *(*error_name)(size_t code);
-} lz4;
+static struct dqn_lz4 lz4;
 
 static void find_lz4(void)
 {
@@ -47,7 +37,7 @@ static int load_lz4(void)
 /* ---- reading a whole file ---- */
 
 struct reader {
-  void *context;
+  LZ4F_dctx *context;
   size_t rc; /* of LZ4F_decompress: 0 at the end of the frame */
   dqn_data_cb *on_data;
   void *data;
@@ -81,7 +71,7 @@ static int read_all(struct reader *reader, int fd)
     int error = n < 0 ? errno : feed(reader, (size_t)n);
     if (error || n == 0) return error;
   }
-  return strstr(lz4.error_name(reader->rc), "allocation") ? ENOMEM : 0;
+  return strstr(lz4.error_name(reader->rc), DQN_LZ4_NO_MEMORY) ? ENOMEM : 0;
 }
 
 int dqn_read_frame(int fd, dqn_data_cb *on_data, void *data, int *is_intact)
@@ -93,7 +83,7 @@ int dqn_read_frame(int fd, dqn_data_cb *on_data, void *data, int *is_intact)
   reader->rc = 1;
   reader->on_data = on_data;
   reader->data = data;
-  int error = lz4.is_error(lz4.create(&reader->context, LZ4F_VERSION))
+  int error = lz4.is_error(lz4.create(&reader->context, DQN_LZ4_VERSION))
                   ? ENOMEM
                   : read_all(reader, fd);
   *is_intact = reader->rc == 0;
@@ -107,9 +97,9 @@ int dqn_read_frame(int fd, dqn_data_cb *on_data, void *data, int *is_intact)
 /* libdqlite trusts the size in the frame's header. If damage makes the data
  * longer, 1.18.7 stops at that size and never reaches the checksum, while
  * older versions loop forever, as they also do if the file is too short. */
-static size_t decompress(void *context, void *output, size_t *output_size,
+static size_t decompress(LZ4F_dctx *context, void *output, size_t *output_size,
                          const void *input, size_t *input_size,
-                         const void *options)
+                         const LZ4F_decompressOptions_t *options)
 {
   size_t capacity = *output_size, available = *input_size;
   load_lz4();
@@ -120,7 +110,7 @@ static size_t decompress(void *context, void *output, size_t *output_size,
   int is_too_long = *output_size == capacity && capacity != INT_MAX &&
                     *input_size < available;
   int is_too_short = available == 0 && *output_size == 0;
-  return is_too_long || is_too_short ? LZ4F_GENERIC_ERROR : rc;
+  return is_too_long || is_too_short ? DQN_LZ4_GENERIC_ERROR : rc;
 }
 
 const struct dqn_hook dqn_compression_hooks[] = {
