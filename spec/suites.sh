@@ -414,13 +414,23 @@ random_lists_on_loops() {
   suite live 'random lists, nginx' "$(specs lua5.4 "$(files nginx random_lists)")"
 }
 
-# Random atomic lists on every loop and server, and on nodes of version 1.1.0 or of MIXED
-lists() {
+# with_earlier FUNCTION ARGUMENT...: sets MIXED to a build of version 1.1.0, unless it is set
+with_earlier() {
   local earlier=${MIXED:-$build/1.1.0}
   [ -n "${MIXED:-}" ] || quietly bash -c "mkdir -p $earlier && git archive 87b0dddc |
     tar -xC $earlier && make -C $earlier -j $(nproc) LUA=lua5.4 BUILD=build all"
-  with MIXED="$earlier" random_lists_on_loops
+  with MIXED="$earlier" "$@"
+}
+
+# Random atomic lists on every loop and server, and on nodes of an earlier version
+lists() {
+  with_earlier random_lists_on_loops
   with MIXED= on_other_releases random_lists
+}
+
+# A cluster of an earlier version is upgraded node by node under load, and then crashes.
+upgrade() {
+  with UPGRADE=1 FAULTS='handover rolling kill_all' with_earlier histories upgrade
 }
 
 power_cuts() {
@@ -519,6 +529,7 @@ long() {
   long_histories
   on_other_releases long_histories
   with APPS=1 HISTORY_S=60 histories apps
+  upgrade
   with EVERYWHERE=1 on_loops hostile
   label=', TLS' with DQLITE_TLS=1 each hostile blocking
   with EVERYWHERE=1 names
