@@ -59,7 +59,9 @@ function draw.nginx()
   return pictures.bars({ bar("cached", "lua-dqlite, cached (max_age)", true),
     bar("pool", OURS, true), bar("redis", "Redis"), bar("pgmoon", "PostgreSQL") },
     "Requests per second in nginx", "Each request reads one value. nginx, one database server and"
-      .. " the load generator share the machine. " .. SOURCE)
+      .. " the load generator share the machine. lua-dqlite can beat Redis here because its pool"
+      .. " pipelines the reads of concurrent requests, whereas the Redis client makes one round"
+      .. " trip for each. " .. SOURCE)
 end
 
 local function writes_panel(delay_ms, title)
