@@ -72,8 +72,7 @@ finds = $(shell printf '\043include <%s>\n' $(1) | \
 has_dqlite := $(and $(filter Linux,$(system)),$(call finds,dqlite.h sqlite3.h uv.h,$(DQLITE_CFLAGS)))
 has_openssl := $(call finds,openssl/ssl.h,$(OPENSSL_CFLAGS))
 missing = LUA_VERSION=$(LUA_VERSION) PREFIX='$(PREFIX)' tools/missing.sh
-# The node refuses what the client refuses, and reads messages as it does.
-node_sources := $(shell grep -o 'src/[a-z/*]*\.c' rocks/lua-dqlite-node-*.rockspec)
+include src/packages.mk
 node_libs := -lsqlite3 -luv -ldl
 libraries := core terminal_core $(if $(has_dqlite),node_core) $(if $(has_openssl),tls_core)
 
@@ -97,11 +96,11 @@ client: $(out)/dqlite/core.so $(out)/dqlite/terminal_core.so
 node: $(if $(has_dqlite),$(out)/dqlite/node_core.so)
 	$(if $(has_dqlite),,@$(missing) dqlite 'The node needs libdqlite, SQLite and libuv:' >&2; exit 1)
 
-$(out)/dqlite/core.so: $(call objects,src/core/*.c src/lua/*.c src/lua/*/*.c)
+$(out)/dqlite/core.so: $(call objects,$(client_sources))
 $(out)/dqlite/node_core.so: $(call objects,$(node_sources))
 $(out)/dqlite/node_core.so: LDLIBS += $(DQLITE_LIBS) $(node_libs)
-$(out)/dqlite/terminal_core.so: $(call objects,src/terminal/*.c)
-$(out)/dqlite/tls_core.so: $(call objects,src/tls/*.c)
+$(out)/dqlite/terminal_core.so: $(call objects,$(command_sources))
+$(out)/dqlite/tls_core.so: $(call objects,$(tls_sources))
 $(out)/dqlite/tls_core.so: LDLIBS += $(OPENSSL_LIBS)
 $(out)/dqlite/%.so:
 	@mkdir -p $(@D)
@@ -239,7 +238,7 @@ include spec/programs.mk bench/bench.mk
 
 .PHONY: install installable uninstall dist release deb manual check-install doc library clean help
 $(if $(quiet),.SILENT: install uninstall)
-modules := $(shell find lua -name '*.lua')
+modules := $(client_lua) $(node_lua) $(command_lua)
 lua_dir := $(DESTDIR)$(LUA_LMOD)
 c_dir := $(DESTDIR)$(LUA_CMOD)/dqlite
 lib_dir := $(DESTDIR)$(LIBDIR)
@@ -258,8 +257,7 @@ installed_cpath = $(call absolute,$(LUA_CMOD))/?.so;
 ##                         LIBDIR, INCLUDEDIR, DESTDIR and LUA_BIN (the interpreter for luadqlite)
 install: $(if $(build_owner),installable-by-sudo,installable)
 	$(call say,install for $(LUA) into $(DESTDIR)$(PREFIX))
-	for dir in $(sort $(dir $(modules:lua/%=%))); do $(INSTALL) -d '$(lua_dir)'/"$$dir" && \
-	  $(INSTALL) -m 644 "lua/$$dir"*.lua '$(lua_dir)'/"$$dir" || exit; done
+	$(call install_lua,$(modules),$(lua_dir))
 	$(INSTALL) -d '$(c_dir)' '$(bin_dir)'
 	$(INSTALL) -m 755 $(libraries:%=$(out)/dqlite/%.so) '$(c_dir)'
 	if [ ! -e '$(bin_dir)/luadqlite' ] || $(is_ours); then $(write_command); fi

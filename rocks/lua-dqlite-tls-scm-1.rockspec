@@ -32,6 +32,7 @@ build = {
     LIBFLAG = "$(LIBFLAG)",
     LUA_INCDIR = "$(LUA_INCDIR)",
     LIBDIR = "$(LIBDIR)",
+    PACKAGE = "tls",
     MODULE = "tls_core",
     LIBRARY = "ssl",
     OTHERS = "-lcrypto",
@@ -40,6 +41,5 @@ build = {
     NEEDED_LIBDIR = "$(OPENSSL_LIBDIR)",
     NEEDS = "lua-dqlite-tls needs OpenSSL 1.1.1 or newer: install it (Debian: libssl-dev), or say"
       .. " where it is (OPENSSL_DIR=/prefix)",
-    SOURCES = "src/tls/*.c",
   },
 }

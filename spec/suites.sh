@@ -284,7 +284,6 @@ lint() {
     suite cpu 'links and reference' "make doc &&
       echo 'SKIP the site on a phone: it needs the packages of make test-all' && $passed"
   fi
-  suite cpu 'files in rockspecs' "lua5.4 tools/check_rockspecs.lua $(echo {.,rocks}/*.rockspec)"
   for rockspec in {.,rocks}/*.rockspec; do
     suite cpu "$(basename "$rockspec" -scm-1.rockspec)" "luarocks lint $rockspec && $passed"
   done

@@ -1,23 +1,32 @@
-# Builds a C module that is a rock of its own, for LuaRocks. The rockspec sets MODULE, SOURCES,
-# LIBRARY (the first library that it needs) and OTHERS, where they are, and NEEDS, for the error.
-# The build type "builtin" would also install all of lua/, which belongs to lua-dqlite.
+# Builds and installs a rock. The build type "builtin" would install all of lua/ with every rock.
+# The rockspec sets PACKAGE (see packages.mk) and MODULE, the name of its C module. If that needs a
+# library, it also sets LIBRARY, NEEDED_* (its location) and NEEDS (the advice if the build fails).
+# OTHERS has any further linker flags.
 
+include src/packages.mk
+INSTALL := install
+# Only the rockspec sets these, not the environment.
+LIBRARY :=
+OTHERS :=
+NEEDS :=
+
+ifneq ($(LIBRARY),)
 # Directories to search for the library. If it is in none of them, the compiler may find it.
 libdirs := $(NEEDED_LIBDIR) $(NEEDED_DIR)/lib/$(shell $(CC) -print-multiarch) $(NEEDED_DIR)/lib64
 libdir := $(firstword $(foreach d,$(libdirs),$(if $(wildcard $d/lib$(LIBRARY).*),$d)))
+rpath := -Wl,-rpath,
+library := -I$(NEEDED_INCDIR) $(if $(libdir),-L$(libdir) $(rpath)$(libdir)) -l$(LIBRARY)
+endif
 
-comma := ,
-module.so := build/rock/$(notdir $(LUA_INCDIR))/$(MODULE).so
-compile = $(CC) -std=c99 $(CFLAGS) $(LIBFLAG) -Isrc -I$(LUA_INCDIR) -I$(NEEDED_INCDIR) \
-  -o $(module.so) $(SOURCES) $(if $(libdir),-L$(libdir) -Wl$(comma)-rpath$(comma)$(libdir)) \
-  -l$(LIBRARY) $(OTHERS)
+module.so := build/rock/$(MODULE).so
 
 .PHONY: module install
 module:
 	@mkdir -p $(dir $(module.so))
-	@echo '$(compile)'
-	@$(compile) || { echo '$(NEEDS)' >&2; false; }
+	$(CC) -std=c99 $(CFLAGS) $(LIBFLAG) -Isrc -I'$(LUA_INCDIR)' -o $(module.so) \
+	  $($(PACKAGE)_sources) $(library) $(OTHERS) $(if $(NEEDS),|| { echo "$$NEEDS" >&2; false; })
 
 install:
-	mkdir -p '$(LIBDIR)/dqlite'
-	cp $(module.so) '$(LIBDIR)/dqlite'
+	@$(call install_lua,$($(PACKAGE)_lua),$(LUADIR))
+	@$(INSTALL) -d '$(LIBDIR)/dqlite'
+	@$(INSTALL) -m 755 $(module.so) '$(LIBDIR)/dqlite'

@@ -1,5 +1,6 @@
 -- Loads the C modules. They must have the same version as the Lua files and be built for the
--- running Lua. Otherwise this raises an error that says what to do.
+-- running Lua. Otherwise this raises an error that says what to do. It also makes `require` name
+-- the rock of a Lua module that is not installed.
 
 local package, string, error, pcall = package, string, error, pcall
 local rawget, require, tostring, type = rawget, require, tostring, type
@@ -18,17 +19,37 @@ local LUA = _VERSION:match "%d%.%d"
 local MAKE = "`make install LUA=" .. (THIS_LUA == "LuaJIT" and "luajit" or "lua" .. LUA) .. "`"
 local LUAROCKS = "`luarocks --lua-version=" .. LUA .. " make"
 local CLIENT = "in the source directory, run " .. MAKE .. " or " .. LUAROCKS .. "`"
-local EXTRA = "install %s, and in the source directory run " .. MAKE .. " or " .. LUAROCKS
-  .. " rocks/%s-scm-1.rockspec`; or install the Debian package %s from `make deb`"
+
+local function how_to_install(rock)
+  return ("in the source directory, run %s or %s rocks/%s-scm-1.rockspec`; or install the Debian"
+    .. " package %s from `make deb`"):format(MAKE, LUAROCKS, rock, rock)
+end
 
 local HOW_TO_INSTALL = {
   ["dqlite.core"] = CLIENT,
-  ["dqlite.terminal_core"] = CLIENT,
-  ["dqlite.node_core"] = "on Linux, " .. EXTRA:format("libdqlite and libuv (Debian: libdqlite-dev,"
-    .. " libuv1-dev)", "lua-dqlite-node", "lua-dqlite-node"),
-  ["dqlite.tls_core"] = EXTRA:format("OpenSSL (Debian: libssl-dev)", "lua-dqlite-tls",
-    "lua-dqlite-tls"),
+  ["dqlite.terminal_core"] = how_to_install "luadqlite",
+  ["dqlite.node_core"] = "on Linux, install libdqlite, SQLite and libuv (Debian: libdqlite-dev,"
+    .. " libsqlite3-dev, libuv1-dev), then, " .. how_to_install "lua-dqlite-node",
+  ["dqlite.tls_core"] = "install OpenSSL (Debian: libssl-dev), then, "
+    .. how_to_install "lua-dqlite-tls",
 }
+
+local ROCK_OF = {
+  ["dqlite.app"] = "lua-dqlite-node",
+  ["dqlite.node"] = "lua-dqlite-node",
+  ["dqlite.command"] = "luadqlite",
+}
+
+-- A searcher that finds nothing, and only adds a line to the error message of `require`.
+local function name_rock(module)
+  local rock = ROCK_OF[module]
+  return rock and ("%sno rock or package '%s' (%s)"):format(LUA < "5.4" and "\n\t" or "", rock,
+    how_to_install(rock))
+end
+
+-- A host may have hidden `package` or its searchers.
+local searchers = package and (rawget(package, "searchers") or rawget(package, "loaders"))
+if searchers then searchers[#searchers + 1] = name_rock end
 
 local function fail(...)
   error("dqlite: " .. string.format(...), 0)

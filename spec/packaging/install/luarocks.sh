@@ -66,6 +66,7 @@ source=$(echo "$scratch"/lua-dqlite-*/)
 step 'luarocks make lua-dqlite' build lua-dqlite
 step 'it needs libc alone' needs_libc_alone "$made"
 step 'the quick start' quick_start "$lua" "$made"
+step 'luarocks make luadqlite' build luadqlite
 step 'the command without the node' shows_node "$lua" "$made"
 step 'without the node it says what to install' \
   fails_with ' make rocks/lua-dqlite-node-scm-1.rockspec' requires "$lua" "$made" dqlite.node
@@ -85,6 +86,7 @@ if [ "$packing" ]; then
 fi
 step 'luarocks remove of the node' remove "$made" lua-dqlite-node
 step 'luarocks remove of TLS' remove "$made" lua-dqlite-tls
+step 'luarocks remove of the command' remove "$made" luadqlite
 step 'the client is whole' requires "$lua" "$made" dqlite
 step 'luarocks remove' remove "$made" lua-dqlite
 step 'nothing is left' nothing_left "$made"

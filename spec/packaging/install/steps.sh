@@ -91,7 +91,7 @@ shows_node() {
 
 # requires LUA PREFIX MODULE
 requires() {
-  installed "$1" "$2" "$1" -e "require '$3'"
+  installed "$1" "$2" "$1" -e "require 'dqlite'; require '$3'"
 }
 
 # exports DIR: do the shared objects there export only luaopen_*?

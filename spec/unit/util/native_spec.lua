@@ -152,6 +152,32 @@ describe("C modules", function()
   end)
 end)
 
+describe("a Lua module that is not installed", function()
+  local function failure_of(code)
+    return subprocess.run(([[
+      local dqlite = require "dqlite"
+      package.path, package.cpath = "/none/?.lua", "/none/?.so"
+      print(select(2, pcall(function() return %s end)))]]):format(code))
+  end
+
+  for code, rock in pairs {
+    ['require "dqlite.app"'] = "lua-dqlite-node",
+    ['require "dqlite.node"'] = "lua-dqlite-node",
+    ['require "dqlite.command"'] = "luadqlite",
+    ["dqlite.node"] = "lua-dqlite-node",
+  } do
+    it("names its rock in " .. code, function()
+      local text = failure_of(code)
+      assert.match("'\n\tno rock or package '" .. rock .. "' (", text, 1, true)
+      assert.match(" make rocks/" .. rock .. "-scm-1.rockspec", text, 1, true)
+    end)
+  end
+
+  it("names no rock if no rock has it", function()
+    assert.match("none/dqlite.so'%s*$", failure_of 'require "dqlite.node.other"')
+  end)
+end)
+
 describe("the version", function()
   it("is the same for the C modules, the library and its facades", function()
     assert.equal(native.VERSION, read "src/lua/version.h":match '#define DQL_VERSION "(.-)"')
