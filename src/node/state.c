@@ -42,25 +42,37 @@ struct dqn_node *dqn_find_node(const void *engine_or_vfs)
   return node;
 }
 
+void dqn_reset_request(struct dqn_client *client)
+{
+  DQN_ASSERT(!client->request.writer);
+  client->request = (struct dqn_request_state){0};
+  dqn_set_flag(&client->is_interrupted, 0);
+}
+
+void dqn_reset_transaction(struct dqn_client *client)
+{
+  client->transaction = (struct dqn_transaction_state){0};
+}
+
 int dqn_refuse(struct dqn_client *client, int code, const char *reason)
 {
   if (!client) return code;
-  client->refusal = reason;
-  return client->refusal_code = code;
+  client->request.refusal = reason;
+  return client->request.refusal_code = code;
 }
 
 int dqn_refuse_for_limit(struct dqn_client *client, int code,
                          const char *reason)
 {
-  client->exceeded_limit = reason;
+  client->request.exceeded_limit = reason;
   return dqn_refuse(client, code, reason);
 }
 
 void dqn_force_error(struct dqn_client *client, int code, const char *message)
 {
-  client->forced_code = code;
-  snprintf(client->forced_message, sizeof client->forced_message, "%s",
-           message);
+  client->request.forced_code = code;
+  snprintf(client->request.forced_message,
+           sizeof client->request.forced_message, "%s", message);
 }
 
 const char *dqn_drain_reason(const struct dqn_node *node)

@@ -132,6 +132,31 @@ struct dqn_changes {
 /* What a client may do with its database */
 enum dqn_access { DQN_FULL_ACCESS, DQN_WRITE_ACCESS, DQN_READ_ACCESS };
 
+/* What lasts for one request */
+struct dqn_request_state {
+  int type;
+  sqlite3_stmt *writer; /* the running statement, if that can write */
+  int has_committed; /* even though the statement may have failed */
+  uint64_t commit_began_ns; /* of uv_hrtime, or 0 */
+  const char *exceeded_limit; /* a message for the log, or NULL */
+  int needs_no_more_rows;
+  int has_padding; /* the response contains a blob that needs padding */
+  int64_t started_ms; /* when SQLite began to work on the response, or 0 */
+  int64_t polled_ms; /* when the socket was last polled */
+  const char *refusal; /* if set, replaces libdqlite's error message */
+  int refusal_code;
+  int forced_code; /* if set, this error replaces any response */
+  char forced_message[256];
+};
+
+/* What lasts for one transaction */
+struct dqn_transaction_state {
+  int may_add_data; /* it has more than DELETE and DROP */
+  int has_freed_pages; /* by DROP or DELETE */
+  const char *rollback_reason; /* set if the node has rolled it back */
+  int knows_of_rollback;
+};
+
 /* A client belongs to the thread that runs its statement, and otherwise to the
  * loop thread. It is freed when both its stream and its database are
  * closed. */
@@ -154,32 +179,24 @@ struct dqn_client {
   /* These keep its writes from running on another connection. */
   int has_own_settings, has_temp_objects;
 
-  /* The current request */
-  int request_type;
+  struct dqn_transaction_state transaction;
+  struct dqn_request_state request;
+  /* Two threads use these during a request, so they are set atomically. */
   int is_interrupted; /* a flag, which the loop thread may set at any time */
   int is_write; /* a flag: judging by its text, or by what SQLite has run */
-  sqlite3_stmt *writer; /* the running statement, if that can write */
-  int has_committed; /* even though the statement may have failed */
-  uint64_t commit_began_ns; /* of uv_hrtime, or 0 */
-  const char *exceeded_limit; /* a message for the log, or NULL */
-  int needs_no_more_rows;
-  int has_padding; /* the response contains a blob that needs padding */
-  int64_t started_ms; /* when SQLite began to work on the response, or 0 */
-  int64_t polled_ms; /* when the socket was last polled */
-  const char *refusal; /* if set, replaces libdqlite's error message */
-  int refusal_code;
-  int forced_code; /* if set, this error replaces any response */
-  char forced_message[256];
+
+  /* A group is collected before the request that runs it begins. */
   struct dqn_group *group; /* the writes that it carries (sql/group.h) */
   /* If set, this replaces the next step of a statement. */
   int (*run_group)(struct dqn_client *client, sqlite3_stmt *stmt);
-
-  /* The current transaction */
-  int may_add_data; /* it has more than DELETE and DROP */
-  int has_freed_pages; /* by DROP or DELETE */
-  const char *rollback_reason; /* set if the node has rolled it back */
-  int knows_of_rollback;
 };
+
+/* Called when the header of the next request is passed to libdqlite. */
+void dqn_reset_request(struct dqn_client *client);
+
+/* Called before a transaction's first write, when the client ends one that the
+ * node has rolled back, and when the database is closed. */
+void dqn_reset_transaction(struct dqn_client *client);
 
 /* The client whose request the loop thread is passing to libdqlite, or NULL */
 extern __thread struct dqn_client *dqn_current_client;

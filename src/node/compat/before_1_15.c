@@ -11,8 +11,8 @@
 static int check_rest(struct dqn_client *client, const char *rest)
 {
   sqlite3_stmt *stmt = NULL;
-  if (!*rest || (client->request_type != DQC_REQUEST_PREPARE &&
-                 client->request_type != DQC_REQUEST_QUERY_SQL))
+  if (!*rest || (client->request.type != DQC_REQUEST_PREPARE &&
+                 client->request.type != DQC_REQUEST_QUERY_SQL))
     return SQLITE_OK;
   int rc = sqlite3_prepare_v2(client->db, rest, -1, &stmt, NULL);
   sqlite3_finalize(stmt);

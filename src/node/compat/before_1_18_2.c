@@ -102,7 +102,7 @@ static int has_returning(sqlite3_stmt *stmt)
  * dqlite.client.server_features recognizes the beginning of the message. */
 static int check_returning(struct dqn_client *client, sqlite3_stmt *stmt)
 {
-  if (!dqn_is_query(client->request_type) ||
+  if (!dqn_is_query(client->request.type) ||
       !sqlite3_get_autocommit(client->db) || !has_returning(stmt))
     return SQLITE_OK;
   return dqn_refuse(client, SQLITE_AUTH,

@@ -44,7 +44,7 @@ static int stmt_readonly(sqlite3_stmt *stmt)
  * one has, and the client gets the error instead of its response. */
 static int defer_error(struct dqn_client *client, int rc)
 {
-  if (!client->has_committed) return rc;
+  if (!client->request.has_committed) return rc;
   dqn_force_error(client, sqlite3_extended_errcode(client->db),
                   sqlite3_errmsg(client->db));
   return SQLITE_DONE;

@@ -74,7 +74,8 @@ static uint64_t count_writes(const struct dqn_group *group)
 static void count_commit(const struct dqn_client *client)
 {
   struct dqn_stats *stats = &client->node->stats;
-  double seconds = (double)(uv_hrtime() - client->commit_began_ns) / 1e9;
+  double seconds =
+      (double)(uv_hrtime() - client->request.commit_began_ns) / 1e9;
   for (int i = DQN_COMMIT_BUCKETS - 1;
        i >= 0 && seconds <= dqn_commit_bucket_seconds[i]; i--)
     stats->commit_buckets[i]++;
@@ -127,16 +128,16 @@ void dqn_activity_respond(struct dqn_activity *activity, int response_type,
   if (has_more_rows || !client->db) return;
   client->node->stats.statements +=
       client->group ? count_writes(client->group) : 1;
-  if ((client->commit_began_ns || client->is_write) &&
+  if ((client->request.commit_began_ns || client->is_write) &&
       dqn_take_written_pages(client) > 0) {
-    if (client->commit_began_ns && response_type != DQC_RESPONSE_FAILURE)
+    if (client->request.commit_began_ns &&
+        response_type != DQC_RESPONSE_FAILURE)
       count_commit(client);
     dqn_notify_listeners(client);
   }
-  if (client->exceeded_limit)
-    dqn_activity_warn(activity, "limit_exceeded", client->exceeded_limit);
-  client->commit_began_ns = 0;
-  client->exceeded_limit = NULL;
+  if (client->request.exceeded_limit)
+    dqn_activity_warn(activity, "limit_exceeded",
+                      client->request.exceeded_limit);
   log_if_slow(activity, "took");
 }
 

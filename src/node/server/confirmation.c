@@ -24,7 +24,7 @@ static int depends_on_data(const struct dqc_frame *response)
 /* A write inside a write transaction is confirmed by its COMMIT. */
 static int has_finished_write(const struct dqn_client *client)
 {
-  return client->commit_began_ns ||
+  return client->request.commit_began_ns ||
          (client->is_write &&
           sqlite3_txn_state(client->db, "main") != SQLITE_TXN_WRITE);
 }
@@ -77,7 +77,7 @@ dqn_confirmation_state(const struct dqn_confirmation *confirmation,
                        const struct dqn_client *client)
 {
   if (!client->db || dqn_is_set(&client->is_interrupted)) return DQN_DEPOSED;
-  if (client->request_type == DQC_REQUEST_PREPARE &&
+  if (client->request.type == DQC_REQUEST_PREPARE &&
       dqn_lease_has_stepped_down(client->node))
     return DQN_DEPOSED;
   return dqn_lease_is_confirmed(client->node, confirmation->waiter.after)

@@ -159,27 +159,23 @@ static int needs_members(const struct connection *connection, int request_type)
 static void send_refusal(struct connection *connection)
 {
   const struct dqn_client *client = connection->client;
-  dqn_activity_warn(&connection->activity, "refused", client->refusal);
+  dqn_activity_warn(&connection->activity, "refused", client->request.refusal);
   dqn_stream_try_write(&connection->stream,
                        dqn_encode_failure(connection->failure,
-                                          client->refusal_code,
-                                          client->refusal));
+                                          client->request.refusal_code,
+                                          client->request.refusal));
 }
 
 /* Returns 0, or the code of a refusal. */
 static int begin_request(struct connection *connection, uint8_t *header)
 {
   struct dqn_client *client = connection->client;
-  DQN_ASSERT(!client->writer);
-  client->refusal = NULL;
-  client->needs_no_more_rows = 0;
-  client->started_ms = 0;
-  dqn_set_flag(&client->is_interrupted, 0);
+  dqn_reset_request(client);
   connection->request_buffer.len = 0;
   dqn_drain_check_request(client, header[4]);
   int rc = dqn_validate_header(
       client, header, connection->expects == FIRST_HEADER, &connection->frame);
-  client->request_type = connection->frame.type;
+  client->request.type = connection->frame.type;
   return rc;
 }
 
@@ -311,7 +307,7 @@ static int finish_request(struct connection *connection)
                 frame->body.len > DQC_WORD ? dqc_load64(body + DQC_WORD) : 0}};
   dqn_activity_begin(&connection->activity, frame);
   /* Statements may have been prepared since the rollback. */
-  if (client->rollback_reason) dqn_set_authorizer(client);
+  if (client->transaction.rollback_reason) dqn_set_authorizer(client);
   if (frame->type == DQC_REQUEST_CONNECT) {
     connection->expects = RAFT;
     connection->activity.is_internal = 1;
@@ -381,9 +377,9 @@ static int read_stop(uv_stream_t *handle)
 static int before_more_rows(struct dqn_client *client, int status)
 {
   if (!client->db) return UV_ECANCELED;
-  client->needs_no_more_rows =
+  client->request.needs_no_more_rows =
       status != 0 || dqn_poll_client(client) == DQN_CLIENT_INTERRUPTS;
-  client->started_ms = 0;
+  client->request.started_ms = 0;
   DQN_FOR_EACH_COMPAT (compat, on_rows_written)
     status = compat->on_rows_written(status);
   return status;
@@ -431,7 +427,7 @@ static uv_buf_t response_for_client(struct connection *connection,
 {
   struct dqn_client *client = connection->client;
   struct dqc_buf *admin = &connection->admin_response;
-  if (!client->db && client->request_type == DQC_REQUEST_QUERY_SQL &&
+  if (!client->db && client->request.type == DQC_REQUEST_QUERY_SQL &&
       dqn_run_admin_command(&connection->activity, admin))
     return uv_buf_init((char *)admin->data, (unsigned)dqc_buf_len(admin));
   uv_buf_t response = dqn_correct_response(client, &connection->request,

@@ -69,7 +69,8 @@ static int can_join(const struct dqn_client *client,
 {
   return client->db && !dqn_is_set(&client->is_killed) &&
          client->access == carrier->access && can_ever_join(client) &&
-         !client->rollback_reason && sqlite3_get_autocommit(client->db) &&
+         !client->transaction.rollback_reason &&
+         sqlite3_get_autocommit(client->db) &&
          sqlite3_txn_state(client->db, NULL) == SQLITE_TXN_NONE &&
          enforces_foreign_keys(client) == enforces_foreign_keys(carrier);
 }
@@ -199,7 +200,7 @@ int dqn_is_partial_list(struct dqc_bytes input)
 /* A draining node has already chosen "not leader". */
 void dqn_refuse_list(struct dqn_client *client)
 {
-  if (client->forced_code) return;
+  if (client->request.forced_code) return;
   dqn_force_error(
       client, can_ever_join(client) ? DQC_LIST_REFUSED : DQC_ALL_LISTS_REFUSED,
       "this list cannot share a commit: run it between BEGIN and COMMIT");

@@ -61,21 +61,22 @@ static uv_buf_t correct_failure(struct dqn_client *client, uv_buf_t response,
   response = trim_failure(response);
   const char *body = response.base + DQC_HEADER;
   DQN_FOR_EACH_COMPAT (compat, on_failure) {
-    if (!client->refusal)
+    if (!client->request.refusal)
       compat->on_failure(client, dqc_load64(body), body + DQC_WORD);
   }
   const char *drain_reason = dqn_drain_reason(client->node);
   if (drain_reason && client->is_write && dqc_load64(body) == SQLITE_BUSY &&
       client->db && !dqn_has_written_pages(client))
     dqn_refuse(client, DQN_NOT_LEADER, drain_reason);
-  if (!client->refusal && client->access == DQN_WRITE_ACCESS &&
+  if (!client->request.refusal && client->access == DQN_WRITE_ACCESS &&
       strstr(body + DQC_WORD, " may not be modified") &&
       !strstr(body + DQC_WORD, "table sqlite_"))
     dqn_refuse(client, SQLITE_PERM,
                "the client certificate lacks the right \"admin\", which is "
                "needed to write to the shadow tables of an index");
-  if (!client->refusal) return response;
-  return dqn_encode_failure(failure, client->refusal_code, client->refusal);
+  if (!client->request.refusal) return response;
+  return dqn_encode_failure(failure, client->request.refusal_code,
+                            client->request.refusal);
 }
 
 /* ---- other responses ---- */
@@ -154,7 +155,8 @@ static uv_buf_t correct_body(struct dqn_client *client,
     answer_question(client, request->words[0], body);
     break;
   case DQC_RESPONSE_ROWS:
-    if (client->has_padding) clear_blob_padding(dqn_frame_of(response).body);
+    if (client->request.has_padding)
+      clear_blob_padding(dqn_frame_of(response).body);
     break;
   /* libdqlite leaves the unused fields of these uninitialized. */
   case DQC_RESPONSE_DB:
@@ -177,11 +179,11 @@ uv_buf_t dqn_correct_response(struct dqn_client *client,
                               uv_buf_t response, dqn_failure failure)
 {
   DQN_ASSERT_LOOP_THREAD(client->node);
-  response = client->forced_code
-                 ? dqn_encode_failure(failure, client->forced_code,
-                                      client->forced_message)
+  response = client->request.forced_code
+                 ? dqn_encode_failure(failure, client->request.forced_code,
+                                      client->request.forced_message)
                  : correct_body(client, request, response, failure);
-  client->forced_code = client->has_padding = 0;
+  client->request.forced_code = client->request.has_padding = 0;
   dqn_sign_response((uint8_t *)response.base);
   return response;
 }

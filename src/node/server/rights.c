@@ -64,7 +64,7 @@ static int check_database(struct dqn_client *client,
 {
   const char *name = (const char *)request->body.ptr;
   size_t size = request->body.len;
-  char message[sizeof client->forced_message];
+  char message[sizeof client->request.forced_message];
   if (client->stream->input.size < DQC_HEADER + size ||
       strnlen(name, size) == size || strlen(name) > MAX_NAME_BYTES)
     return refuse(client, "the database name is malformed");

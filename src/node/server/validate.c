@@ -59,10 +59,11 @@ int dqn_validate_header(struct dqn_client *client, uint8_t *header,
   if (dqn_list_flags(request))
     dqn_refuse_list(client);
   else if (check_type(client, request))
-    dqn_force_error(client, client->refusal_code, client->refusal);
+    dqn_force_error(client, client->request.refusal_code,
+                    client->request.refusal);
   else if (client->rights)
     dqn_check_rights(client, request);
-  if (client->forced_code) {
+  if (client->request.forced_code) {
     /* libdqlite gets a LEADER request instead. */
     request->type = header[4] = DQC_REQUEST_LEADER;
     request->schema = header[5] = 0;

@@ -18,8 +18,8 @@ static __thread int is_trusted;
 
 void dqn_note_rollback(struct dqn_client *client, const char *reason)
 {
-  client->rollback_reason = reason;
-  client->knows_of_rollback = 0;
+  client->transaction.rollback_reason = reason;
+  client->transaction.knows_of_rollback = 0;
   dqn_set_authorizer(client);
 }
 
@@ -32,18 +32,19 @@ static int is_read(int action)
 static int check_after_rollback(struct dqn_client *client, int action,
                                 const char *a)
 {
-  const char *reason = client->rollback_reason;
+  const char *reason = client->transaction.rollback_reason;
   int is_control = action == SQLITE_TRANSACTION;
   int is_allowed = is_control && strcmp(a, "ROLLBACK") == 0;
-  if (client->knows_of_rollback) {
+  if (client->transaction.knows_of_rollback) {
     is_allowed = is_control || is_read(action);
     reason = "the transaction was already rolled back because of an error or "
              "one of the node's limits: end it with ROLLBACK";
   }
-  if (client->request_type != DQC_REQUEST_PREPARE && is_control &&
+  if (client->request.type != DQC_REQUEST_PREPARE && is_control &&
       (is_allowed || strcmp(a, "COMMIT") == 0))
-    client->rollback_reason = NULL;
-  client->knows_of_rollback = 1;
+    dqn_reset_transaction(client);
+  else
+    client->transaction.knows_of_rollback = 1;
   return is_allowed ? SQLITE_OK
                     : dqn_refuse(client, SQLITE_ABORT_ROLLBACK, reason);
 }
@@ -128,7 +129,8 @@ static int authorize(void *data, int action, const char *a, const char *b,
   struct dqn_client *client = data;
   (void)trigger;
   if (is_trusted) return SQLITE_OK;
-  if (client->rollback_reason && check_after_rollback(client, action, a))
+  if (client->transaction.rollback_reason &&
+      check_after_rollback(client, action, a))
     return SQLITE_DENY;
   DQN_FOR_EACH_COMPAT (compat, authorize) {
     int rc = compat->authorize(client, action, a, b);

@@ -56,7 +56,7 @@ static int step_early(sqlite3_stmt *stmt)
 static int needs_no_more_rows(sqlite3_stmt *stmt)
 {
   const struct dqn_client *client = dqn_client_of(sqlite3_db_handle(stmt));
-  return client && client->needs_no_more_rows;
+  return client && client->request.needs_no_more_rows;
 }
 
 /* A statement learns of new columns in its first step, but libdqlite sends
@@ -88,7 +88,7 @@ static void note_padding(sqlite3_stmt *stmt)
 {
   if (rows.has_padding) return;
   struct dqn_client *client = dqn_client_of(sqlite3_db_handle(stmt));
-  if (client) client->has_padding = rows.has_padding = 1;
+  if (client) client->request.has_padding = rows.has_padding = 1;
 }
 
 /* libdqlite sends a text up to its first NUL. As a blob, it arrives whole. */

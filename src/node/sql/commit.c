@@ -58,8 +58,8 @@ static int on_commit(void *data)
   if (dqn_check_killed(client) || dqn_check_transaction_size(client) ||
       dqn_check_room(client) || check_disk(client) || check_drain(client))
     return 1;
-  client->has_committed = 1;
-  client->commit_began_ns = uv_hrtime();
+  client->request.has_committed = 1;
+  client->request.commit_began_ns = uv_hrtime();
   return 0;
 }
 

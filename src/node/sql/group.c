@@ -231,7 +231,7 @@ static struct dqn_write *run_member(struct run *run, struct dqn_write *write)
   sqlite3 *db = run->client->db;
   int64_t total = sqlite3_total_changes64(db);
   run->checks = 0;
-  run->client->has_freed_pages = 0;
+  run->client->transaction.has_freed_pages = 0;
   if (write->is_first)
     sqlite3_set_last_insert_rowid(db, write->previous_rowid);
   int rc =
@@ -264,8 +264,9 @@ static int on_progress(void *data)
 
 static void roll_back(struct dqn_client *client)
 {
-  client->refusal = client->rollback_reason = client->exceeded_limit = NULL;
-  client->commit_began_ns = 0;
+  dqn_reset_transaction(client);
+  client->request.refusal = client->request.exceeded_limit = NULL;
+  client->request.commit_began_ns = 0;
   sqlite3_exec(client->db, "ROLLBACK", NULL, NULL, NULL);
 }
 
@@ -303,8 +304,8 @@ static void set_outcomes(struct dqn_group *group, enum dqn_outcome outcome)
 static int run_writes(struct dqn_client *client, sqlite3_stmt *begin)
 {
   struct run run = {.client = client};
-  int rc, request_type = client->request_type;
-  client->request_type = DQC_REQUEST_QUERY_SQL; /* so that rows are kept */
+  int rc, request_type = client->request.type;
+  client->request.type = DQC_REQUEST_QUERY_SQL; /* so that rows are kept */
   sqlite3_progress_handler(client->db, DQN_CHECK_INTERVAL_STEPS, on_progress,
                            &run);
   do {
@@ -315,7 +316,7 @@ static int run_writes(struct dqn_client *client, sqlite3_stmt *begin)
   for (int i = 0; i < CACHED_STATEMENTS; i++)
     sqlite3_finalize(run.statements[i]);
   dqn_enforce_limits(client);
-  client->request_type = request_type;
+  client->request.type = request_type;
   return rc;
 }
 

@@ -57,7 +57,7 @@ static int check_client(struct dqn_client *client, int64_t elapsed_ms)
   int has_effect =
       state == DQN_CLIENT_INTERRUPTS ||
       (sqlite3_get_autocommit(client->db) && elapsed_ms < ABANDONED_WRITE_MS);
-  if (state == DQN_CLIENT_WAITS || (client->writer && has_effect))
+  if (state == DQN_CLIENT_WAITS || (client->request.writer && has_effect))
     return SQLITE_OK;
   return dqn_refuse(client, SQLITE_ABORT,
                     "the client interrupted or abandoned the statement");
@@ -76,9 +76,10 @@ int64_t dqn_cached_bytes(sqlite3 *db)
  * PRAGMA secure_delete is on. A DROP cannot be split. */
 static void note_freed_pages(struct dqn_client *client)
 {
-  const char *sql = client->writer ? sqlite3_sql(client->writer) : "";
+  const char *sql =
+      client->request.writer ? sqlite3_sql(client->request.writer) : "";
   if (dqn_begins_with(sql, "DROP") || dqn_begins_with(sql, "DELETE"))
-    client->has_freed_pages = 1;
+    client->transaction.has_freed_pages = 1;
 }
 
 /* The pages that a transaction changes stay in the cache until it ends. The
@@ -92,7 +93,7 @@ int dqn_check_transaction_size(struct dqn_client *client)
                                                 : MAX_SOLE_VOTER_BYTES;
   if (!limit || dqn_cached_bytes(client->db) <= limit) return SQLITE_OK;
   note_freed_pages(client);
-  if (client->has_freed_pages && limit < MAX_SOLE_VOTER_BYTES)
+  if (client->transaction.has_freed_pages && limit < MAX_SOLE_VOTER_BYTES)
     limit = MAX_SOLE_VOTER_BYTES;
   sqlite3_db_release_memory(client->db);
   if (dqn_cached_bytes(client->db) <= limit) return SQLITE_OK;
@@ -106,7 +107,7 @@ int dqn_check_transaction_size(struct dqn_client *client)
 static int is_overdue(const struct dqn_client *client, int64_t elapsed_ms)
 {
   int64_t timeout_ms = client->node->limits.statement_timeout_ms;
-  if (timeout_ms < 0 && !client->writer) {
+  if (timeout_ms < 0 && !client->request.writer) {
     DQN_FOR_EACH_COMPAT (compat, default_read_timeout_ms)
       timeout_ms = compat->default_read_timeout_ms(client->node);
   }
@@ -116,9 +117,10 @@ static int is_overdue(const struct dqn_client *client, int64_t elapsed_ms)
 int dqn_check_limits(struct dqn_client *client)
 {
   int64_t now = dqn_coarse_now();
-  if (!client->started_ms) client->started_ms = client->polled_ms = now;
-  int64_t elapsed_ms = now - client->started_ms;
-  if (elapsed_ms > LOW_PRIORITY_AFTER_MS && !client->writer &&
+  if (!client->request.started_ms)
+    client->request.started_ms = client->request.polled_ms = now;
+  int64_t elapsed_ms = now - client->request.started_ms;
+  if (elapsed_ms > LOW_PRIORITY_AFTER_MS && !client->request.writer &&
       sqlite3_get_autocommit(client->db))
     dqn_lower_priority();
   if (dqn_is_set(&client->is_interrupted) ||
@@ -129,9 +131,10 @@ int dqn_check_limits(struct dqn_client *client)
     return dqn_refuse_for_limit(client, SQLITE_ABORT,
                                 "the statement took longer than the node's "
                                 "statement_timeout: add an index or a LIMIT");
-  int rc = client->writer ? dqn_check_transaction_size(client) : SQLITE_OK;
-  if (rc || now - client->polled_ms < POLL_INTERVAL_MS) return rc;
-  client->polled_ms = now;
+  int rc =
+      client->request.writer ? dqn_check_transaction_size(client) : SQLITE_OK;
+  if (rc || now - client->request.polled_ms < POLL_INTERVAL_MS) return rc;
+  client->request.polled_ms = now;
   return check_client(client, elapsed_ms);
 }
 

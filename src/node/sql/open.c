@@ -43,14 +43,14 @@ static void detach(sqlite3 *db)
 {
   struct dqn_client *client = db ? dqn_client_of(db) : NULL;
   if (!client) return;
-  DQN_ASSERT(client->db == db && !client->writer);
+  DQN_ASSERT(client->db == db && !client->request.writer);
   dqn_set_client(db, NULL);
   sqlite3_set_authorizer(db, NULL, NULL);
   sqlite3_progress_handler(db, 0, NULL, NULL);
   client->db = NULL;
   client->own_max_pages = 0;
   client->has_own_settings = client->has_temp_objects = 0;
-  client->rollback_reason = NULL;
+  dqn_reset_transaction(client);
   if (!client->stream) free(client);
 }
 
@@ -66,7 +66,7 @@ static int open_v2(const char *name, sqlite3 **db, int flags, const char *vfs)
 {
   struct dqn_client *client = dqn_current_client;
   int rc = SQLITE_OK,
-      is_internal = !client || client->request_type != DQC_REQUEST_OPEN;
+      is_internal = !client || client->request.type != DQC_REQUEST_OPEN;
   *db = NULL;
   DQN_FOR_EACH_COMPAT (compat, before_internal_open) {
     if (is_internal && !rc) rc = compat->before_internal_open(name, vfs, db);

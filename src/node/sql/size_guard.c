@@ -74,25 +74,25 @@ static int adds_no_data(const char *sql)
 }
 
 /* The limit is set for a whole transaction, at its first write. */
-void dqn_limit_growth(struct dqn_client *client)
+void dqn_limit_growth(struct dqn_client *client, int is_first_write)
 {
-  if (sqlite3_txn_state(client->db, "main") != SQLITE_TXN_WRITE) {
-    client->may_add_data = 0;
-    limit_pages(client);
-  }
-  if (!client->may_add_data && dqn_snapshot_room(client->node) != INT64_MAX)
-    client->may_add_data = !adds_no_data(sqlite3_sql(client->writer));
+  if (is_first_write) limit_pages(client);
+  if (!client->transaction.may_add_data &&
+      dqn_snapshot_room(client->node) != INT64_MAX)
+    client->transaction.may_add_data =
+        !adds_no_data(sqlite3_sql(client->request.writer));
 }
 
 void dqn_explain_full(struct dqn_client *client)
 {
-  if (client->own_max_pages && !client->refusal) refuse(client);
+  if (client->own_max_pages && !client->request.refusal) refuse(client);
 }
 
 int dqn_check_room(struct dqn_client *client)
 {
   int64_t room = dqn_snapshot_room(client->node);
-  if (room == INT64_MAX || !client->may_add_data || is_exempt(client) ||
+  if (room == INT64_MAX || !client->transaction.may_add_data ||
+      is_exempt(client) ||
       dqn_cached_bytes(client->db) <= room + DQN_SNAPSHOT_RESERVE_BYTES)
     return SQLITE_OK;
   return refuse(client);

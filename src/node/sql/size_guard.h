@@ -8,7 +8,7 @@
 #pragma GCC visibility push(hidden)
 
 /* Call these before each write, and after one has failed with SQLITE_FULL. */
-void dqn_limit_growth(struct dqn_client *client);
+void dqn_limit_growth(struct dqn_client *client, int is_first_write);
 void dqn_explain_full(struct dqn_client *client);
 
 /* Returns SQLITE_OK, or refuses to commit the open transaction. */

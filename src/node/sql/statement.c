@@ -53,7 +53,7 @@ static int prepare_v2(sqlite3 *db, const char *sql, int length,
   if (!client) return sqlite3_prepare_v2(db, sql, length, stmt, rest);
   *stmt = NULL;
   if (dqn_check_killed(client)) return SQLITE_AUTH;
-  if (client->forced_code)
+  if (client->request.forced_code)
     return dqn_refuse(client, SQLITE_AUTH, "the previous statement failed");
   int is_writable = dqn_schema_begin(db, sql);
   int rc = client->access == DQN_READ_ACCESS
@@ -80,7 +80,10 @@ static int first_step(struct dqn_client *client, sqlite3_stmt *stmt)
   /* Unless it is prepared again, an EXPLAIN prints the names of tables that
    * may be gone. */
   if (sqlite3_stmt_isexplain(stmt)) dqn_set_authorizer(client);
-  dqn_limit_growth(client);
+  int is_first = sqlite3_txn_state(client->db, "main") != SQLITE_TXN_WRITE;
+  if (is_first && !client->transaction.rollback_reason)
+    dqn_reset_transaction(client);
+  dqn_limit_growth(client, is_first);
   int is_writable = dqn_schema_begin(client->db, sqlite3_sql(stmt));
   int rc = sqlite3_step(stmt);
   if (is_writable) dqn_schema_end(client->db, rc == SQLITE_DONE);
@@ -89,23 +92,23 @@ static int first_step(struct dqn_client *client, sqlite3_stmt *stmt)
 
 static int run_write(struct dqn_client *client, sqlite3_stmt *stmt)
 {
-  DQN_ASSERT(!client->writer);
-  client->writer = stmt;
+  DQN_ASSERT(!client->request.writer);
+  client->request.writer = stmt;
   int rc =
       sqlite3_stmt_busy(stmt) ? sqlite3_step(stmt) : first_step(client, stmt);
-  while (rc == SQLITE_ROW &&
-         (!dqn_is_query(client->request_type) || client->needs_no_more_rows))
+  while (rc == SQLITE_ROW && (!dqn_is_query(client->request.type) ||
+                              client->request.needs_no_more_rows))
     rc = sqlite3_step(stmt);
   /* A transaction of many statements is rolled back as soon as it is too
    * large, since it fills the memory. */
   if (rc == SQLITE_DONE && !sqlite3_get_autocommit(client->db) &&
       dqn_check_transaction_size(client)) {
-    rc = client->refusal_code;
+    rc = client->request.refusal_code;
     sqlite3_exec(client->db, "ROLLBACK", NULL, NULL, NULL);
   }
   if (rc == SQLITE_FULL) dqn_explain_full(client);
   dqn_note_own_write(client, stmt);
-  client->writer = NULL;
+  client->request.writer = NULL;
   return rc;
 }
 
@@ -125,9 +128,9 @@ static int step_for_reader(struct dqn_client *client, sqlite3_stmt *stmt)
  * such as SQLITE_FULL, cannot be foreseen by a client that pipelines. */
 static void note_rollback(struct dqn_client *client, int rc)
 {
-  if (!client->refusal && (rc & 0xFF) == SQLITE_CONSTRAINT) return;
+  if (!client->request.refusal && (rc & 0xFF) == SQLITE_CONSTRAINT) return;
   dqn_note_rollback(client, sqlite3_errstr(rc));
-  client->knows_of_rollback = 1;
+  client->transaction.knows_of_rollback = 1;
 }
 
 int dqn_step(sqlite3_stmt *stmt)
@@ -145,8 +148,7 @@ int dqn_step(sqlite3_stmt *stmt)
     if (rc) return rc;
   }
   int was_in_transaction = !sqlite3_get_autocommit(client->db);
-  client->has_committed = 0;
-  client->has_freed_pages &= was_in_transaction;
+  client->request.has_committed = 0;
   int rc = run_write(client, stmt);
   /* To SQLite, EXPLAIN INSERT is a running write until it is reset, and later
    * statements do not commit. */
