@@ -11,7 +11,7 @@
 #include <string.h>
 
 #include "node/io/loop.h"
-#include "node/server/connection.h"
+#include "node/server/accept.h"
 #include "node/sql/authorizer.h"
 #include "node/sql/changes.h"
 #include "node/sql/columns.h"

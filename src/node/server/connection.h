@@ -1,13 +1,83 @@
-/* The connections that a node has accepted. These functions are for the loop
- * thread. */
+/* A connection that a node has accepted. accept.c creates and frees it,
+ * receive.c handles its requests, and send.c its responses. These functions
+ * are for the loop thread. */
 #ifndef DQN_CONNECTION_H
 #define DQN_CONNECTION_H
 
-#include "node/state.h"
+#include "node/io/stream.h"
+#include "node/server/activity.h"
+#include "node/server/confirmation.h"
+#include "node/server/drain.h"
+#include "node/server/response.h"
+#include "node/server/write_queue.h"
 
 #pragma GCC visibility push(hidden)
 
-extern const struct dqn_hook dqn_connection_hooks[];
+#define DQN_POLL_MS 5 /* while a request or a response is held */
+
+/* The start of an EXEC_SQL request whose text takes two words */
+#define DQN_EXEC_SQL "\3\0\0\0\x08\0\0\0\0\0\0\0\0\0\0\0"
+
+/* What comes next on a connection */
+enum dqn_part {
+  DQN_HANDSHAKE,
+  DQN_FIRST_HEADER,
+  DQN_HEADER,
+  DQN_BODY,
+  DQN_RAFT
+};
+
+struct dqn_connection {
+  struct dqn_stream stream; /* comes first */
+  struct dqn_client *client;
+  enum dqn_part expects;
+  size_t missing; /* bytes of that part, which libdqlite has yet to read */
+  struct dqn_peer *peer; /* with DQN_RAFT; may be NULL */
+  struct dqn_prepared prepared;
+  struct dqn_writer writer;
+  struct dqn_activity activity;
+  struct dqn_confirmation confirmation;
+  struct dqn_drain drain;
+  uv_timer_t timer; /* for an idle transaction, or for whatever is held */
+  int is_idle; /* the node waits for the client to send or to read something */
+
+  struct dqc_frame frame; /* the last request; its body is in request_buffer */
+  struct dqn_request request; /* what is still needed of it for the response */
+  const char *injected; /* that request, if the client gets no response */
+  uv_buf_t response; /* the current frame, as the client gets it */
+  int has_more_rows; /* more ROWS frames follow the last response */
+  dqn_failure failure;
+  struct dqc_buf admin_response;
+
+  /* These are libdqlite's. */
+  uv_buf_t request_buffer, response_buffer;
+  uv_write_t *write;
+  uv_read_cb read;
+  uv_write_cb written;
+  uv_close_cb closed;
+};
+
+/* Returns NULL for outgoing connections, and for all other kinds of
+ * handles. */
+static inline struct dqn_connection *dqn_connection_of(const void *handle)
+{
+  return (struct dqn_connection *)dqn_stream_of(handle);
+}
+
+/* Replaces whatever the connection's timer was set for. */
+void dqn_start_timer(struct dqn_connection *connection, uv_timer_cb callback,
+                     int64_t ms);
+
+/* Puts a request of the node's own before the client's next one. Returns false
+ * if there is no memory. */
+int dqn_inject(struct dqn_connection *connection, const char *request,
+               size_t size);
+
+/* Discards the response to that request. */
+void dqn_finish_injected(struct dqn_connection *connection);
+
+/* Marks the connection as idle, and starts idle_in_transaction_timeout. */
+void dqn_await_client(struct dqn_connection *connection);
 
 /* Ends the statement that is running on a database. */
 void dqn_interrupt_client(const sqlite3 *db);

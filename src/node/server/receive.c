@@ -1,0 +1,263 @@
+/* Validates and queues requests before libdqlite reads them. Runs in the loop
+ * thread. */
+#define _GNU_SOURCE
+
+#include "node/server/receive.h"
+
+#include "core/le.h"
+#include "node/raft/lease.h"
+#include "node/raft/peer.h"
+#include "node/server/group_commit.h"
+#include "node/server/notify.h"
+#include "node/server/validate.h"
+#include "node/sql/authorizer.h"
+#include "node/storage/disk.h"
+
+/* Requests that the node injects. The first is CLUSTER with roles. */
+static const char LIST_MEMBERS[2 * DQC_WORD] = "\1\0\0\0\x10\0\0\0\1";
+static const char BEGIN_GROUP[4 * DQC_WORD] = DQN_EXEC_SQL "BEGIN IMMEDIATE";
+
+static void on_hold_timer(uv_timer_t *timer)
+{
+  struct dqn_connection *connection = timer->data;
+  dqn_stream_unpause(&connection->stream);
+}
+
+static void hold_input(struct dqn_connection *connection)
+{
+  dqn_start_timer(connection, on_hold_timer, DQN_POLL_MS);
+  dqn_stream_pause(&connection->stream);
+}
+
+static int admit_transfer(struct dqn_connection *connection, uint64_t id)
+{
+  if (dqn_drain_advance(&connection->drain, connection->client, id)) return 1;
+  hold_input(connection);
+  return 0;
+}
+
+static int needs_members(const struct dqn_connection *connection,
+                         int request_type)
+{
+  return dqn_lease_needs_members(connection->client->node) &&
+         !connection->injected &&
+         (dqn_runs_statement(request_type) ||
+          request_type == DQC_REQUEST_PREPARE ||
+          request_type == DQC_REQUEST_TRANSFER);
+}
+
+static void send_refusal(struct dqn_connection *connection)
+{
+  const struct dqn_client *client = connection->client;
+  dqn_activity_warn(&connection->activity, "refused", client->request.refusal);
+  dqn_stream_try_write(&connection->stream,
+                       dqn_encode_failure(connection->failure,
+                                          client->request.refusal_code,
+                                          client->request.refusal));
+}
+
+/* Returns 0, or the code of a refusal. */
+static int begin_request(struct dqn_connection *connection, uint8_t *header)
+{
+  struct dqn_client *client = connection->client;
+  dqn_reset_request(client);
+  connection->request_buffer.len = 0;
+  dqn_drain_check_request(client, header[4]);
+  int rc = dqn_validate_header(client, header,
+                               connection->expects == DQN_FIRST_HEADER,
+                               &connection->frame);
+  client->request.type = connection->frame.type;
+  return rc;
+}
+
+static void enqueue(struct dqn_connection *connection,
+                    const struct dqc_frame *request)
+{
+  enum dqn_writer_state *state = &connection->writer.state;
+  dqn_writer_enqueue(&connection->writer, request);
+  if (*state == DQN_WRITER_WAITING || *state == DQN_WRITER_GROUPED)
+    dqn_activity_wait(&connection->activity, request);
+}
+
+/* Returns false if the next request has to wait. The write queue, the drain and the check of rights need all of a small one. */
+static int admit(struct dqn_connection *connection, struct dqc_bytes input)
+{
+  struct dqc_frame request;
+  size_t size;
+  if (connection->writer.state != DQN_WRITER_IDLE)
+    return dqn_writer_proceed(&connection->writer);
+  int rc = dqc_frame_next(input, DQN_SMALL_REQUEST_BYTES, &request, &size);
+  if (input.len < DQC_HEADER ||
+      (rc == DQC_DONE && request.schema && dqn_is_partial_list(input)) ||
+      (rc == DQC_WANT_READ &&
+       (dqn_runs_statement(input.ptr[4]) ||
+        input.ptr[4] == DQC_REQUEST_TRANSFER || connection->client->rights))) {
+    if (connection->is_idle)
+      dqn_await_client(connection); /* restarts the timer */
+    return 0;
+  }
+  connection->is_idle = 0;
+  dqn_set_flag(&connection->client->is_write, 0);
+  if (needs_members(connection, input.ptr[4]))
+    return dqn_inject(connection, LIST_MEMBERS, sizeof LIST_MEMBERS);
+  if (rc != DQC_DONE) return 1;
+  if (request.type == DQC_REQUEST_TRANSFER)
+    return admit_transfer(connection, dqc_load64(request.body.ptr));
+  if (request.type == DQC_REQUEST_CLIENT)
+    return !dqn_hold_until_commit(connection->client,
+                                  dqc_load64(request.body.ptr));
+  enqueue(connection, &request);
+  return dqn_writer_proceed(&connection->writer);
+}
+
+static size_t on_header_bytes(struct dqn_connection *connection,
+                              struct dqc_bytes input)
+{
+  struct dqn_stream *stream = &connection->stream;
+  if (!admit(connection, input)) return 0;
+  if (connection->client->group &&
+      !dqn_stream_prepend(stream, BEGIN_GROUP, sizeof BEGIN_GROUP))
+    return 0;
+  if (begin_request(connection, stream->input.bytes) == 0) return DQC_HEADER;
+  send_refusal(connection);
+  dqn_stream_fail(stream, UV_EPROTO);
+  return 0;
+}
+
+/* A body can have 1 GB, so it is passed on as it arrives. A large request
+ * enters the write queue with its last byte, so that a slow upload does not
+ * keep others waiting. */
+static size_t on_body_bytes(struct dqn_connection *connection, size_t size)
+{
+  struct dqc_frame request = connection->frame;
+  size_t missing = connection->missing;
+  if (size < missing) return size;
+  if (request.body.len <= DQN_SMALL_REQUEST_BYTES) return missing;
+  if (missing > 1) return missing - 1;
+  connection->is_idle = 0;
+  request.body.ptr = (uint8_t *)connection->request_buffer.base;
+  if (connection->writer.state == DQN_WRITER_IDLE &&
+      connection->request_buffer.len == request.body.len - 1)
+    enqueue(connection, &request);
+  return dqn_writer_proceed(&connection->writer) ? 1 : 0;
+}
+
+/* libdqlite closes the connection unless this is a version of its protocol. */
+static size_t on_handshake_bytes(struct dqn_connection *connection,
+                                 const uint8_t *bytes, size_t size)
+{
+  enum {
+    VERSION = 1,
+    LEGACY_VERSION = 0xe5,
+    TLS_HANDSHAKE = 0x16
+  }; /* the first byte of each protocol */
+  if (connection->missing == DQC_WORD && *bytes != VERSION &&
+      *bytes != LEGACY_VERSION)
+    dqn_activity_warn(&connection->activity, "refused",
+                      *bytes == TLS_HANDSHAKE
+                          ? "a client uses TLS, but this node does not"
+                          : "a client does not speak the dqlite protocol");
+  return size < connection->missing ? size : connection->missing;
+}
+
+size_t dqn_receive(struct dqn_stream *stream, uint8_t *bytes, size_t size)
+{
+  struct dqn_connection *connection = (struct dqn_connection *)stream;
+  switch (connection->expects) {
+  case DQN_FIRST_HEADER:
+  case DQN_HEADER:
+    return on_header_bytes(connection, (struct dqc_bytes){bytes, size});
+  case DQN_BODY: return on_body_bytes(connection, size);
+  case DQN_HANDSHAKE: return on_handshake_bytes(connection, bytes, size);
+  case DQN_RAFT: break;
+  }
+  if (!connection->peer) return size;
+  size = dqn_peer_feed(connection->peer);
+  if (connection->peer && dqn_peer_is_held(connection->peer))
+    hold_input(connection);
+  return size;
+}
+
+/* The body is now in libdqlite's buffer, but libdqlite has not been told yet.
+ * Returns 0, or the code of a refusal. */
+static int finish_request(struct dqn_connection *connection)
+{
+  struct dqn_client *client = connection->client;
+  struct dqc_frame *frame = &connection->frame;
+  const uint8_t *body = (uint8_t *)connection->request_buffer.base;
+  if (connection->request_buffer.len != frame->body.len)
+    return dqn_refuse(
+        client, SQLITE_TOOBIG,
+        "this libdqlite reads this kind of request in separate pieces, "
+        "which the node cannot validate");
+  frame->body.ptr = body;
+  int rc = dqn_validate_body(client, frame, &connection->prepared);
+  if (rc) return rc;
+  connection->request = (struct dqn_request){
+      .type = frame->type,
+      .words = {dqc_load64(body),
+                frame->body.len > DQC_WORD ? dqc_load64(body + DQC_WORD) : 0}};
+  dqn_activity_begin(&connection->activity, frame);
+  /* Statements may have been prepared since the rollback. */
+  if (client->transaction.rollback_reason) dqn_set_authorizer(client);
+  if (frame->type == DQC_REQUEST_CONNECT) {
+    connection->expects = DQN_RAFT;
+    connection->activity.is_internal = 1;
+    connection->peer = dqn_peer_open(client->node, &connection->stream, body);
+  }
+  return 0;
+}
+
+/* Counts bytes that have been copied to libdqlite. Returns 0, or the code of a
+ * refusal. */
+static int advance(struct dqn_connection *connection, char *bytes, size_t size)
+{
+  uv_buf_t *body = &connection->request_buffer;
+  enum dqn_part part = connection->expects;
+  if (part == DQN_BODY && body->len == 0) body->base = bytes;
+  if (part == DQN_BODY && body->base + body->len == bytes) body->len += size;
+  DQN_ASSERT(size <= connection->missing);
+  connection->missing -= size;
+  if (connection->missing > 0) return 0;
+  connection->expects = part == DQN_HANDSHAKE ? DQN_FIRST_HEADER
+                        : part == DQN_BODY    ? DQN_HEADER
+                                              : DQN_BODY;
+  connection->missing = connection->expects == DQN_BODY
+                            ? connection->frame.body.len
+                            : DQC_HEADER;
+  return part == DQN_BODY ? finish_request(connection) : 0;
+}
+
+static void on_read(uv_stream_t *handle, ssize_t n, const uv_buf_t *buf)
+{
+  struct dqn_connection *connection = dqn_connection_of(handle);
+  struct dqn_disk *disk = connection->client->node->disk;
+  connection->is_idle = 0;
+  if (n > 0 && connection->expects == DQN_RAFT) {
+    if (disk && !dqn_disk_admit(disk, (size_t)n)) n = UV_ENOBUFS;
+  } else if (n > 0 && advance(connection, buf->base, (size_t)n) != 0) {
+    send_refusal(connection);
+    n = UV_EPROTO;
+  } else if (n > 0 && connection->expects == DQN_BODY) {
+    dqn_await_client(connection); /* for the rest of the request */
+  }
+  dqn_current_client = connection->client;
+  connection->read(handle, n, buf);
+  dqn_current_client = NULL;
+}
+
+int dqn_read_start(uv_stream_t *handle, uv_alloc_cb alloc, uv_read_cb read)
+{
+  struct dqn_connection *connection = dqn_connection_of(handle);
+  if (!connection) return uv_read_start(handle, alloc, read);
+  connection->read = read;
+  return dqn_stream_read_start(&connection->stream, alloc, on_read);
+}
+
+int dqn_read_stop(uv_stream_t *handle)
+{
+  struct dqn_connection *connection = dqn_connection_of(handle);
+  if (!connection) return uv_read_stop(handle);
+  dqn_stream_read_stop(&connection->stream);
+  return 0;
+}

@@ -1,0 +1,26 @@
+/* The path of responses from libdqlite to a client. These functions are for
+ * the loop thread. */
+#ifndef DQN_SEND_H
+#define DQN_SEND_H
+
+#include "node/server/connection.h"
+
+#pragma GCC visibility push(hidden)
+
+/* Replaces uv_write. */
+int dqn_write_response(uv_write_t *request, uv_stream_t *handle,
+                       const uv_buf_t bufs[], unsigned n, uv_write_cb written);
+
+/* Wakes a connection whose response is waiting for the lease. */
+void dqn_on_confirmed(void *connection);
+
+/* Sends that response, or an error unless the state is DQN_CONFIRMED. */
+void dqn_release_response(struct dqn_connection *connection,
+                          enum dqn_confirmation_state state);
+
+/* Tells an idle client that the node is shutting down, if it is. */
+void dqn_announce_shutdown(struct dqn_connection *connection);
+
+#pragma GCC visibility pop
+
+#endif
