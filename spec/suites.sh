@@ -443,7 +443,7 @@ quick() {
   in_shares 2 cpu unit "$(specs lua5.4 --run=unit)"
   short_node
   suite live 'harmful statements' "$(specs lua5.4 "$(files faults/harmful statements)")"
-  live_files 'restore, migrations' restore migrate
+  live_files 'restore, migrations' restore migrate temporary
   round_trips
   live_files 'files, leader changes' node_files pool_leader
   with DQLITE_LOOP=luv live_files 'live, luv' values transaction atomic rows pool shared cached_reads

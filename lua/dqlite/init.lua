@@ -78,6 +78,16 @@ dqlite.cluster = clusters.new
 -- @treturn dqlite.error|nil the error from opening the first connections, as for connect
 dqlite.create_pool = clusters.create_pool
 
+--- Creates an empty database for tests and experiments, on a node that only this process can reach.
+-- The node and its files (in `TMPDIR`) are removed when the pool is closed or garbage-collected, or
+-- the program ends. Raises if the lua-dqlite-node rock is not installed.
+-- @function temporary
+-- @tparam[opt] PoolOptions opts any except `tls`
+-- @treturn[nodiscard] dqlite.pool|nil
+-- @treturn dqlite.error|nil why the node did not start; in nginx, "unsupported" unless `loop` is
+-- "blocking"
+dqlite.temporary = clusters.temporary
+
 --- One migration: a string of SQL statements, or a function that applies the change and reports
 -- failure by returning `nil, err` or `false, err`.
 -- @table Migration

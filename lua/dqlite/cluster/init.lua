@@ -44,6 +44,7 @@ local handshake = require "dqlite.protocol.handshake"
 local health = require "dqlite.cluster.health"
 local keepalive = require "dqlite.nginx.keepalive"
 local loops = require "dqlite.loop"
+local native = require "dqlite.util.native"
 local addresses = require "dqlite.util.address"
 local pool_options = require "dqlite.config.pool_options"
 local options = require "dqlite.config.options"
@@ -51,7 +52,7 @@ local pools = require "dqlite.pool"
 local restore = require "dqlite.cluster.restore"
 local state = require "dqlite.cluster.state"
 
-local getmetatable, ipairs, type = getmetatable, ipairs, type
+local getmetatable, ipairs, require, type = getmetatable, ipairs, require, type
 
 local clusters = {}
 
@@ -192,6 +193,25 @@ function clusters.create_pool(where, opts)
   local cluster, err = endpoints.cluster(where, settings, new)
   if not cluster then return nil, err end
   return pools.new(cluster, settings, pool_opts)
+end
+
+local NO_TEMPORARY_IN_NGINX = "nginx's sockets cannot reach a temporary database: in a test, pass"
+  .. ' { loop = "blocking" }; to serve requests, use dqlite.app'
+
+--- Implements dqlite.temporary.
+-- @local
+function clusters.temporary(opts)
+  local for_connections, pool_opts = pool_options.split(opts)
+  if for_connections.tls then errors.misuse "option 'tls' is not for a temporary database" end
+  local settings = options.cluster(for_connections)
+  if loops.is_nginx(settings.loop) then
+    return nil, errors.new { kind = "unsupported", message = NO_TEMPORARY_IN_NGINX }
+  end
+  native.load "dqlite.node_core" -- says what to install
+  local address, remove_node = require "dqlite.node.temporary".start()
+  if not address then return nil, remove_node end
+  pool_opts.remove_node = remove_node
+  return pools.new(new(address, settings), settings, pool_opts)
 end
 
 -- ---- administration ----

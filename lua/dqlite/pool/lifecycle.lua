@@ -173,16 +173,9 @@ function lifecycle.use_settings(pool, settings)
   pool.settings = settings
 end
 
---- See Pool:close.
--- @tparam table pool
--- @tparam number timeout seconds
-function lifecycle.close(pool, timeout)
-  if fork.is_inherited(pool.process) then return pool.slots:close_inherited() end
+-- Waits for the connections in use to be released, and aborts those that are not.
+local function close_used(pool, timeout)
   local slots = pool.slots
-  slots:close()
-  close_idle(pool)
-  pool.cache = false
-  if slots.size == 0 then return end
   local deadline = pool.loop.now() + timeout
   if pool.loop.now() < deadline and loops.can_wait(pool.loop) then
     local _, kind, reason = slots:wait_empty(deadline)
@@ -191,6 +184,18 @@ function lifecycle.close(pool, timeout)
   for slot in pairs(slots.all) do -- their users still return the slots
     if slot.channel then slot.channel:fail("closed", "the pool was closed") end
   end
+end
+
+--- See Pool:close.
+-- @tparam table pool
+-- @tparam number timeout seconds
+function lifecycle.close(pool, timeout)
+  if fork.is_inherited(pool.process) then return pool.slots:close_inherited() end
+  pool.slots:close()
+  close_idle(pool)
+  pool.cache = false
+  if pool.slots.size > 0 then close_used(pool, timeout) end
+  if pool.options.remove_node then pool.options.remove_node() end -- see dqlite.temporary
 end
 
 return lifecycle

@@ -4,9 +4,6 @@
 #include "node/lua/module.h"
 
 #include <errno.h>
-#include <limits.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <sys/statvfs.h>
 
 #include "lua/version.h"
@@ -23,19 +20,6 @@ static int core_disk_space(lua_State *L)
   lua_pushnumber(L, (lua_Number)disk.f_bavail * (lua_Number)disk.f_frsize);
   lua_pushnumber(L, (lua_Number)disk.f_blocks * (lua_Number)disk.f_frsize);
   return 2;
-}
-
-/* temporary_directory() -> the path of a new one, for its owner alone | nil,
- * message */
-static int core_temporary_directory(lua_State *L)
-{
-  const char *base = getenv("TMPDIR");
-  char path[PATH_MAX];
-  snprintf(path, sizeof path, "%s/dqlite-XXXXXX",
-           base && *base ? base : "/tmp");
-  if (!mkdtemp(path)) return dqn_push_os_error(L, path, errno);
-  lua_pushstring(L, path);
-  return 1;
 }
 
 /* configure_allocator(): see os/memory.h */
@@ -56,8 +40,6 @@ int luaopen_dqlite_node_core(lua_State *L)
   lua_setfield(L, -2, "_VERSION");
   lua_pushcfunction(L, core_disk_space);
   lua_setfield(L, -2, "disk_space");
-  lua_pushcfunction(L, core_temporary_directory);
-  lua_setfield(L, -2, "temporary_directory");
   lua_pushcfunction(L, core_configure_allocator);
   lua_setfield(L, -2, "configure_allocator");
   dqn_open_library(L);
@@ -69,5 +51,6 @@ int luaopen_dqlite_node_core(lua_State *L)
   dqn_open_storage(L);
   dqn_open_service(L);
   dqn_open_http(L);
+  dqn_open_temporary(L);
   return 1;
 }

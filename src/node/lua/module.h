@@ -16,6 +16,7 @@ void dqn_open_bootstrap_server(lua_State *L);
 void dqn_open_storage(lua_State *L);
 void dqn_open_service(lua_State *L);
 void dqn_open_http(lua_State *L);
+void dqn_open_temporary(lua_State *L);
 
 #pragma GCC visibility pop
 

@@ -1,5 +1,5 @@
 /* Starts and reaps child processes (spawn.h). Runs in the supervisor's
- * thread. */
+ * thread, or in the Lua thread. */
 #define _GNU_SOURCE /* clone, syscall */
 
 #include "node/os/spawn.h"

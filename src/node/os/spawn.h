@@ -5,7 +5,7 @@
  * any process by waitpid(-1) or by ignoring SIGCHLD, as nginx does. Its id
  * could then already belong to another process.
  *
- * These functions are for the supervisor's thread. */
+ * The calling thread must have blocked all signals. */
 #ifndef DQN_SPAWN_H
 #define DQN_SPAWN_H
 

@@ -1,0 +1,34 @@
+--- The private node of dqlite.temporary. It listens on an abstract socket, where libdqlite serves
+-- only its own process.
+-- @module dqlite.node.temporary
+
+local errors = require "dqlite.error"
+local node_core = require "dqlite.node_core"
+local nodes = require "dqlite.node"
+
+local temporary = {}
+
+--- Starts a node in a new directory.
+-- @treturn string|nil its address
+-- @treturn function|dqlite.error a function that stops the node and removes its files, which also
+-- happens when the function is garbage-collected; or the error
+function temporary.start()
+  -- The directory is created first, so that it is finalized after the node.
+  local directory, path = node_core.transient_directory()
+  if not directory then
+    return errors.refuse("cannot create a temporary directory: %s", errors.visible(path))
+  end
+  local node, err = nodes.new { address = "@temporary-" .. nodes.generate_id(path), dir = path }
+  local started
+  if node then started, err = node:start() end
+  if not started then
+    directory:close()
+    return nil, err
+  end
+  return node.address, function()
+    node:stop()
+    directory:close()
+  end
+end
+
+return temporary
