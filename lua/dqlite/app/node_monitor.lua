@@ -4,6 +4,7 @@
 local capacity = require "dqlite.cluster.capacity"
 local core = require "dqlite.core"
 local log = require "dqlite.app.log"
+local node_status = require "dqlite.cluster.node_status"
 local probe = require "dqlite.cluster.probe"
 local storage = require "dqlite.node_core".storage
 
@@ -56,12 +57,20 @@ function Monitor:check_disk()
   end
 end
 
+local function read_status(self, address)
+  return node_status.read(address,
+    { loop = "blocking", tls = self.config.tls, timeout = REQUEST_TIMEOUT_SECONDS })
+end
+
 --- Warns if this machine's clock differs from those of the other members.
 function Monitor:check_clock(cluster, nodes)
   if core.now() < self.next_clock_check and #nodes == self.member_count then return end
   self.next_clock_check, self.member_count = core.now() + CLOCK_CHECK_SECONDS, #nodes
-  local options = { loop = "blocking", tls = self.config.tls }
-  local skew = probe.clock_skews(cluster:health().nodes, options)[self.config.address]
+  local statuses = {}
+  for _, node in ipairs(cluster:health().nodes) do
+    if node.id and node.answers then statuses[node.address] = read_status(self, node.address) end
+  end
+  local skew = probe.clock_skews(statuses)[self.config.address]
   if skew and not self.has_wrong_clock then
     log.alert("warning", "clock", ("%s: %s"):format(probe.describe_skew(skew)))
   end
@@ -71,8 +80,8 @@ end
 --- Warns if the data approach a size limit of any member, and limits snapshots accordingly.
 function Monitor:check_size(nodes)
   if core.now() < self.next_size_check then return end
-  local options = { loop = "blocking", tls = self.config.tls, timeout = REQUEST_TIMEOUT_SECONDS }
-  local warnings, limits = capacity.check(self.config.address, nodes, options, self.limits)
+  local function status_of(address) return read_status(self, address) end
+  local warnings, limits = capacity.check(self.config.address, nodes, status_of, self.limits)
   self.next_size_check, self.limits = core.now() + SIZE_CHECK_SECONDS, limits
   self.server:limit_snapshots(capacity.limits_snapshots(limits))
   local warned = {}

@@ -23,6 +23,10 @@ local PROBE_SECONDS, PROBE_BUDGET_SECONDS = 1, 5 -- timeout per member, and for 
 -- Measuring a database takes a connection, so sizes are cached and each call has a time budget.
 local SIZE_MAX_AGE_SECONDS, SIZE_BUDGET_SECONDS = 30, 0.1
 
+-- The columns of SHOW NODE that are not fields of NodeStats
+local INTERNAL_COLUMNS = { "clock", "commit_seconds", "data_bytes", "election_timeout", "is_tested",
+  "libdqlite_version", "snapshot_bytes" }
+
 local stats = {}
 
 local Collector = {}
@@ -98,7 +102,7 @@ local function add_counters(self, result)
   if not nodes then return end
   for name, value in pairs(nodes[1]) do result[name] = value end
   result.commit_latency = { buckets = buckets, count = result.commits, sum = result.commit_seconds }
-  result.commit_seconds, result.election_timeout = nil, nil
+  for _, name in ipairs(INTERNAL_COLUMNS) do result[name] = nil end
 end
 
 local function size_of(self, name, deadline)

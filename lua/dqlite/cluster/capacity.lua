@@ -1,9 +1,6 @@
 --- Warns before a cluster outgrows what the libdqlite of its members can handle (docs/limits.md).
 -- @module dqlite.cluster.capacity
 
-local probe = require "dqlite.cluster.probe"
-local session = require "dqlite.session"
-
 local ipairs, pairs, table = ipairs, pairs, table
 
 local capacity = {}
@@ -13,18 +10,10 @@ local MAX_FILE_BYTES, MAX_MESSAGE_BYTES = 2 ^ 31, 500 * 2 ^ 20
 
 -- Returns which size limit a member's libdqlite has: "file" (it cannot load a 2 GiB snapshot),
 -- "message" (it may not receive over 524 MB at once), false for none, or nil if it does not
--- respond. "file" affects versions before 1.12, recognizable because only they accept an unknown
--- CLUSTER format. "message" affects versions that lua-dqlite was not tested with, where its
--- workaround is disabled.
-local function find_limit(address, options)
-  local conn = session.connect(address, options)
-  if not conn then return nil end
-  local list, err = conn:request("CLUSTER", { format = 2 })
-  conn:close()
-  if list then return "file" end
-  if err.name ~= "DQLITE_PARSE" then return nil end
-  local _, is_tested = probe.library(address, options)
-  return is_tested == false and "message"
+-- respond. "message" affects versions that lua-dqlite was not tested with, where its workaround is
+-- disabled.
+local function find_limit(status)
+  return status and (status.is_before_1_12 and "file" or status.is_tested == 0 and "message")
 end
 
 local function members_with(limits, wanted)
@@ -60,18 +49,19 @@ end
 -- is large.
 -- @tparam string address a node that has the data
 -- @tparam table members a list of tables with `address`
--- @tparam table options connection options
+-- @tparam function status_of returns the status (dqlite.cluster.node_status) for an address, or nil
 -- @tparam[opt] table known the members' limits from an earlier call, used for members that are down
 -- @treturn table a list of warnings with `limit` ("file" or "message"), `problem` and `advice`
 -- @treturn table address -> that member's limit: "file", "message", or false for none
-function capacity.check(address, members, options, known)
-  local data_bytes, file_bytes = probe.sizes(address, options)
+function capacity.check(address, members, status_of, known)
+  local status = status_of(address) or {}
+  local data_bytes, file_bytes = status.data_bytes, status.snapshot_bytes or 0
   if not data_bytes or data_bytes < WARN_FRACTION * MAX_MESSAGE_BYTES then
     return {}, known or {}
   end
   local limits, warnings = {}, {}
   for _, member in ipairs(members) do
-    local limit = find_limit(member.address, options)
+    local limit = find_limit(status_of(member.address))
     if limit == nil and known then limit = known[member.address] end
     limits[member.address] = limit
   end

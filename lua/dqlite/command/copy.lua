@@ -50,7 +50,7 @@ local function find_by_write(cluster, health, options)
   local number = write_probe.write(health.leader, options, health.nodes)
   if not number then return nil end
   local function has_applied(address)
-    return write_probe.await(cluster, address, number, core.now() + HEARTBEAT_SECONDS)
+    return write_probe.await(cluster:node(address), number, core.now() + HEARTBEAT_SECONDS)
   end
   for _, node in ipairs(health.nodes) do
     local follows = node.role == "voter" and node.answers and node.leader == health.leader

@@ -124,7 +124,7 @@ local function synchronize(job)
   for _, replica in ipairs(number and job.replicas or {}) do
     local deadline = core.now() + job.cluster.settings.timeout
     if not replica.state
-      and not write_probe.await(job.cluster, replica.address, number, deadline) then
+      and not write_probe.await(job.cluster:node(replica.address), number, deadline) then
       fetch(job, replica, true)
       fail(replica, "unchecked", "it is not storing new writes")
     end

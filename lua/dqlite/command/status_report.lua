@@ -3,14 +3,17 @@
 -- @module dqlite.command.status_report
 
 local capacity = require "dqlite.cluster.capacity"
+local clusters = require "dqlite.cluster"
 local contents = require "dqlite.cluster.database"
 local core = require "dqlite.core"
 local node_list = require "dqlite.util.node_list"
+local node_status = require "dqlite.cluster.node_status"
 local probe = require "dqlite.cluster.probe"
+local protection = require "dqlite.util.protection"
 local write_probe = require "dqlite.command.write_probe"
 local server_version = require "dqlite.command.server_version"
 
-local math, table, ipairs = math, table, ipairs
+local math, table, ipairs, pairs = math, table, ipairs, pairs
 
 local status_report = {}
 
@@ -21,8 +24,8 @@ local MAX_LISTED = 20 -- databases shown besides those named on the command line
 -- ---- the nodes ----
 
 -- True if a node's member list differs from `listed`, the leader's.
-local function is_behind(cluster, address, listed)
-  local known = listed and cluster:node(address):nodes()
+local function is_behind(reader, listed)
+  local known = listed and reader:nodes()
   return known and not node_list.equal(known, listed) or false
 end
 
@@ -39,54 +42,58 @@ local function recheck_tls_error(cluster, node)
   return err
 end
 
-local function read_nodes(cluster, health, has_leader, options)
-  local nodes, listed = {}, has_leader and cluster:node(health.leader):nodes()
-  local skews = probe.clock_skews(health.nodes, options)
-  for i, node in ipairs(health.nodes) do
-    local found, features, is_tested
-    if node.answers and node.id and not node.waits then
-      found, features, is_tested = server_version.find(node.address, options)
-    end
-    local own = features and probe.show(node.address, options, "NODE")
-    nodes[i] = {
-      id = node.id, -- nil if it is not a member
-      address = node.address,
-      role = node.role,
-      answers = node.answers,
-      leader = node.leader, -- the leader that this node reports
-      leads = has_leader and node.address == health.leader,
-      waits = node.waits,
-      follows = has_leader and node.leader == health.leader,
-      behind = node.answers and node.address ~= health.leader and node.role ~= "spare"
-        and is_behind(cluster, node.address, listed),
-      stores = nil, -- whether it stores the leader's writes; nil if unknown
-      disk = found and probe.disk_failure(node.address, options), -- "full" or "failed"
-      clock_skew = skews[node.address], -- seconds, if it is too large
-      version = found,
-      lua_dqlite = own and own[1].version or features and is_tested == nil and "1.0.0" or nil,
-      lag_entries = nil, -- this and lag_seconds are filled in later, from the leader's report
-      lag_seconds = nil,
-      guarded = node.guarded,
-      protection = features, -- the protections that are enabled; nil if not guarded
-      tested = is_tested, -- whether its libdqlite is a tested version
-      seconds = node.seconds,
-      error = recheck_tls_error(cluster, node),
-      certificate = node.certificate, -- of its certificates, the first to expire
-    }
+local function describe_node(node, status, leader)
+  local features, is_tested = status.features, status.is_tested and status.is_tested == 1
+  return {
+    id = node.id, -- nil if it is not a member
+    address = node.address,
+    role = node.role,
+    answers = node.answers,
+    leader = node.leader, -- the leader that this node reports
+    leads = node.address == leader,
+    waits = node.waits,
+    follows = leader ~= nil and node.leader == leader,
+    stores = nil, -- whether it stores the leader's writes; nil if unknown
+    disk = (status.disk == "full" or status.disk == "failed") and status.disk or nil,
+    lua_dqlite = status.version or features and is_tested == nil and "1.0.0" or nil,
+    lag_entries = nil, -- this and lag_seconds are filled in later, from the leader's report
+    lag_seconds = nil,
+    guarded = node.guarded,
+    protection = features and protection.decode(features), -- those that are enabled
+    tested = is_tested, -- whether its libdqlite is a tested version
+    seconds = node.seconds,
+    certificate = node.certificate, -- of its certificates, the first to expire
+  }
+end
+
+-- Returns the reports on the nodes, and the statuses of the responding members by address.
+local function read_nodes(cluster, health, leader, readers)
+  local nodes, statuses, listed = {}, {}, leader and readers[leader]:nodes()
+  for i, found in ipairs(health.nodes) do
+    local reader = readers[found.address]
+    local status = found.answers and found.id and not found.waits and reader:status() or nil
+    local node = describe_node(found, status or {}, leader)
+    node.version = server_version.find(reader, status)
+    node.behind = node.answers and not node.leads and node.role ~= "spare"
+      and is_behind(reader, listed)
+    node.error = recheck_tls_error(cluster, found)
+    nodes[i], statuses[node.address] = node, status
   end
-  return nodes
+  local skews = probe.clock_skews(statuses)
+  for _, node in ipairs(nodes) do node.clock_skew = skews[node.address] end
+  return nodes, statuses
 end
 
 -- ---- the test write ----
 
 -- Waits for each responding voter and standby to store the test write, whose counter value is
 -- `number`. Sets node.stores to whether it did so in time.
-local function await(cluster, nodes, number)
+local function await(readers, nodes, number)
   local deadline = core.now() + MAX_DELAY_SECONDS
   for _, node in ipairs(nodes) do
     if node.answers and (node.role == "voter" or node.role == "standby") then
       node.stores = not node.disk
-        and (node.leads or write_probe.await(cluster, node.address, number, deadline))
+        and (node.leads or write_probe.await(readers[node.address], number, deadline))
     end
   end
 end
@@ -117,13 +124,13 @@ end
 -- Makes a test write. Returns whether the cluster commits writes, and the write's error, if any. If
 -- the write finds the database locked, the holder is either a write stuck without a quorum or a
 -- dead client; is_confirmed tells the two apart.
-local function test_writes(cluster, leader, options, nodes, skipped)
+local function test_writes(readers, leader, options, nodes, skipped)
   local number, err = write_probe.write(leader, options, nodes)
   if err and err.name == "SQLITE_PERM" then
     skipped[#skipped + 1], err = "a test write: " .. NO_ADMIN, nil
   end
   if not number and not err then return has_storing_quorum(nodes) end
-  if number then await(cluster, nodes, number) end
+  if number then await(readers, nodes, number) end
   return not err or err.kind == "busy" and is_confirmed(leader, options), err
 end
 
@@ -176,7 +183,7 @@ end
 
 -- Appends to `databases` up to MAX_LISTED non-empty ones from `known`, the leader's list, that were
 -- not named on the command line. Returns how many were left out because of that limit.
-local function add_unnamed(databases, cluster, known)
+local function add_unnamed(databases, leader, options, known)
   local is_listed, left_out = { [write_probe.DATABASE] = true }, 0
   for _, each in ipairs(databases) do is_listed[each.name] = true end
   local limit = #databases + MAX_LISTED
@@ -185,7 +192,8 @@ local function add_unnamed(databases, cluster, known)
     if not is_listed[each.name] and #databases >= limit then
       left_out = left_out + 1
     elseif not is_listed[each.name] then
-      local bytes, err = contents.measure(cluster:connect { database = each.name, create = true })
+      local bytes, err = contents.measure(clusters.connect(leader, { database = each.name,
+        create = true, loop = options.loop, timeout = options.timeout, tls = options.tls }))
       local damaged = err ~= nil and err.name == "SQLITE_CORRUPT"
       if bytes ~= 0 then
         databases[#databases + 1] = { name = each.name, bytes = bytes, exists = true,
@@ -236,12 +244,37 @@ local function count_storing(health, nodes)
   return storing
 end
 
-local function responding(nodes)
-  local list = {}
-  for _, node in ipairs(nodes) do
-    if node.answers and node.id then list[#list + 1] = node end
+-- Adds what only the leader knows: the other databases, the locks and the lag.
+local function add_leader_view(report, reader, options)
+  local known, holders, followers = reader:show("DATABASES", "LOCKS", "FOLLOWERS")
+  if not known then
+    local reason = holders.name == "SQLITE_PERM" and NO_ADMIN or holders.message
+    table.insert(report.skipped, "lag, locks and the list of databases: " .. reason)
+    return
   end
-  return list
+  report.unlisted_databases = add_unnamed(report.databases, report.leader, options, known)
+  add_locks(report.databases, holders)
+  add_lags(report.nodes, followers)
+end
+
+-- Runs the checks that need a leader.
+local function check_leader(report, readers, options, names)
+  local leader, databases, skipped = report.leader, report.databases, report.skipped
+  for i, name in ipairs(names) do databases[i] = read_database(leader, options, name, skipped) end
+  report.works, report.refusal = test_writes(readers, leader, options, report.nodes, skipped)
+  if not report.works then return end
+  if report.refusal then -- the test write found its database locked
+    databases[#databases + 1] = { name = write_probe.DATABASE, error = report.refusal }
+  end
+  add_leader_view(report, readers[leader], options)
+end
+
+local function create_readers(health, options)
+  local readers = {}
+  local function add(address) readers[address] = node_status.reader(address, options) end
+  for _, node in ipairs(health.nodes) do add(node.address) end
+  if health.leader then add(health.leader) end -- it may have just removed itself
+  return readers
 end
 
 --- Queries the nodes, and returns the report.
@@ -255,47 +288,18 @@ end
 function status_report.read(cluster, options, names)
   local health, err = cluster:health()
   if not health then return nil, err end
-  local has_leader, databases, skipped = health.quorum and health.leader ~= nil, {}, {}
-  local nodes = read_nodes(cluster, health, has_leader, options)
-  for i, name in ipairs(has_leader and names or {}) do
-    databases[i] = read_database(health.leader, options, name, skipped)
+  local leader, readers = health.quorum and health.leader or nil, create_readers(health, options)
+  local nodes, statuses = read_nodes(cluster, health, leader, readers)
+  local report = { works = false, leader = health.leader, refusal = nil, voters = health.voters,
+    answering = health.answering, needed = math.floor(health.voters / 2) + 1, spare = nil,
+    nodes = nodes, skipped = {}, databases = {}, unlisted_databases = 0, capacity = {} }
+  if leader then
+    check_leader(report, readers, options, names)
+    report.capacity = capacity.check(leader, nodes, function(address) return statuses[address] end)
   end
-  local works, refusal = false, nil
-  if has_leader then
-    works, refusal = test_writes(cluster, health.leader, options, nodes, skipped)
-  end
-  if works and refusal then -- the cluster works, but the test write found its database locked
-    databases[#databases + 1] = { name = write_probe.DATABASE, error = refusal }
-  end
-  local known, holders, followers
-  if works then
-    known, holders, followers =
-      probe.show(health.leader, options, "DATABASES", "LOCKS", "FOLLOWERS")
-  end
-  if works and not known then
-    local reason = holders.name == "SQLITE_PERM" and NO_ADMIN or holders.message
-    skipped[#skipped + 1] = "lag, locks and the list of databases: " .. reason
-  end
-  local unlisted = known and add_unnamed(databases, cluster, known) or 0
-  if known then
-    add_locks(databases, holders)
-    add_lags(nodes, followers)
-  end
-  local needed = math.floor(health.voters / 2) + 1
-  return {
-    works = works,
-    leader = health.leader,
-    refusal = refusal,
-    voters = health.voters,
-    answering = health.answering,
-    needed = needed,
-    spare = count_storing(health, nodes) - needed,
-    nodes = nodes,
-    skipped = skipped,
-    databases = databases,
-    unlisted_databases = unlisted,
-    capacity = has_leader and capacity.check(health.leader, responding(nodes), options) or {},
-  }
+  for _, reader in pairs(readers) do reader:close() end
+  report.spare = count_storing(health, nodes) - report.needed
+  return report
 end
 
 return status_report

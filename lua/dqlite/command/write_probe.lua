@@ -69,8 +69,8 @@ end
 
 -- Dumps the probe's database from a node, and returns the counter: the user_version in its header
 -- (the SQLite file format, 1.3). If there is a WAL, the newest header is in its last page.
-local function read(cluster, address)
-  local files = cluster:node(address):dump(DATABASE)
+local function read(node)
+  local files = node:dump(DATABASE)
   local page = files and files[DATABASE .. "-wal"]:sub(-PAGE_BYTES) .. files[DATABASE] or ""
   local number = 0
   for _, byte in ipairs { page:byte(61, 64) } do number = number * 256 + byte end
@@ -78,13 +78,12 @@ local function read(cluster, address)
 end
 
 --- Waits until a node's counter has reached `number`.
--- @tparam table cluster
--- @tparam string address of the node
+-- @tparam table node from cluster:node(), or a reader of dqlite.cluster.node_status
 -- @tparam number number from `write`
 -- @tparam number deadline on the clock of core.now()
 -- @treturn boolean false if the deadline has passed first
-function write_probe.await(cluster, address, number, deadline)
-  while read(cluster, address) < number do
+function write_probe.await(node, number, deadline)
+  while read(node) < number do
     if core.now() > deadline then return false end
     core.sleep(0.02)
   end

@@ -2,16 +2,20 @@
 local app_timing = require "spec.support.app_timing"
 local apps = require "dqlite.app"
 local attempts = require "spec.support.attempts"
+local channels = require "dqlite.protocol.channel"
 local cjson = require "cjson"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
 local library = require "dqlite.node.library"
+local node_status = require "dqlite.cluster.node_status"
 local patient = require "spec.support.patient"
 local ports = require "spec.support.ports"
+local probe = require "dqlite.cluster.probe"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
 local session = require "dqlite.session"
+local status_report = require "dqlite.command.status_report"
 local subprocess = require "spec.support.subprocess"
 local uv = require "luv"
 
@@ -253,6 +257,33 @@ describe("three nodes", function()
   it("show versions, lag and databases in status", function()
     await_status(0, ("voter +%s +1%%.1[^\n]+ 0%%.0 s +responds"):format(dqlite._VERSION)
       .. ".*\nDATABASE +SIZE\nshop ", "--strict")
+  end)
+
+  it("are each asked for their status on one connection, after the one that finds them", function()
+    local new, counts = channels.new, {}
+    finally(function() channels.new = new end)
+    function channels.new(loop, address, ...)
+      counts[address] = (counts[address] or 0) + 1
+      return new(loop, address, ...)
+    end
+    local report = status_report.read(dqlite.cluster(cluster.addresses, patient()), patient(), {})
+    assert.equal(3, #report.nodes)
+    for _, node in ipairs(report.nodes) do
+      assert.same({ dqlite._VERSION, library.release }, { node.lua_dqlite, node.version })
+      -- The leader also has one for each database.
+      if not node.leads then assert.equal(2, counts[node.address]) end
+    end
+  end)
+
+  it("give the same status through the CLIENT ids that 1.1.0 uses", function()
+    local new = node_status.read(cluster[1].address, patient())
+    local without_show = stub(probe, "show_on")
+    finally(function() without_show:revert() end)
+    local old = node_status.read(cluster[1].address, patient())
+    assert.is_nil(old.version)
+    assert.same({ new.libdqlite_version, 1 }, { old.libdqlite_version, old.is_tested })
+    assert.is_string(old.disk)
+    assert.is_true(old.clock >= new.clock and new.clock > os.time() - 3600)
   end)
 
   it("report a follower that falls behind, and why", function()

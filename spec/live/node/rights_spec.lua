@@ -187,7 +187,7 @@ describe("certificates with rights", function()
       ASSIGN = { id = 9, role = 0 }, TRANSFER = { id = 9 }, WEIGHT = { weight = 1 } } do
       refused('lacks the right "admin"', raw:request(name, fields))
     end
-    for _, sql in ipairs { "SHOW NODE", "SHOW DATABASES", "SHOW CLIENTS", "SHOW LOCKS",
+    for _, sql in ipairs { "SHOW COMMITS", "SHOW DATABASES", "SHOW CLIENTS", "SHOW LOCKS",
       "KILL 1" } do
       refused('lacks the right "admin"', raw:request("QUERY_SQL", { sql = sql }))
       assert(open_session "ops":request("QUERY_SQL", { sql = sql }))
@@ -195,6 +195,12 @@ describe("certificates with rights", function()
     assert.matches('lacks the right "admin".*status 1', run_as("web", "clients"))
     assert.matches('^luadqlite: [^\n]*lacks the right "admin"', run_as("web", "databases"))
     assert.matches("vault", run_as("ops", "databases"))
+  end)
+
+  it("show a node's versions, clock and disk without admin, but no counters or sizes", function()
+    local rows = assert(open_session "reader":request("QUERY_SQL", { sql = "SHOW NODE" })).rows
+    assert.same({ "id", "version", "libdqlite_version", "is_tested", "clock", "disk" },
+      rows.columns)
   end)
 
   it("never speak raft, and leave no request type unchecked", function()

@@ -7,7 +7,7 @@ local files = require "dqlite.node.files"
 local library = require "dqlite.node.library"
 local nodes = require "spec.support.nodes"
 local patient = require "spec.support.patient"
-local probe = require "dqlite.cluster.probe"
+local node_status = require "dqlite.cluster.node_status"
 local subprocess = require "spec.support.subprocess"
 
 local SQLITE_FULL = 13
@@ -61,7 +61,7 @@ describe("a node", function()
     damage.overwrite(path, file_bytes - 1, "\0")
     for _ = 1, 9 do conn:execute "UPDATE t SET body = randomblob(1e6) WHERE id = 2" end
     eventually("the node has noticed", function()
-      return (probe.sizes(server.address, patient()) or 0) > 0.99 * data_bytes
+      return node_status.read(server.address, patient()).data_bytes > 0.99 * data_bytes
     end)
   end
 
@@ -126,7 +126,7 @@ describe("a node", function()
     eventually("the node has less data", function()
       writes = writes + 1
       if writes % 10 == 0 and writes < 5000 then assert(conn:execute "PRAGMA user_version = 0") end
-      return (probe.sizes(server.address, patient()) or 0) < 6e6
+      return node_status.read(server.address, patient()).data_bytes < 6e6
     end)
   end)
 

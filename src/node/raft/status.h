@@ -13,7 +13,8 @@
 #define DQN_MAX_STATUS_BYTES ((size_t)16384)
 
 /* A CLIENT request with one of these ids is a question. A guarded node answers
- * it in place of the heartbeat interval, which is what other nodes send. */
+ * it in place of the heartbeat interval, which is what other nodes send.
+ * Peers and released clients use them. New values belong in SHOW NODE. */
 /* The dqn_node_hash of its address */
 #define DQN_ASK_HASH UINT64_C(0x3f756f79206f6877)
 #define DQN_ASK_DISK UINT64_C(0x3f6b736964) /* enum dqn_disk_state */

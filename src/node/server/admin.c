@@ -18,13 +18,13 @@
 #include "node/storage/disk.h"
 #include "node/storage/snapshot_policy.h"
 
-#define MAX_COLUMNS 16
+#define MAX_COLUMNS 32
 
 /* ---- results ---- */
 
 struct result {
   struct dqc_buf *out;
-  int has_names, has_failed;
+  int is_for_admin, has_names, has_failed;
 };
 
 struct column {
@@ -93,15 +93,32 @@ static uint64_t count_clients(const struct dqn_node *node)
   return n;
 }
 
-static void show_node(struct result *result, struct dqn_node *node)
+static size_t copy_columns(struct column *to, const struct column *from,
+                           size_t bytes)
+{
+  memcpy(to, from, bytes);
+  return bytes / sizeof *from;
+}
+
+/* Every client may read these. Returns the number of columns. */
+static size_t describe_node(struct column *out, struct dqn_node *node)
 {
   static const char *const disk_states[] = {"ok", "slow", "full", "failed"};
-  const struct dqn_progress *progress = node->progress;
-  char id[24];
-  snprintf(id, sizeof id, "%" PRIu64, node->id);
   const struct column row[] = {
-      {"id", text(id)},
       {"version", text(DQL_VERSION)},
+      {"libdqlite_version", integer(dqn_version_answer / 256)},
+      {"is_tested", integer(dqn_version_answer % 2)},
+      {"clock", seconds(dqn_wall_clock())},
+      {"disk", text(disk_states[dqn_disk_status(node->disk).state])},
+  };
+  return copy_columns(out, row, sizeof row);
+}
+
+/* These need the admin right, since they reveal the use of all databases. */
+static size_t describe_usage(struct column *out, struct dqn_node *node)
+{
+  const struct dqn_progress *progress = node->progress;
+  const struct column row[] = {
       {"term", integer(progress->term)},
       {"term_seconds",
        seconds(progress->term ? dqn_now() - progress->elected_at : -1)},
@@ -116,9 +133,21 @@ static void show_node(struct result *result, struct dqn_node *node)
       {"memory_bytes", integer(dqn_resident_bytes())},
       {"slow_disk_operations",
        integer(__atomic_load_n(&node->disk->n_slow, __ATOMIC_RELAXED))},
-      {"disk", text(disk_states[dqn_disk_status(node->disk).state])},
+      {"data_bytes", integer((uint64_t)dqn_data_bytes(node->snapshot_policy))},
+      {"snapshot_bytes",
+       integer((uint64_t)dqn_snapshot_file_bytes(node->snapshot_policy))},
   };
-  PUT_ROW(result, row);
+  return copy_columns(out, row, sizeof row);
+}
+
+static void show_node(struct result *result, struct dqn_node *node)
+{
+  char id[24];
+  snprintf(id, sizeof id, "%" PRIu64, node->id);
+  struct column row[MAX_COLUMNS] = {{"id", text(id)}};
+  size_t n = 1 + describe_node(row + 1, node);
+  if (result->is_for_admin) n += describe_usage(row + n, node);
+  put_row(result, row, n);
 }
 
 static void show_commits(struct result *result, struct dqn_node *node)
@@ -247,7 +276,7 @@ static const struct command {
 int dqn_run_admin_command(struct dqn_activity *activity, struct dqc_buf *out)
 {
   struct dqn_node *node = activity->client->node;
-  struct result result = {.out = out};
+  struct result result = {out, .is_for_admin = dqn_is_admin(activity->client)};
   const struct command *command = commands;
   uint64_t id = 0;
   size_t mark;
@@ -255,11 +284,11 @@ int dqn_run_admin_command(struct dqn_activity *activity, struct dqc_buf *out)
   if (!node->engine ||
       (!command->run && sscanf(activity->sql, "KILL %" SCNu64, &id) != 1))
     return 0;
-  if (!dqn_is_admin(activity->client)) {
+  if (!result.is_for_admin && command->run != show_node) {
     dqn_refuse_without_admin(activity->client);
     return 0;
   }
-  activity->is_internal = 1;
+  activity->is_internal = result.is_for_admin;
   dqc_buf_free(out);
   if (dqc_frame_begin(out, DQC_RESPONSE_ROWS, 0, &mark)) return 0;
   if (command->run)

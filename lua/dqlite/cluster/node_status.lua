@@ -1,0 +1,134 @@
+--- Asks a node about itself. All questions share one connection, which has no database.
+-- @module dqlite.cluster.node_status
+
+local core = require "dqlite.core"
+local probe = require "dqlite.cluster.probe"
+local requests = require "dqlite.protocol.requests"
+local session = require "dqlite.session"
+
+local math, setmetatable, tonumber = math, setmetatable, tonumber
+
+local node_status = {}
+
+local MAX_CLOCK_DELAY_SECONDS = 1 -- a slower response says too little about the node's clock
+
+local Reader = {}
+Reader.__index = Reader
+
+--- Creates a reader. It connects at its first request, and again if the connection has failed.
+-- @tparam string address
+-- @tparam table options connection options
+-- @treturn table the reader, which must be closed
+function node_status.reader(address, options)
+  return setmetatable({ address = address, options = options, conn = nil }, Reader)
+end
+
+--- Closes the connection, if there is one.
+function Reader:close()
+  if self.conn then self.conn:close() end
+  self.conn = nil
+end
+
+local function connect(self)
+  if self.conn and self.conn.channel:is_open() then return self.conn end
+  local err
+  self.conn, err = session.connect(self.address, self.options)
+  return self.conn, err
+end
+
+-- `request` is a function of dqlite.protocol.requests.
+local function call(self, request, ...)
+  local conn, err = connect(self)
+  if not conn then return nil, err end
+  local channel = conn.channel
+  channel:enter()
+  local response, failure = request(channel, channel.loop.now() + conn.timeout, ...)
+  channel:leave()
+  return response, failure
+end
+
+--- Returns the members as this node lists them, or nil and the error.
+function Reader:nodes()
+  return call(self, requests.nodes)
+end
+
+--- Returns the files of a small database by name, or nil and the error.
+function Reader:dump(database)
+  return call(self, requests.dump, database, math.huge)
+end
+
+--- Runs SHOW commands. See `probe.show_on`.
+function Reader:show(...)
+  local conn, err = connect(self)
+  if not conn then return nil, err end
+  return probe.show_on(conn, nil, ...)
+end
+
+-- ---- nodes of lua-dqlite 1.1.0 and earlier ----
+
+-- A CLIENT request with one of these ids returns a value in place of the heartbeat interval
+-- (src/node/raft/status.h).
+local DISK_ID, CLOCK_ID = "272385665380", "69730462297187"
+local VERSION_ID, DATA_SIZE_ID, FILE_SIZE_ID = "272519816566", "272217956708", "272284543334"
+local DISK_STATES = { [0] = "ok", "slow", "full", "failed" }
+local MIN_VALUE = 1e6 -- a smaller number may be the heartbeat interval
+
+local function ask(conn, id, min)
+  local welcome = conn:request("CLIENT", { id = id })
+  local value = welcome and tonumber(welcome.heartbeat)
+  return value and value >= min and value or nil
+end
+
+-- Adds the columns that their SHOW NODE lacks. Returns the time at which it asked for the clock.
+local function add_by_ids(status, conn)
+  local version = ask(conn, VERSION_ID, MIN_VALUE)
+  status.libdqlite_version = version and math.floor(version / 256)
+  status.is_tested = version and version % 2
+  status.disk = DISK_STATES[ask(conn, DISK_ID, 0)]
+  status.data_bytes = ask(conn, DATA_SIZE_ID, MIN_VALUE)
+  status.snapshot_bytes = ask(conn, FILE_SIZE_ID, MIN_VALUE)
+  local sent, ms = core.now(), ask(conn, CLOCK_ID, MIN_VALUE)
+  status.clock = ms and ms / 1000
+  return sent
+end
+
+-- ---- the status ----
+
+local function read_guarded(self)
+  local sent, rows = core.now(), self:show "NODE"
+  local status = rows and rows[1] or {}
+  if not status.clock and connect(self) then sent = add_by_ids(status, self.conn) end
+  local is_timely = core.now() - sent <= MAX_CLOCK_DELAY_SECONDS
+  status.clock_offset = is_timely and status.clock and status.clock - sent or nil
+  return status
+end
+
+--- Returns the node's status. Every node has `is_before_1_12`, since only those versions of
+-- libdqlite accept an unknown CLUSTER format. A guarded node also has `features` and
+-- `version_range` (src/core/frame.h), the columns of SHOW NODE that the certificate may read, and
+-- `clock_offset`: its clock minus core.now(), in seconds.
+-- @treturn table|nil nil if the node does not respond
+function Reader:status()
+  local conn = connect(self)
+  if not conn then return nil end
+  local list, err = conn:request("CLUSTER", { format = 2 })
+  if not list and err.name ~= "DQLITE_PARSE" then return nil end
+  local features, version_range = conn.channel.core:node_features()
+  local status = features and read_guarded(self) or {}
+  status.features, status.version_range = features, version_range
+  status.is_before_1_12 = list ~= nil
+  return status
+end
+
+--- Like `Reader:status`, on a new connection.
+-- @tparam string address
+-- @tparam table options connection options
+-- @treturn table|nil
+function node_status.read(address, options)
+  local reader = node_status.reader(address, options)
+  local status = reader:status()
+  reader:close()
+  return status
+end
+
+return node_status
