@@ -28,10 +28,27 @@ static void on_exiting(uv_async_t *async)
     poll(NULL, 0, 1);
 }
 
+static void do_nothing(uv_work_t *work)
+{
+  (void)work;
+}
+
+/* libuv's destructor joins the threads of its pool, and can crash in a forked
+ * child, where they do not exist. Queuing work starts new ones. */
+static void restart_thread_pool(void)
+{
+  static uv_loop_t uv;
+  static uv_work_t work;
+  if (uv_loop_init(&uv) == 0) uv_queue_work(&uv, &work, do_nothing, NULL);
+}
+
 static void pause_loops(void)
 {
   int n = 0;
-  if (getpid() != process) return;
+  if (getpid() != process) {
+    restart_thread_pool();
+    return;
+  }
   dqn_set_flag(&dqn_is_exiting, 1);
   pthread_mutex_lock(&lock);
   for (struct dqn_exit_handle *each = handles; each; each = each->next, n++)
