@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
 # deb.sh RELEASE: builds the Debian packages on a fresh system, as a user without a network. Then
-# three containers with systemd install them, form a cluster with TLS, upgrade and purge them.
+# three containers with systemd install them, form a cluster with TLS, and purge them. Two of the
+# three start with the packages of 1.1.0, and are upgraded while their nodes run.
 cd "$(dirname "$0")/../../.." || exit 1
 release=$1 root=${XDG_CACHE_HOME:-$HOME/.cache}/lua-dqlite/$1-fresh
 . spec/support/debian.sh
-readonly fresh=$root
+readonly fresh=$root earlier=${root%fresh}1.1.0
 . spec/packaging/install/steps.sh
 
 readonly members=127.0.0.1:9001,127.0.0.2:9001,127.0.0.3:9001
 readonly patience=$((120 * ${TEST_TIMEOUT_SCALE:-1})) # seconds
+readonly debs=/shared/src/build/deb
 readonly apt='DEBIAN_FRONTEND=noninteractive apt-get -qq -y'
 export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1
 nspawn=(systemd-nspawn --quiet --register=no --keep-unit --bind="$scratch/shared:/shared")
@@ -77,27 +79,29 @@ prepare_builder() {
   install -d -m 777 "$scratch/shared" && cp -a "$fresh" "$scratch/builder" &&
     tools/dist.sh "$scratch/shared/src.tar.gz" &&
     offline builder "cd /shared; tar xf src.tar.gz; chown -R nobody src
-      src/spec/support/setup.sh build deb; $apt install --no-install-recommends lintian"
+      src/spec/support/setup.sh build deb install; $apt install --no-install-recommends lintian"
 }
 
 as_user() {
   offline builder "cd /shared/src; $1" --private-network --user=nobody --setenv=HOME=/tmp
 }
 
-# Makes packages that differ only in their version.
-make_upgrade() {
-  as_user 'mkdir ../newer; for deb in build/deb/*.deb; do
-      dpkg-deb -R $deb /tmp/package; version=$(dpkg-deb -f $deb Version)
-      sed -i "/^Version:/s/$/+1/; s/= $version)/= $version+1)/" /tmp/package/DEBIAN/control
-      dpkg-deb --root-owner-group -b /tmp/package ../newer; rm -r /tmp/package
-    done'
+# The packages of 1.1.0 are built once, and cached.
+provide_earlier() {
+  if [ ! -d "$earlier" ]; then
+    pack_earlier "$scratch/shared/earlier.tar.gz" && as_user 'mkdir ../built; cd ../built
+      tar xf ../earlier.tar.gz; cd lua-dqlite-*
+      DEB_BUILD_OPTIONS="noopt nocheck noautodbgsym" dpkg-buildpackage -b -us -uc; rm -r "$PWD"' &&
+      mv "$scratch/shared/built" "$earlier" || return
+  fi
+  cp -a "$earlier" "$scratch/shared/earlier"
 }
 
 prepare_machine() {
   cp -a "$fresh" "$scratch/machine" && offline machine "rm /etc/dpkg/dpkg.cfg.d/lua-dqlite
     echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/unsafe; apt-get -qq update
     $apt install --no-install-recommends systemd systemd-sysv lua5.1 lua5.2 lua5.3 luajit
-    $apt install --download-only /shared/src/build/deb/*.deb; : >/etc/machine-id"
+    $apt install --download-only $debs/*.deb; : >/etc/machine-id"
 }
 
 configure() {
@@ -124,13 +128,34 @@ fail_over() {
     on "$leader" 'systemctl start dqlite' && eventually is_healthy
 }
 
+# without_restart MACHINE SCRIPT: runs the script, and checks that the service keeps its processes
+without_restart() {
+  on "$1" "pidof luadqlite lua5.4 >/tmp/before; $2; pidof luadqlite lua5.4 | diff - /tmp/before
+    systemctl is-active dqlite; systemctl is-enabled dqlite; [ -z \"\$(dpkg --audit)\" ]"
+}
+
+# Prints the checksums of the installed Lua files and C modules.
+modules_on() {
+  on "$1" 'find /usr/{share,lib/*}/lua/*/dqlite/ -type f | sort | xargs md5sum'
+}
+
+has_same_modules() {
+  modules_on 1 | grep . >"$scratch/modules" && modules_on "$1" | diff "$scratch/modules" -
+}
+
 step 'a system to build on' prepare_builder
 step 'make deb, as a user without a network' as_user 'make deb'
 step 'lintian' as_user 'lintian --fail-on error,warning build/deb/*.changes'
-step 'a newer version' make_upgrade
+step 'the LuaRocks of this release' as_user 'make check-install ONLY=luarocks CFLAGS=-O0'
+step 'the packages of 1.1.0' provide_earlier
 step 'a system to install on' prepare_machine
 step 'three machines boot' boot
-step 'apt-get install' on_all "$apt install /shared/src/build/deb/*.deb"
+step 'the client alone' on 1 "$apt install $debs/lua-dqlite_*.deb; luajit -l dqlite -e ''
+  ! dpkg -L lua-dqlite | grep -E '/dqlite/(app|node|command|terminal)'"
+step 'the command without the node' on 1 "$apt install $debs/luadqlite_*.deb; luadqlite --version
+  luadqlite recover --dir /none 2>&1 | grep 'package lua-dqlite-node'"
+step 'apt-get install' on 1 "$apt install $debs/*.deb"
+for i in 2 3; do step "1.1.0 on machine $i" on $i "$apt install /shared/earlier/*.deb"; done
 step 'it starts nothing' on 1 '! systemctl is-active dqlite && ! systemctl is-enabled dqlite'
 step 'each Lua has all modules' on 1 'for lua in lua5.{1,2,3,4} luajit; do
   $lua -l dqlite.tls_core /shared/src/examples/quickstart.lua; done'
@@ -154,19 +179,31 @@ step 'it is ready' on 1 'exec 3<>/dev/tcp/127.0.0.1/9080
 step 'the units are rated 2.0 or better' on 1 'for unit in dqlite dqlite-backup; do
   systemd-analyze security --threshold=20 $unit.service >/tmp/rating; tail -n 1 /tmp/rating; done'
 cat "$scratch/log"
-step 'a table' on 1 'luadqlite sql shop "CREATE TABLE t (v)"'
+step 'a table' on 1 'luadqlite sql shop "CREATE TABLE t (v); INSERT INTO t VALUES (110)"'
+step 'the new client does not coexist with the old command' on 2 "
+  apt-get --simulate install $debs/lua-dqlite_*.deb | grep '^Remv luadqlite'"
+step 'an upgrade with apt-get restarts no node' without_restart 2 "$apt install $debs/*.deb"
+step 'nor does one with dpkg, which unpacks the client last' without_restart 3 "
+  dpkg -i --auto-deconfigure $debs/{luadqlite_,lua-dqlite-,lua-dqlite_}*.deb"
+step 'nor does reinstalling this version' without_restart 1 "dpkg -i $debs/*.deb"
+step 'the cluster is healthy' eventually is_healthy
+step 'a node of 1.1.0 crashes' on 3 'main=$(systemctl show --value -p MainPID dqlite)
+  kill -KILL $(cat /proc/$main/task/*/children)'
+step 'the old service restarts it with the new files' eventually on 3 '
+  journalctl -u dqlite | grep -F "lua-dqlite $(luadqlite --version | cut -d " " -f 2) at"'
+step 'the cluster is healthy' eventually is_healthy
+for i in 2 3; do
+  step "machine $i has the files of a fresh installation" has_same_modules $i
+  step 'it restarts' on $i 'systemctl stop dqlite
+    systemctl show -p Result dqlite | grep success; systemctl start dqlite'
+  step 'the cluster is healthy' eventually is_healthy
+done
+step 'the data is intact' on 2 'luadqlite sql shop "SELECT v FROM t" | grep -w 110'
 step 'failover after a stop' fail_over 'systemctl stop dqlite; ! systemctl is-failed dqlite'
 step 'failover after SIGKILL' fail_over 'systemctl kill --signal=KILL dqlite'
 step 'files of root are taken over' fail_over 'systemctl stop dqlite; chown -R 0:0 /var/lib/dqlite'
 step 'the backup' on 1 'systemctl enable --now dqlite-backup.timer; systemctl start dqlite-backup
   ls /var/backups/dqlite/*/shop.db'
-step 'an upgrade restarts no node' on_all "systemctl show -p MainPID dqlite >/tmp/before
-  $apt install /shared/newer/*.deb; systemctl show -p MainPID dqlite | diff - /tmp/before
-  systemctl is-enabled dqlite"
-for i in 1 2 3; do
-  step "a restart of machine $i" on $i 'systemctl restart dqlite'
-  step 'the cluster is healthy' eventually is_healthy
-done
 step 'a purge stops the node' on 1 "$apt purge luadqlite 'lua-dqlite*'
   ! systemctl is-active dqlite && ! systemctl is-active dqlite-backup.timer"
 step 'it keeps data, backups and keys' on 1 'ls /var/lib/dqlite/data/metadata1 \
