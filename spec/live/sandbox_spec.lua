@@ -31,6 +31,9 @@ local PROGRAM = [[
     local pool = assert(dqlite.create_pool(address, opts))
     assert(pool:once("id", function(own) return own:fetchval "SELECT 7" end).value == 7)
     assert(pool:metrics():find "dqlite_pool_queries_total")
+    assert(dqlite.migrate(pool, { "CREATE TABLE u (a)" }) == 1)
+    local cluster = assert(dqlite.cluster(address, opts))
+    assert(cluster:nodes() and cluster:health())
     assert(not dqlite.connect("127.0.0.1:1", { timeout = 0.1 }))
     dqlite.sleep(0.001)
     local sum = pool:fetchval "SELECT sum(a) FROM t"
