@@ -18,15 +18,13 @@ rpath := -Wl,-rpath,
 library := -I$(NEEDED_INCDIR) $(if $(libdir),-L$(libdir) $(rpath)$(libdir)) -l$(LIBRARY)
 endif
 
-module.so := build/rock/$(MODULE).so
+module := '$(LIBDIR)/dqlite/$(MODULE).so'
 
-.PHONY: module install
-module:
-	@mkdir -p $(dir $(module.so))
-	$(CC) -std=c99 $(CFLAGS) $(LIBFLAG) -Isrc -I'$(LUA_INCDIR)' -o $(module.so) \
-	  $($(PACKAGE)_sources) $(library) $(OTHERS) $(if $(NEEDS),|| { echo "$$NEEDS" >&2; false; })
-
+# Nothing is written to the source tree, where `sudo luarocks make` would leave files owned by root.
+.PHONY: install
 install:
-	@$(call install_lua,$($(PACKAGE)_lua),$(LUADIR))
 	@$(INSTALL) -d '$(LIBDIR)/dqlite'
-	@$(INSTALL) -m 755 $(module.so) '$(LIBDIR)/dqlite'
+	$(CC) -std=c99 $(CFLAGS) $(LIBFLAG) -Isrc -I'$(LUA_INCDIR)' -o $(module) \
+	  $($(PACKAGE)_sources) $(library) $(OTHERS) $(if $(NEEDS),|| { echo "$$NEEDS" >&2; false; })
+	@chmod 755 $(module)
+	@$(call install_lua,$($(PACKAGE)_lua),$(LUADIR))
