@@ -85,12 +85,15 @@ local function read_items(module, source)
   return module
 end
 
+-- The modules of the lua-dqlite-node rock, which need not be installed.
+local OPTIONAL = { ["dqlite.app"] = true, ["dqlite.node"] = true }
+
 local function read_source(name)
   for pattern in package.path:gmatch "[^;]+" do
     local source = read((pattern:gsub("%?", (name:gsub("%.", "/")))))
     if source then return source end
   end
-  error("module " .. name .. " is not in package.path", 0)
+  if not OPTIONAL[name] then error("module " .. name .. " is not in package.path", 0) end
 end
 
 --- Returns the modules that config.ld lists. Each has its `path` in the sources, its `name` for
@@ -107,7 +110,8 @@ function comments.modules(root)
   for path in config:gmatch '"(lua/.-%.lua)"' do
     local name = path:match "^lua/(.*)%.lua$":gsub("/init$", ""):gsub("/", ".")
     local module = { path = path, name = name, items = {}, locals = {} }
-    modules[#modules + 1] = read_items(module, read_source(name))
+    local source = read_source(name)
+    if source then modules[#modules + 1] = read_items(module, source) end
   end
   return modules
 end

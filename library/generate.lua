@@ -146,7 +146,7 @@ end
 
 -- Adds the constants that have no comment, such as the codes of lsqlite3.
 local function add_constants(head)
-  local loaded, values = pcall(require, head.name) -- dqlite.node may lack its rock
+  local loaded, values = pcall(require, head.name) -- dqlite.node may lack its C module
   local known, TYPES = {}, { string = "string", number = "int" }
   for _, field in ipairs(head.fields) do known[field.name] = true end
   for name, value in pairs(loaded and values or {}) do
