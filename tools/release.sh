@@ -52,5 +52,5 @@ The release is in $dir. To install the client from there (see also docs/installi
 To publish it:
   1. git push $url $tag
   2. Upload lua-dqlite-$version.tar.gz and any .deb files there, with the section from CHANGELOG.md.
-  3. luarocks upload lua-dqlite-$version-1.rockspec, then the other two.
+  3. luarocks upload lua-dqlite-$version-1.rockspec, then the other three.
 END

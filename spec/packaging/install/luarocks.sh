@@ -6,37 +6,10 @@
 . "$(dirname "$0")/steps.sh"
 readonly lua=$1 tarball=$2 cflags=$3 release=${4:-} packing=${5:-}
 readonly made=$scratch/made packed=$scratch/packed released=$scratch/released
+. "$(dirname "$0")/rocks.sh"
 
-# Lua 5.5 needs LuaRocks 3.13, which may be installed next to an older one.
-luarocks=luarocks
-[ "$lua" != lua5.5 ] || luarocks='luarocks-5.5'
-
-configure() {
-  cat >"$scratch/config.lua" <<END
-lua_interpreter = "$lua"
-variables = {
-  LUA_BINDIR = "$(dirname "$(command -v "$lua")")",
-  LUA_INCDIR = "$(pkg-config --cflags-only-I "$lua" | sed 's/^-I//; s/ *$//')",
-}
-rocks_provided = { argparse = "0.7.1-1" }
-END
-  export LUAROCKS_CONFIG=$scratch/config.lua
-}
-
-# rocks TREE COMMAND ARGUMENT...
-rocks() {
-  local tree=$1
-  shift
-  "$luarocks" --lua-version="$(version_of "$lua")" --tree "$tree" "$@"
-}
-
-# build NAME [VARIABLE=VALUE...]: the client needs no argument
-build() {
-  local rockspec=(rocks/"$1"-scm-1.rockspec)
-  [ "$1" != lua-dqlite ] || rockspec=()
-  shift
-  (cd "$source" && rocks "$made" make --deps-mode none "${rockspec[@]}" \
-    "CFLAGS=$cflags -fPIC" "$@")
+make_rock() {
+  build "$source" "$made" "$@"
 }
 
 pack() {
@@ -44,61 +17,100 @@ pack() {
 }
 
 install_packed() {
-  rocks "$packed" install --deps-mode none "$scratch/rocks/$1"-scm-1.linux-*.rock
-}
-
-# install_released NAME: installs the newest release, and its dependencies
-install_released() {
-  rocks "$released" install --only-server="$release" "$1" "CFLAGS=$cflags -fPIC"
+  rocks "$packed" install "$scratch/rocks/$1"-scm-1.linux-*.rock
 }
 
 has_license() {
-  find "$1" -name LICENSE | grep "/$2/" && find "$1" -name README.md | grep "/$2/"
+  ls "$1"/lib/luarocks/*/"$2"/*/*/{LICENSE,README.md}
 }
 
-remove() {
-  rocks "$1" remove --deps-mode none "$2"
+has_only_client() {
+  ! find "$made" | grep -E '/dqlite/(app|node|command|terminal|tls_core)|/luadqlite$'
 }
 
-configure
+has_all_lua_files() {
+  diff -r -x argparse.lua "$source/lua" "$made"/share/lua/*
+}
+
+# defines MODULE: does the installed generator write its definitions for editors?
+defines() {
+  installed "$lua" "$made" "$lua" "$made"/lib/luarocks/*/lua-dqlite/*/library/generate.lua \
+    "$scratch/definitions" && [ -s "$scratch/definitions/$1.lua" ]
+}
+
+with_tls() {
+  DQLITE_TLS_CA=$scratch/tls/ca.pem DQLITE_TLS_CERT=$scratch/tls/cluster.pem \
+    DQLITE_TLS_KEY=$scratch/tls/cluster.key DQLITE_TLS_SERVER_NAME=db.example "$@"
+}
+
+# with_own_node COMMAND...: runs it while `luadqlite node` listens at DQLITE_ADDRESS
+with_own_node() (
+  DQLITE_ADDRESS=$(cd "$root" && eval "$(make -s env LUA=lua5.4)" &&
+    lua5.4 -e 'print("127.0.0.1:" .. require "spec.support.ports".free())') || exit
+  "$made/bin/luadqlite" node --dir "$scratch/$DQLITE_ADDRESS" --address "$DQLITE_ADDRESS" &
+  trap 'kill $!; wait' EXIT
+  luadqlite "$made" --timeout $((60 * ${TEST_TIMEOUT_SCALE:-1})) sql shop 'CREATE TABLE u (a)' && "$@"
+)
+
+backs_up() {
+  luadqlite "$made" status && luadqlite "$made" sql "rocks$$" 'CREATE TABLE t (a)' &&
+    luadqlite "$made" backup "rocks$$" "$scratch/copy.db"
+}
+
+backs_up_without_node() {
+  rocks "$made" remove lua-dqlite-node && rm "$scratch/copy.db" && backs_up
+}
+
 tar xf "$tarball" -C "$scratch"
 source=$(echo "$scratch"/lua-dqlite-*/)
-step 'luarocks make lua-dqlite' build lua-dqlite
+step 'luarocks make lua-dqlite' make_rock lua-dqlite
+step 'it contains only the client' has_only_client
 step 'it needs libc alone' needs_libc_alone "$made"
 step 'the quick start' quick_start "$lua" "$made"
-step 'luarocks make luadqlite' build luadqlite
-step 'the command without the node' shows_node "$lua" "$made"
-step 'without the node it says what to install' \
-  fails_with ' make rocks/lua-dqlite-node-scm-1.rockspec' requires "$lua" "$made" dqlite.node
-step 'without libdqlite, too' \
-  fails_with 'Debian: libdqlite-dev' build lua-dqlite-node CC='gcc -nostdinc'
-step 'luarocks make lua-dqlite-node' build lua-dqlite-node
+step 'definitions for editors' defines dqlite
+step 'dqlite.app names its rock' fails_with lua-dqlite-node requires "$lua" "$made" dqlite.app
+
+step 'the command depends on argparse' fails_with 'dependency argparse' make_rock luadqlite
+step 'argparse' install_argparse "$made"
+step 'luarocks make luadqlite' make_rock luadqlite
+step 'the command without the node and TLS' backs_up
+for arguments in 'node --dir d --address 127.0.0.1:1' 'recover --dir d' "check rocks$$" \
+  'restore other ../copy.db' 'backup --dir d shop shop.db'; do
+  step "${arguments%% *} names the node's rock" fails_with lua-dqlite-node luadqlite "$made" $arguments
+done
+step 'certificates' luadqlite "$made" certificates "$scratch/tls" --name db.example
+step 'TLS names its rock' with_tls fails_with lua-dqlite-tls luadqlite "$made" status
+
+step 'without libdqlite it says what to install' \
+  fails_with 'Debian: libdqlite-dev' make_rock lua-dqlite-node CC=false
+step 'luarocks make lua-dqlite-node' make_rock lua-dqlite-node
 step 'the quick start with its node' quick_start_with_node "$lua" "$made"
-step 'the command' shows_node "$lua" "$made"
+step 'its definitions for editors' defines dqlite.app
+step 'the command with the node' with_own_node luadqlite "$made" restore other "$scratch/copy.db"
+
 step 'without OpenSSL it says what to install' \
-  fails_with 'Debian: libssl-dev' build lua-dqlite-tls CC='gcc -nostdinc'
-step 'luarocks make lua-dqlite-tls' build lua-dqlite-tls
-step 'it can be loaded' requires "$lua" "$made" dqlite.tls_core
+  fails_with 'Debian: libssl-dev' make_rock lua-dqlite-tls CC=false
+step 'luarocks make lua-dqlite-tls' make_rock lua-dqlite-tls
+step 'the rocks have each Lua file once' has_all_lua_files
 step 'exported symbols' exports "$made"
-if [ "$packing" ]; then
-  step 'luarocks pack' pack lua-dqlite
-  step 'luarocks pack of the node' pack lua-dqlite-node
-fi
-step 'luarocks remove of the node' remove "$made" lua-dqlite-node
-step 'luarocks remove of TLS' remove "$made" lua-dqlite-tls
-step 'luarocks remove of the command' remove "$made" luadqlite
+step 'the source tree has no build directory' test ! -e "$source/build"
+for rock in ${packing:+lua-dqlite lua-dqlite-node}; do step "luarocks pack $rock" pack "$rock"; done
+step 'the command with TLS, with and without the node' with_tls with_own_node backs_up_without_node
+for rock in luadqlite lua-dqlite-tls; do step "luarocks remove $rock" rocks "$made" remove $rock; done
 step 'the client is whole' requires "$lua" "$made" dqlite
-step 'luarocks remove' remove "$made" lua-dqlite
+step 'luarocks remove' rocks "$made" remove lua-dqlite
 step 'nothing is left' nothing_left "$made"
 [ "$release" ] || { finish; exit; }
-step 'luarocks install of the released node' install_released lua-dqlite-node
-step 'the quick start' quick_start "$lua" "$released"
-step 'the quick start with its node' quick_start_with_node "$lua" "$released"
-step 'luarocks install of the released TLS' install_released lua-dqlite-tls
-step 'it can be loaded' requires "$lua" "$released" dqlite.tls_core
-for rock in lua-dqlite lua-dqlite-node lua-dqlite-tls; do
-  step "the license of $rock" has_license "$released" "$rock"
+
+step 'argparse' install_argparse "$released/luadqlite"
+for rock in lua-dqlite-node lua-dqlite-tls luadqlite; do
+  step "the released $rock in a tree of its own" install_released "$release" "$released/$rock" $rock
+  step 'its license' has_license "$released/$rock" $rock
 done
+step 'the license of the client' has_license "$released/luadqlite" lua-dqlite
+step 'the node alone' quick_start_with_node "$lua" "$released/lua-dqlite-node"
+step 'TLS alone' requires "$lua" "$released/lua-dqlite-tls" dqlite.tls_core
+step 'the command alone' luadqlite "$released/luadqlite" status
 if [ "$packing" ]; then
   step 'luarocks install of the packed rock' install_packed lua-dqlite
   step 'the quick start' quick_start "$lua" "$packed"
