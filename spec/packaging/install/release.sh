@@ -5,7 +5,7 @@
 readonly tarball=$1 dir=$2
 
 commit() {
-  cd "$scratch"/lua-dqlite-* && rm MANIFEST &&
+  cd "$scratch"/lua-dqlite-* && rm -f MANIFEST &&
     sed -i "s/^## \[\?Unreleased.*/## $version/" CHANGELOG.md &&
     git init -q && git add . && git -c user.name=x -c user.email=x commit -q -m x
 }

@@ -32,9 +32,9 @@ build() {
   (cd "$1" && rocks "$2" make "${rockspec[@]}" "CFLAGS=$cflags -fPIC" "${@:4}")
 }
 
-# install_released RELEASE TREE NAME [OPTION...]: installs a rock and its dependencies
+# install_released RELEASE TREE NAME: installs a rock and its dependencies
 install_released() {
-  rocks "$2" install --only-server="$1" "${@:3}" "CFLAGS=$cflags -fPIC"
+  rocks "$2" install --only-server="$1" "$3" "CFLAGS=$cflags -fPIC"
 }
 
 # install_argparse TREE: makes a rock of Debian's copy, since the checks use no network
