@@ -304,24 +304,31 @@ end
 
 -- ---- what is printed ----
 
-local function state_of(node)
-  if node.leads then return "leads" end
+-- The status page uses the same words (dqlite.command.status_page). Only voters know the leader.
+local function state_of(node, has_leader)
+  if node.leads then return "leader" end
   if find_damage(node) then return "damaged" end
   local lags = node.answers and (node.lag_seconds or 0) > probe.MAX_LAG_SECONDS
   if lags and not node.disk then return "lagging" end
   if lags or node.stores == false then return "not storing writes" end
-  return node.error and node.error.message or "responds"
+  if node.error then return (node.answers and "" or "no contact: ") .. node.error.message end
+  if not node.answers then return "no contact" end
+  if node.waits then return "joining" end
+  if not node.id then return node.follows and "duplicate address" or "not a member" end
+  if node.role == "spare" then return "idle" end
+  local follows = node.follows or node.stores or has_leader and node.role == "standby"
+  return follows and "follower" or "no leader"
 end
 
 local function print_nodes(nodes, context)
-  local rows = {}
+  local rows, has_leader = {}, count(nodes, "leads") > 0
   for i, node in ipairs(nodes) do
     local guard = node.guarded and ", guarded" or ", not guarded"
     if node.tested == false then guard = ", untested" .. guard end
     rows[i] = { node.id, node.address, node.role, node.lua_dqlite,
       node.version and node.version .. guard,
       node.seconds and ("%.1f ms"):format(node.seconds * 1000),
-      node.lag_seconds and output.duration(node.lag_seconds), state_of(node) }
+      node.lag_seconds and output.duration(node.lag_seconds), state_of(node, has_leader) }
   end
   context:print_table({ "ID", "ADDRESS", "ROLE", "VERSION", "LIBDQLITE", "TIME", "LAG", "STATE" },
     rows)

@@ -60,7 +60,8 @@ const duration = s => s < 10 ? s.toFixed(1) + "\u00a0s" : s < 120 ? Math.round(s
 function stateOf(member, status) {
   if (member.up === false) return ["no contact", "bad"];
   if (member.address === status.leader) return ["leader", "good"];
-  if (member.up === undefined) return [member.role === "spare" ? "idle" : "unknown"];
+  if (member.role === "spare") return ["idle"];
+  if (member.up === undefined) return ["unknown"];
   if (!status.leader) return ["no leader", "warn"];
   return member.lag_seconds > MAX_LAG_SECONDS ? ["lagging", "warn"] : ["follower", "good"];
 }

@@ -294,7 +294,7 @@ describe("luadqlite", function()
   it("tells how a cluster is, and what to do", function()
     nodes = cluster.start { latency = 0.5 } -- so that N1 stays the leader
     local leader = nodes:leader()
-    status_shows("luadqlite status shop", " leads\n",
+    status_shows("luadqlite status shop", " leader\n",
       "The cluster is available and can survive the loss of 1 more voter.\n",
       "shop: there is no such database, or it has no tables.\n")
     local conn = leader:connect { database = "shop" }
@@ -413,7 +413,7 @@ describe("luadqlite", function()
       require "dqlite.command.server_version".is_safe = function() return false end
       os.exit(require "dqlite.command".main { "status" })]]
     shows(subprocess.lua_command("-e", without_write), "cluster is unavailable.\n", "status 1\n")
-    shows("luadqlite status", " leads\n", "The cluster is unavailable.\n",
+    shows("luadqlite status", " leader\n", "The cluster is unavailable.\n",
       "too few voters can write to their disks", "its disk is full", "status 1\n")
   end)
 
@@ -572,7 +572,7 @@ END
     local export = [[export DQLITE_TLS_CA=$HOME/tls/ca.pem
       export DQLITE_TLS_CERT=$HOME/tls/cluster.pem DQLITE_TLS_KEY=$HOME/tls/cluster.key
       ]]
-    shows(export .. "DQLITE_TLS_SERVER_NAME=localhost luadqlite status", " 1.1", "leads\n")
+    shows(export .. "DQLITE_TLS_SERVER_NAME=localhost luadqlite status", " 1.1", "leader\n")
     shows(export .. "luadqlite --tls-server-name other.test status", "certificate is not for")
     assert(node:stop())
     shows("luadqlite certificates $HOME/tls", "already has a certificate", "status 1\n")

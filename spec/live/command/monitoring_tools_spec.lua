@@ -55,6 +55,14 @@ local function await_text(page, selector, text)
     selector, text)
 end
 
+-- Waits until both the page and `luadqlite status` show this state.
+local function await_state(page, node, state)
+  await_text(page, "#members", node.address .. "\tvoter\t" .. state)
+  eventually("status shows " .. state, function()
+    return cluster:run "status":find(node.address .. " [^\n]*  " .. state)
+  end)
+end
+
 describe("the HTTP port of three nodes #tools", function()
   setup(function()
     browser.start()
@@ -105,7 +113,8 @@ describe("the HTTP port of three nodes #tools", function()
     local old, follower = cluster:by_role()
     local page = browser.open("http://" .. follower.http .. "/", { width = 360, height = 740 })
     await_text(page, "h1", "The cluster is healthy")
-    await_text(page, "#members", old.address .. "\tvoter\tleader")
+    await_state(page, old, "leader")
+    await_state(page, follower, "follower")
     eventually("the graph shows writes", function()
       assert(conn:execute "INSERT INTO secrets VALUES (1)")
       return page:run "return parseInt(document.querySelector('#rate').innerText) > 0"
@@ -113,8 +122,8 @@ describe("the HTTP port of three nodes #tools", function()
     assert.is_true(page:run "return document.querySelector('#graph').getBBox().height > 0")
     old:crash()
     await_text(page, "h1", "a member is down")
-    await_text(page, "#members", old.address .. "\tvoter\tno contact")
-    await_text(page, "#members", cluster:by_role().address .. "\tvoter\tleader")
+    await_state(page, old, "no contact")
+    await_state(page, cluster:by_role(), "leader")
     await_alert("DqliteVoterDown", "member", old.address)
 
     local BACKGROUND = "return getComputedStyle(document.body).backgroundColor"

@@ -121,10 +121,10 @@ is_healthy() {
 # fail_over COMMAND: runs it on the leader, and writes without that machine
 fail_over() {
   local leader
-  leader=$(on 1 'luadqlite status' | sed -n 's/.* 127.0.0.\(.\):9001 .* leads$/\1/p')
+  leader=$(on 1 'luadqlite status' | sed -n 's/.* 127.0.0.\(.\):9001 .*  leader$/\1/p')
   on "$leader" "$1" &&
     eventually on 1 "luadqlite sql shop 'INSERT INTO t VALUES (1)'
-      luadqlite status | grep ' leads$' | grep -v 127.0.0.$leader:" &&
+      luadqlite status | grep '  leader$' | grep -v 127.0.0.$leader:" &&
     on "$leader" 'systemctl start dqlite' && eventually is_healthy
 }
 

@@ -91,7 +91,7 @@ quick_start_with_node() (
 shows_node() {
   installed "$1" "$2" sh -c "LUA_PATH=\"\$LUA_PATH;/usr/share/lua/5.1/?.lua\" \
     '$2/bin/luadqlite' --cluster '$DQLITE_ADDRESS' status" | tee "$scratch/output"
-  grep -F " leads" "$scratch/output"
+  grep -F "  leader" "$scratch/output"
 }
 
 # requires LUA PREFIX MODULE
