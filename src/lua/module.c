@@ -2,6 +2,7 @@
  * interface; it changes together with the Lua files. */
 #include "lua/module.h"
 #include "core/fork.h"
+#include "core/size.h"
 #include "lua/alloc.h"
 #include "lua/call/call.h"
 #include "lua/call/can_yield.h"
@@ -16,6 +17,14 @@
 #include "lua/version.h"
 
 DQL_EXPORT int luaopen_dqlite_core(lua_State *L);
+
+/* format_size(bytes) -> a text such as "8.2 kB" */
+static int format_size(lua_State *L)
+{
+  dqc_size_text text;
+  lua_pushstring(L, dqc_format_size(text, luaL_checknumber(L, 1)));
+  return 1;
+}
 
 /* forks() -> a counter that starts at 0 and is incremented in the child after
  * each fork. An object that stores it can later tell whether it is being used
@@ -171,6 +180,8 @@ int luaopen_dqlite_core(lua_State *L)
   lua_setfield(L, -2, "integers");
   lua_pushcfunction(L, forks);
   lua_setfield(L, -2, "forks");
+  lua_pushcfunction(L, format_size);
+  lua_setfield(L, -2, "format_size");
   register_coroutines(L);
   register_private(L);
   dql_register_buf(L);

@@ -39,8 +39,9 @@ local function check_space(self, now)
   if not free or now < self.next_disk_warning then return end
   if free >= math.max(MIN_FREE_BYTES, math.min(size / 10, AMPLE_FREE_BYTES)) then return end
   self.next_disk_warning = now + DISK_WARNING_SECONDS
-  log.event("warning", "disk", ("the disk that holds %s is nearly full (%.0f MB free). This"
-    .. " node rejects writes while the disk is full"):format(self.config.dir, free / 1e6))
+  log.event("warning", "disk", ("the disk that holds %s is nearly full (%s free). This"
+    .. " node rejects writes while the disk is full")
+    :format(self.config.dir, core.format_size(free)))
 end
 
 local function check_certificates(self, now)

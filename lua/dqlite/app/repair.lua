@@ -11,6 +11,7 @@
 -- @module dqlite.app.repair
 
 local addresses = require "dqlite.util.address"
+local core = require "dqlite.core"
 local directory = require "dqlite.app.directory"
 local files = require "dqlite.node.files"
 local library = require "dqlite.node.library"
@@ -57,9 +58,9 @@ local function find_manual_problem(dir, history, others, earlier)
     return ("It was already repaired less than a day ago, so check or replace the disk. To allow"
       .. " another repair, remove the file %s/repair"):format(dir)
   elseif history.bytes > library.max_message_bytes then
-    return ("It takes up about %.0f MB, and this libdqlite cannot receive more than 524 MB from"
+    return ("It takes up about %s, and this libdqlite cannot receive more than 524 MB from"
       .. " the leader unless the node is guarded. Start the node without DQLITE_GUARD=0")
-      :format(history.bytes / 1e6)
+      :format(core.format_size(history.bytes))
   end
 end
 
@@ -68,8 +69,9 @@ local function check_free_space(dir)
   local free = files.expect(node_core.disk_space(dir))
   local needed = files.total_size(dir .. "/data") + RESERVE_BYTES
   if free >= needed then return nil end
-  return ("A new copy needs %.0f MB in addition to the damaged one, but only %.0f MB is free."
-    .. " The repair will start when there is enough space"):format(needed / 1e6, free / 1e6)
+  return ("A new copy needs %s in addition to the damaged one, but only %s is free."
+    .. " The repair will start when there is enough space")
+    :format(core.format_size(needed), core.format_size(free))
 end
 
 -- Returns why the repair must wait, or nil if the cluster has a leader that lists this node. A

@@ -3,6 +3,7 @@
 -- (dqlite.app.trial_process).
 -- @module dqlite.app.trial
 
+local core = require "dqlite.core"
 local files = require "dqlite.node.files"
 local launch = require "dqlite.app.launch"
 local node_core = require "dqlite.node_core"
@@ -69,7 +70,7 @@ end
 local function try(attempt, config, host)
   trial.remove_files(config.dir)
   if files.expect(node_core.disk_space(config.dir)) < NEEDED_BYTES then
-    return "blocked", ("it needs %.0f MB of free space in %s"):format(NEEDED_BYTES / 1e6,
+    return "blocked", ("it needs %s of free space in %s"):format(core.format_size(NEEDED_BYTES),
       config.dir)
   end
   local child, reason = launch.start(config.interpreter,

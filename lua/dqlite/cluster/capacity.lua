@@ -1,6 +1,8 @@
 --- Warns before a cluster outgrows what the libdqlite of its members can handle (docs/limits.md).
 -- @module dqlite.cluster.capacity
 
+local core = require "dqlite.core"
+
 local ipairs, pairs, table = ipairs, pairs, table
 
 local capacity = {}
@@ -28,9 +30,9 @@ end
 local function file_warning(bytes, members)
   return {
     limit = "file",
-    problem = ("a snapshot of the databases is about %.0f MB, and the libdqlite at %s cannot start"
+    problem = ("a snapshot of the databases is about %s, and the libdqlite at %s cannot start"
       .. " from a snapshot of 2147 MB. Writes that add pages are refused above about 2000 MB")
-      :format(bytes / 1e6, members),
+      :format(core.format_size(bytes), members),
     advice = "upgrade libdqlite there, or delete rows so that their space can be reused",
   }
 end
@@ -38,9 +40,9 @@ end
 local function message_warning(bytes, members)
   return {
     limit = "message",
-    problem = ("the databases total %.0f MB, and the untested libdqlite at %s may not accept more"
+    problem = ("the databases total %s, and the untested libdqlite at %s may not accept more"
       .. " than 524 MB at once. Above that, it could not catch up after missing many writes, and a"
-      .. " new machine with that version could not join"):format(bytes / 1e6, members),
+      .. " new machine with that version could not join"):format(core.format_size(bytes), members),
     advice = "upgrade lua-dqlite, or see \"Copy the data by hand\" in docs/running-a-cluster.md",
   }
 end

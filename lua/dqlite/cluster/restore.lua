@@ -59,10 +59,10 @@ local function check_indexes(cluster, file, bytes)
     if node.role == "voter" then voters = voters + 1 end
   end
   if voters == 1 then return sizes, seconds end
-  return refuse("the index %s is %.0f MB, and building an index of more than %.0f MB can make the"
+  return refuse("the index %s is %s, and building an index of more than %s can make the"
     .. " cluster lose its leader. Restore into a single-node cluster, and let the other nodes join"
     .. " afterwards: see \"Rebuild a cluster\" in docs/backups.md", errors.visible(largest),
-    size / 1e6, MAX_INDEX_BYTES / 1e6)
+    core.format_size(size), core.format_size(MAX_INDEX_BYTES))
 end
 
 -- ---- rows ----
@@ -211,8 +211,8 @@ function Restore:check_transaction_size()
   if bytes < MIN_STEP_BYTES then return true end
   local _, err = self:try(function(conn) return conn:execute(FILL:format(bytes)) end)
   if not is_too_large(err) then return true end
-  return refuse("an index of %.1f MB does not fit in one transaction: raise the nodes'"
-    .. " transaction_size (--transaction-size)", bytes / 1e6)
+  return refuse("an index of %s does not fit in one transaction: raise the nodes'"
+    .. " transaction_size (--transaction-size)", core.format_size(bytes))
 end
 
 -- Runs the whole restore with one row of each table, and rolls it back. Whatever the nodes refuse,

@@ -49,7 +49,7 @@ end
 -- ---- the report ----
 
 local function print_copy(path, size)
-  output.write(("%s: %.1f MB\n"):format(path, size / 1e6))
+  output.write(("%s: %s\n"):format(path, core.format_size(size)))
 end
 
 local function print_age(result)

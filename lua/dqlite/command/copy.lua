@@ -40,8 +40,8 @@ function copy.check_size(cluster, database)
   if err and (err.kind == "closed" or err.name == "SQLITE_CORRUPT") then return 0 end
   if not size then return nil, err end
   if size <= MAX_DATABASE_BYTES then return size end
-  return nil, ("the database is %.0f MB, but a node can send at most 2097 MB. `luadqlite backup"
-    .. " --dir` has no such limit"):format(size / 1e6)
+  return nil, ("the database is %s, but a node can send at most 2097 MB. `luadqlite backup"
+    .. " --dir` has no such limit"):format(core.format_size(size))
 end
 
 -- Returns the address of a node that has applied a new test write, or nil. Prefers a follower,

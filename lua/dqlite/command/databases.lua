@@ -2,6 +2,7 @@
 -- @module dqlite.command.databases
 
 local contents = require "dqlite.cluster.database"
+local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local extract = require "dqlite.command.extract"
 local write_probe = require "dqlite.command.write_probe"
@@ -56,7 +57,7 @@ local function show(context, found)
   local rows = {}
   for i, each in ipairs(found) do
     local size = each.size
-    rows[i] = { each.database, context.json and size or size and ("%.1f MB"):format(size / 1e6) }
+    rows[i] = { each.database, context.json and size or size and core.format_size(size) }
   end
   context:progress()
   context:print_table({ "DATABASE", "SIZE" }, rows)

@@ -2,6 +2,7 @@
 -- @module dqlite.command.drop
 
 local contents = require "dqlite.cluster.database"
+local core = require "dqlite.core"
 local output = require "dqlite.command.output"
 
 local drop = { summary = "Remove a database." }
@@ -47,7 +48,7 @@ function drop.run(args, context)
   release_memory(conn, size)
   conn:close()
   context:progress()
-  output.write(("%s: dropped, %.1f MB\n"):format(args.database, size / 1e6))
+  output.write(("%s: dropped, %s\n"):format(args.database, core.format_size(size)))
   return true
 end
 

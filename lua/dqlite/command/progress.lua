@@ -10,7 +10,6 @@ local io, math, setmetatable = io, math, setmetatable
 
 local REDRAW_SECONDS = 0.1
 local MIN_BAR_WIDTH, MAX_BAR_WIDTH = 10, 30
-local MB = 1e6
 
 local progress = {}
 
@@ -36,8 +35,8 @@ end
 local function describe(self, done, total)
   local seconds = core.now() - self.started_at
   local rate = done > self.first_bytes and seconds > 0 and (done - self.first_bytes) / seconds
-  return ("%.1f%s MB"):format(done / MB, total and (" of %.1f"):format(total / MB) or "")
-    .. (rate and (", %.1f MB/s"):format(rate / MB) or "")
+  return core.format_size(done) .. (total and " of " .. core.format_size(total) or "")
+    .. (rate and ", " .. core.format_size(rate) .. "/s" or "")
     .. (rate and total and ", " .. format_duration((total - done) / rate) .. " left" or "")
 end
 

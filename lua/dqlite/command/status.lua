@@ -3,6 +3,7 @@
 
 local certificates = require "dqlite.command.certificates"
 local check_node = require "dqlite.command.health_check"
+local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local output = require "dqlite.command.output"
 local probe = require "dqlite.cluster.probe"
@@ -337,7 +338,7 @@ end
 local function print_databases(report, context)
   local rows = {}
   for i, each in ipairs(report.databases) do
-    rows[i] = { each.name, each.bytes and ("%.1f MB"):format(each.bytes / 1e6) }
+    rows[i] = { each.name, each.bytes and core.format_size(each.bytes) }
   end
   if not rows[1] then return end
   output.write "\n"

@@ -83,7 +83,8 @@ describe("luadqlite backup without the node's module", function()
 
   it("says that a copy is not verified, and replaces no older one", function()
     start()
-    assert.match("not be verified.*a.db: 0.0 MB\n$", run_alone("backup", "shop", place .. "/a.db"))
+    assert.match("not be verified.*a.db: [%d.]+ kB\n$",
+      run_alone("backup", "shop", place .. "/a.db"))
     run("sql", "shop", "DELETE FROM t")
     assert.match("new name\nstatus 1\n$", run_alone("backup", "shop", place .. "/a.db"))
     assert.same({ "key 10" }, values_in "a.db")
@@ -92,14 +93,14 @@ describe("luadqlite backup without the node's module", function()
   it("continues past a database that fails, and records that it is missing", function()
     start()
     run("sql", ("é"):rep(100), "CREATE TABLE t (v)")
-    assert.match("shop.db: 0.0 MB.*not backed up.*status 1", run_alone("backup", "--all", place))
+    assert.match("shop.db: [%d.]+ kB.*not backed up.*status 1", run_alone("backup", "--all", place))
     assert.match("shop: restored.*its backup failed.*status 1", run("restore", "--replace", place))
   end)
 
   it("writes all databases into a new directory only, which can be restored", function()
     start()
     local set = place .. "/set"
-    assert.match("not be verified.*set/shop.db: 0.0 MB\n$", run_alone("backup", "--all", set))
+    assert.match("not be verified.*set/shop.db: [%d.]+ kB\n$", run_alone("backup", "--all", set))
     assert.equal("set ", list())
     run("drop", "shop")
     assert.match("new directory\nstatus 1\n$", run_alone("backup", "--all", set))
@@ -115,7 +116,7 @@ describe("luadqlite backup --dir", function()
   it("copies a snapshot and the log, from a running node and from a stopped one", function()
     start()
     outgrow_log()
-    assert.matches("^./running.db: 0.0 MB\nUp to date: .* UTC %(term 1, log entry %d+%).\n$",
+    assert.matches("^./running.db: [%d.]+ kB\nUp to date: .* UTC %(term 1, log entry %d+%).\n$",
       backup "running.db")
     node:kill()
     local before = damage.fingerprint(node.dir)
@@ -126,7 +127,7 @@ describe("luadqlite backup --dir", function()
     assert.same({ "key 10", "later" }, values_in "stopped.db")
     assert.equal("600\n", shell("stat -c %a " .. place .. "/stopped.db"))
     assert.equal("running.db stopped.db ", list())
-    assert.equal("DATABASE  SIZE\nfiller    6.0 MB\nshop      0.0 MB\n",
+    assert.equal("DATABASE  SIZE\nfiller    6.0 MB\nshop      12.3 kB\n",
       run("databases", "--dir", node.dir))
     node:restart()
     assert.equal(run("databases", "--dir", node.dir), run "databases")
@@ -138,7 +139,7 @@ describe("luadqlite backup --dir", function()
     assert.matches("large.db: 11.0 MB", backup "large.db")
     assert.same({ 11e6 }, values_in("large.db", "SELECT length(v) FROM large"))
     local can_vacuum = run("sql", "shop", "DROP TABLE large; VACUUM") == ""
-    assert.matches(can_vacuum and "small.db: 0.0 MB" or "small.db: 11.0 MB", backup "small.db")
+    assert.matches(can_vacuum and "small.db: [%d.]+ kB" or "small.db: 11.0 MB", backup "small.db")
   end)
 
   it("never replaces a copy by one from a stopped node", function()
@@ -167,7 +168,7 @@ describe("luadqlite backup --dir", function()
       damage.flip(path, at, 1)
     end
     damage.overwrite(listing.metadata[1].path, 8, "damaged!")
-    assert.matches("shop.db: 0.0 MB", backup "shop.db")
+    assert.matches("shop.db: [%d.]+ kB", backup "shop.db")
     for _, kind in ipairs { "closed", "open", "metadata" } do
       for _, file in ipairs(listing[kind]) do damage.overwrite(file.path, 0, "\2") end
     end
@@ -367,7 +368,7 @@ describe("a backup set", function()
         assert.matches(pattern, run("backup", from, "--all", "--keep", "1", path .. "-dated"))
       end
     end
-    back_up_in_every_way "db: 0.0 MB"
+    back_up_in_every_way "db: [%d.]+ kB"
     assert.equal("", run("sql", "shop", "UPDATE t SET v = 'new'; PRAGMA writable_schema = ON;"
       .. "INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)"
       .. "VALUES('table','v','v',0,'CREATE VIRTUAL TABLE v USING unknown (a)')"))
@@ -452,13 +453,13 @@ describe("luadqlite", function()
     assert.matches("missing rows of p %(3,", select(2, dqlite.migrate(pool, migrations)).message)
     scratch.write(place .. "/csv", "v\nimported\n")
     assert.not_matches("status", run("sql", "shop", "--insert-into", "t", place .. "/csv"))
-    assert.matches("shop[^\n]*MB", run("status", "shop"))
+    assert.matches("shop[^\n]*kB", run("status", "shop"))
     run("sql", "lone", "CREATE TABLE tablesqlite_x (a)")
     run("sql", "none",
       "CREATE TABLE t (a INTEGER PRIMARY KEY AUTOINCREMENT); ANALYZE; DROP TABLE t")
-    assert.matches("SIZE\nlone +0.0 MB\nshop +0.0 MB\n$", run "databases")
+    assert.matches("SIZE\nlone +[%d.]+ kB\nshop +[%d.]+ kB\n$", run "databases")
     assert.equal(run "databases", run("databases", "--dir", node.dir))
-    assert.matches("shop.db: 0.0 MB\n$", run("backup", "--all", place))
+    assert.matches("shop.db: [%d.]+ kB\n$", run("backup", "--all", place))
     assert.matches("shop: dropped", run("drop", "shop"))
   end)
 
@@ -490,7 +491,8 @@ describe("luadqlite", function()
       command("sql", "shop") .. " <" .. place .. "/sql",
       command("sql", "shop", "--insert-into", "n", place .. "/csv"),
     } do
-      assert.matches(" %[[#-]+%] [%d.]+ of [%d.]+ MB, [%d.]+ MB/s, %d+ %a+ left", on_terminal(line))
+      assert.matches(" %[[#-]+%] [%d.]+ %a+ of [%d.]+ [kM]B, [%d.]+ %a+/s, %d+ %a+ left",
+        on_terminal(line))
       assert.not_matches("[\r\27]", shell(line))
     end
   end)

@@ -215,7 +215,7 @@ status 1
       luadqlite sql copy "PRAGMA user_version"; luadqlite backup copy $HOME/none
       luadqlite sql copy "SELECT * FROM t"
       luadqlite restore copy $HOME/shop.db; luadqlite drop none]],
-    "copy: dropped, 0.0 MB\ncopy: there is no such database, or it has no tables.\n"
+    "copy: dropped, 16.4 kB\ncopy: there is no such database, or it has no tables.\n"
       .. "user_version\n0\nluadqlite: there is no database copy, or it has no tables\n"
       .. "luadqlite: there is no database copy, or it has no tables\ncopy: restored\n"
       .. "luadqlite: there is no database none, or it has no tables\nstatus 1\n" },
@@ -299,7 +299,7 @@ describe("luadqlite", function()
       "shop: there is no such database, or it has no tables.\n")
     local conn = leader:connect { database = "shop" }
     assert(conn:execute "CREATE TABLE t (a)")
-    status_shows("luadqlite status shop", "DATABASE  SIZE\nshop      0.0 MB\n")
+    status_shows("luadqlite status shop", "DATABASE  SIZE\nshop      8.2 kB\n")
     assert(conn:begin())
     status_shows("luadqlite status shop", "a write lock is stuck", "shop: it has been locked for ",
       "BEGIN IMMEDIATE", "`luadqlite kill ")
@@ -451,7 +451,7 @@ describe("luadqlite", function()
 END
       unshare -rm sh $HOME/start
       cat $HOME/log]])
-    assert.matches("ready: .* warning disk: the disk that holds [^\n]+ is nearly full %(%d+ MB",
+    assert.matches("ready: .* warning disk: the disk that holds [^\n]+ is nearly full %([%d.]+ ",
       output)
   end)
 

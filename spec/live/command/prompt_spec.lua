@@ -104,7 +104,7 @@ describe("the prompt", function()
     enter(screen, ".tables x%", "No table matches x%.\nshop> ")
     enter(screen, ".schema t", "CREATE TABLE t (a UNIQUE);\nCREATE INDEX i ON t (a);\nshop> ")
     enter(screen, ".schema", "CREATE VIEW v AS\nSELECT 1;\nshop> ")
-    enter(screen, ".databases", "shop      0.0 MB\n", "shop> ")
+    enter(screen, ".databases", "shop      16.4 kB\n", "shop> ")
     enter(screen, ".mode vertical", "shop> ")
     enter(screen, "SELECT 'x' || char(10) || 'y' AS a, NULL AS long UNION ALL SELECT 1, 2;",
       "   a = x\n       y\nlong = NULL\n\n   a = 1\nlong = 2\n(2 rows)\nshop> ")

@@ -120,7 +120,7 @@ describe("luadqlite backup", function()
     start(1)
     local dir = nodes.scratch:fresh "backups"
     scratch.run(".", "mkdir " .. dir)
-    assert.matches("MB\n$", run("backup", "shop", dir .. "/shop.db"))
+    assert.matches("[kM]B\n$", run("backup", "shop", dir .. "/shop.db"))
     local before = damage.fingerprint(dir)
     forge(nodes.nodes[1], "key 10")
     assert.matches("not written: the copy from .* is corrupt.+luadqlite check shop.+status 1\n$",

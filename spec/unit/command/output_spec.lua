@@ -30,3 +30,13 @@ describe("the command", function()
     assert.equal([["x'3132333435363738'"]], output.json(received("12345678", "BLOB")))
   end)
 end)
+
+describe("a size", function()
+  it("has a unit in which it is not rounded to zero", function()
+    for bytes, text in pairs { [0] = "0 bytes", [999] = "999 bytes", [1000] = "1.0 kB",
+      [8192] = "8.2 kB", [99960] = "100 kB", [999600] = "1.0 MB", [30.1e6] = "30.1 MB",
+      [2 ^ 31] = "2147 MB" } do
+      assert.equal(text, require "dqlite.core".format_size(bytes))
+    end
+  end)
+end)

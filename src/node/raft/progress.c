@@ -7,6 +7,7 @@
 #include <inttypes.h>
 #include <string.h>
 
+#include "core/size.h"
 #include "node/os/log.h"
 #include "node/raft/dial.h"
 
@@ -110,9 +111,11 @@ int64_t dqn_lag_ms(const struct dqn_progress *progress,
 static void log_snapshot(const char *action, const char *address,
                          const struct dqn_raft_message *message)
 {
+  dqc_size_text size;
   dqn_log(DQN_INFO("snapshot", .address = address),
-          "%s a snapshot of %.1f MB, up to entry %" PRIu64, action,
-          (double)message->payload_size / 1e6, message->last.index);
+          "%s a snapshot of %s, up to entry %" PRIu64, action,
+          dqc_format_size(size, (double)message->payload_size),
+          message->last.index);
 }
 
 void dqn_progress_on_receive(struct dqn_node *node, uint64_t id,

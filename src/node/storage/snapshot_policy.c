@@ -14,6 +14,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "core/size.h"
 #include "node/io/work.h"
 #include "node/os/log.h"
 #include "node/storage/listing.h"
@@ -188,8 +189,8 @@ void dqn_note_new_file(const struct dqn_node *node, const char *path)
   update(policy, kind == DQN_SNAPSHOT_DATA);
   if (kind != DQN_SNAPSHOT_DATA) return;
   if (governs_log(policy)) dqn_surround_after_work(reveal_trailing);
-  dqn_log(DQN_INFO("snapshot"),
-          "wrote a snapshot of %.1f MB, with %.1f MB of data",
-          (double)load(&policy->file_bytes) / 1e6,
-          (double)load(&policy->data_bytes) / 1e6);
+  dqc_size_text file, data;
+  dqn_log(DQN_INFO("snapshot"), "wrote a snapshot of %s, with %s of data",
+          dqc_format_size(file, (double)load(&policy->file_bytes)),
+          dqc_format_size(data, (double)load(&policy->data_bytes)));
 }
