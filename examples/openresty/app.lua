@@ -39,9 +39,7 @@ ORDER BY name COLLATE NOCASE, items.id LIMIT :most]]
 
 -- The cluster and the pool are created before the workers start, but do not connect yet. Each
 -- worker opens its own connections.
-local addresses = {}
-for address in os.getenv "INVENTORY_NODES":gmatch "%S+" do addresses[#addresses + 1] = address end
-local cluster = assert(dqlite.cluster(addresses, {
+local cluster = assert(dqlite.cluster(assert(os.getenv "INVENTORY_NODES"), {
   database = "inventory",
   timeout = 6,
   connect_timeout = 1,

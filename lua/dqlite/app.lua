@@ -22,6 +22,7 @@ native.load "dqlite.node_core"
 
 local addresses = require "dqlite.node.address"
 local clusters = require "dqlite.cluster"
+local connection_string = require "dqlite.util.connection_string"
 local errors = require "dqlite.error"
 local events = require "dqlite.config.events"
 local fork = require "dqlite.util.fork"
@@ -54,7 +55,7 @@ local OPTIONS = {
   dir = check.text,
   address = check.text,
   bind_address = check.text,
-  members = check.table,
+  members = check.nodes,
   voters = check.count,
   standbys = check.count_or_none,
   failure_domain = check.count_or_none,
@@ -72,6 +73,11 @@ local OPTIONS = {
 -- ---- the child process ----
 
 local function read_members(given, own)
+  if type(given) == "string" then
+    local list, err = connection_string.parse(given)
+    if not list then return nil, err end
+    given = list
+  end
   local members, seen = {}, {}
   for i, text in ipairs(given) do
     if type(text) ~= "string" then errors.misuse "members must be a list of addresses" end
@@ -398,7 +404,7 @@ App.__close = App.close
 --   fixed port
 -- @string[opt] opts.bind_address the IP address and port to listen on. Default: `address`, or all
 --   interfaces if that is a host name
--- @tparam[opt] {string,...} opts.members addresses of all machines
+-- @tparam[opt] {string,...}|string opts.members addresses of all machines, as for dqlite.connect
 -- @int[opt=3] opts.voters how many members vote
 -- @int[opt=3] opts.standbys how many more members keep a copy of the data
 -- @int[opt=0] opts.failure_domain give the same number to machines that may fail together

@@ -10,6 +10,7 @@
 require "dqlite" -- first, since it reports C modules that were built for another Lua
 
 local clusters = require "dqlite.cluster"
+local connection_string = require "dqlite.util.connection_string"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local native = require "dqlite.util.native"
@@ -89,13 +90,6 @@ function Context:set_exit_status(status)
   self.exit_status = status
 end
 
---- Splits a comma-separated list of addresses.
-function Context.addresses(text)
-  local list = {}
-  for address in text:gmatch "[^,%s]+" do list[#list + 1] = address end
-  return list
-end
-
 --- Returns the `tls` option for connections, or nil. `is_trusted` turns off verification.
 function Context:tls(is_trusted)
   local given = {}
@@ -127,15 +121,23 @@ local function no_cluster_message()
     .. "  set -a; . %s; DQLITE_CLUSTER=$DQLITE_MEMBERS; set +a"):format(message, SETTINGS)
 end
 
---- Returns the cluster at the given addresses, or at those in --cluster or DQLITE_CLUSTER.
-function Context:cluster(given, timeout)
+-- Returns the one database that the arguments name, if any. `restore` may name a directory instead.
+local function database_of(args)
+  if args.all or args.command == "restore" and not args.file then return nil end
+  return type(args.database) == "string" and args.database or nil
+end
+
+--- Returns the cluster in --cluster or DQLITE_CLUSTER.
+function Context:cluster()
   if self.cached_cluster then return self.cached_cluster end
-  local list = Context.addresses(given or self.args.cluster or os.getenv "DQLITE_CLUSTER" or "")
-  if not list[1] then self:misuse(no_cluster_message()) end
-  local cluster, err = clusters.new(list, self:options(timeout))
-  if not cluster then self:misuse(err.message) end
-  self.cached_cluster = cluster
-  return cluster
+  local text = self.args.cluster or os.getenv "DQLITE_CLUSTER" or ""
+  if not text:find "%S" then self:misuse(no_cluster_message()) end
+  local list, database = connection_string.parse(text)
+  if not list then self:misuse(database.message) end
+  local agrees, err = connection_string.check_database(database, database_of(self.args))
+  if not agrees then self:misuse(err.message) end
+  self.cached_cluster = clusters.new(list, self:options())
+  return self.cached_cluster
 end
 
 --- Makes a pool of connections to a database.
@@ -210,7 +212,7 @@ local function define()
   add_help(parser)
   parser:flag("--version", "Show the version and exit."):action(print_version)
   parser:command_target "command"
-  parser:option("--cluster", "Comma-separated node addresses. Default: DQLITE_CLUSTER.")
+  parser:option("--cluster", "Comma-separated node addresses, or a URL. Default: DQLITE_CLUSTER.")
     :argname "ADDRESSES"
   parser:flag("--json", "Print JSON.")
   parser:option("--timeout", "Request timeout, in seconds.", "15"):argname "SECONDS"

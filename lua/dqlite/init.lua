@@ -14,6 +14,7 @@
 local native = require "dqlite.util.native"
 local core = native.load "dqlite.core" -- first, to explain a broken installation
 
+local accept_strings = require "dqlite.leader.endpoints".accept_strings
 local clusters = require "dqlite.cluster"
 local errors = require "dqlite.error"
 local migrations = require "dqlite.shared.migrate"
@@ -43,7 +44,8 @@ local dqlite = {
 -- @section connecting
 
 --- The nodes to connect to: an address ("host:port", "[::1]:9001", "/path/to/socket" or
--- "@abstract"), a list of addresses, a store (see @{dqlite.store}), or a cluster.
+-- "@abstract"), several in a list or separated by commas, a store (see @{dqlite.store}), a cluster,
+-- or a URL. The URL "dqlite://host1:9001,host2:9001/shop" also sets the option `database`.
 -- @table Where
 -- @is string|{string,...}|Store|dqlite.cluster
 
@@ -59,7 +61,7 @@ local dqlite = {
 -- quorum is lost); "policy"; "connect" or "timeout" for a single address; "value" for a malformed
 -- address or a database name that would crash the server. With `direct`, connecting to a node that
 -- is not the leader succeeds, but calls then fail with "not_leader"
-dqlite.connect = clusters.connect
+dqlite.connect = accept_strings(clusters.connect)
 
 --- Creates a cluster object, which finds the leader and administers the nodes. It does no I/O until
 -- it is used.
@@ -68,7 +70,7 @@ dqlite.connect = clusters.connect
 -- @tparam[opt] ClusterOptions opts also the defaults for its connections
 -- @treturn[nodiscard] dqlite.cluster|nil
 -- @treturn dqlite.error|nil of kind "value" for a malformed address
-dqlite.cluster = clusters.new
+dqlite.cluster = accept_strings(clusters.new)
 
 --- Creates a pool of connections to the leader of a cluster.
 -- @function create_pool
@@ -76,7 +78,7 @@ dqlite.cluster = clusters.new
 -- @tparam[opt] PoolOptions opts
 -- @treturn[nodiscard] dqlite.pool|nil
 -- @treturn dqlite.error|nil the error from opening the first connections, as for connect
-dqlite.create_pool = clusters.create_pool
+dqlite.create_pool = accept_strings(clusters.create_pool)
 
 --- Creates an empty database for tests and experiments, on a node that only this process can reach.
 -- The node and its files (in `TMPDIR`) are removed when the pool is closed or garbage-collected, or

@@ -276,7 +276,8 @@ local function new_pool(name)
     if option ~= "memory" then settings[option] = value end
   end
   settings.database = name
-  return assert(dqlite.create_pool(nodes, settings))
+  local pool, err = dqlite.create_pool(nodes, settings)
+  return pool or errors.raise(err)
 end
 
 -- Returns a random name for a ":memory:" database. All such names have the same length, because

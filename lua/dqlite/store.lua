@@ -21,7 +21,7 @@ local function value_error(...)
 end
 
 local function check_list(list)
-  if type(list) ~= "table" then
+  if type(list) ~= "table" and type(list) ~= "string" then
     errors.misuse("a store must be set to a list of nodes, not a " .. type(list))
   end
 end
@@ -31,8 +31,8 @@ end
 local Memory = {}
 
 --- Creates an in-memory store. Raises if the argument is not a list of nodes.
--- @tparam[opt] {string|Member,...} list addresses, or nodes, whose `role` is "voter" by default. If
--- several entries have the same address, only the first is kept
+-- @tparam[opt] {string|Member,...}|string list addresses, also as one string, or nodes, whose
+-- `role` is "voter" by default. If several entries have the same address, only the first is kept
 -- @treturn Memory
 function stores.memory(list)
   local read, problem = node_list.read(list == nil and {} or list)
@@ -55,7 +55,7 @@ function Memory:get()
 end
 
 --- Replaces the nodes. If the list is invalid, nothing changes.
--- @tparam {string|Member,...} list as in stores.memory
+-- @tparam {string|Member,...}|string list as in stores.memory
 -- @treturn true|nil
 -- @treturn dqlite.error|nil an error of kind "value"
 function Memory:set(list)
@@ -116,7 +116,7 @@ end
 
 --- Replaces the file atomically. The new file is readable only by its owner. On error, the old file
 -- is left unchanged.
--- @tparam {string|Member,...} list as in stores.memory; a missing id becomes 0
+-- @tparam {string|Member,...}|string list as in stores.memory; a missing id becomes 0
 -- @treturn true|nil
 -- @treturn dqlite.error|nil an error of kind "value"
 function Yaml:set(list)

@@ -266,8 +266,7 @@ end
 -- @tparam[opt] string opts.host any node; it is asked for the leader
 -- @tparam[opt] int|string opts.port
 -- @tparam[opt] string opts.path the path of a Unix socket
--- @tparam[opt] {string,...}|Store|dqlite.cluster opts.cluster several nodes ("10.0.0.1:9001"), some
--- of which may be down
+-- @tparam[opt] Where opts.cluster several nodes, some of which may be down
 -- @tparam[opt="default"] string opts.database
 -- @tparam[opt=true] bool opts.create false: refuse a database without tables
 -- @tparam[opt=false] bool opts.direct connect to exactly the given node

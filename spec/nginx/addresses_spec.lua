@@ -87,6 +87,21 @@ describe("nginx connects", function()
     assert.same({ 42, 7 }, { value, pooled })
   end)
 
+  it("to a URL, and keeps its databases apart", function()
+    assert.same({ "one", 1, "two", 1 }, { start()(([[
+      local results = {}
+      for _, name in ipairs { "one", "two" } do
+        local url, db = "dqlite://127.0.0.1:1,%s/" .. name, require "resty.dqlite".new()
+        assert(db:connect { cluster = url })
+        assert(db:query "CREATE TABLE t AS SELECT 1")
+        local conn = assert(dqlite.connect(url, { timeout = HOUR }))
+        table.insert(results, conn.database)
+        table.insert(results, (conn:fetchval "SELECT * FROM t"))
+        conn:set_keepalive()
+      end
+      return unpack(results)]]):format(one.nodes[1].address)) })
+  end)
+
   it("not to abstract sockets, and the error says what to use", function()
     local _, err = start() [[return dqlite.connect("@door", { timeout = HOUR })]]
     assert.equal("unsupported", err.kind)

@@ -75,7 +75,7 @@ local function behaves(new, unknown, role)
 
   it("raises if it is not given a list", function()
     local store = new()
-    raises("a store must be set to a list of nodes, not a string", function() store:set "a:1" end)
+    raises("a store must be set to a list of nodes, not a number", function() store:set(1) end)
     raises("a store must be set to a list of nodes, not a nil", function() store:set() end)
   end)
 end
@@ -91,7 +91,7 @@ describe("a store in memory", function()
   end)
 
   it("raises if it cannot be made", function()
-    raises("the store's list: it is a string, not a list", function() stores.memory "a:1" end)
+    raises("the store's list: it is a number, not a list", function() stores.memory(1) end)
     raises("the store's list: entry 1 %(a%): the port is missing",
       function() stores.memory { "a" } end)
   end)
@@ -210,8 +210,8 @@ describe("a user's store", function()
       ["the store's get: " .. tostring(select(2, pcall(error)))] = function() error() end,
       ["the store's get: gone\\x1b"] = function() return nil, "gone\27" end,
       ["the store's get: it returned nothing"] = function() end,
-      ["the store's get returned an invalid list: it is a string, not a list"] =
-        function() return "a:1" end,
+      ["the store's get returned an invalid list: it is a number, not a list"] =
+        function() return 1 end,
       ["the store's get returned an invalid list: it is not a list"] =
         function() return { a = 1 } end,
       ["the store's get returned an invalid list: entry 1 %(a%): the port is missing"] = function()

@@ -86,7 +86,7 @@ local function read_options(args, context)
       context:misuse(("missing option '--%s' (or the variable %s)"):format(each[1], variable))
     end
   end
-  settings.members = settings.members and context.addresses(settings.members)
+  if settings.members == "" then settings.members = nil end
   return settings
 end
 

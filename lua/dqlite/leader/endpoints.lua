@@ -3,6 +3,7 @@
 -- nodes.
 -- @module dqlite.leader.endpoints
 
+local connection_string = require "dqlite.util.connection_string"
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local fork = require "dqlite.util.fork"
@@ -12,7 +13,7 @@ local members = require "dqlite.util.node_list"
 local stores = require "dqlite.store"
 local tls = require "dqlite.config.tls"
 
-local table, ipairs, setmetatable, type = table, ipairs, setmetatable, type
+local table, ipairs, pairs, setmetatable, type = table, ipairs, pairs, setmetatable, type
 local current_process = fork.current
 
 local endpoints = {}
@@ -52,6 +53,40 @@ function endpoints.read(where)
   local nodes, err = members.read(list)
   if not nodes then errors.misuse("the list of addresses: " .. err) end
   return { nodes = nodes }
+end
+
+-- ---- connection strings ----
+
+local last = {} -- the last string and its parts, since a program usually repeats the same one
+
+-- Returns a copy of the options with the database of a URL, or nil and an error. Invalid options
+-- are left to their own check.
+local function with_database(opts, database)
+  if opts and type(opts) ~= "table" then return opts end
+  local all = { database = database }
+  for name, value in pairs(opts or {}) do all[name] = value end
+  if type(all.database) ~= "string" then return all end
+  local agrees, err = connection_string.check_database(database, all.database)
+  return agrees and all, err
+end
+
+--- Wraps `fn(where, opts)` so that `where` can be a connection string. `fn` then receives one
+-- address or a list, and the database among the options.
+-- @tparam function fn
+-- @treturn function returns the results of `fn`, or nil and an error of kind "value"
+function endpoints.accept_strings(fn)
+  return function(where, opts)
+    if type(where) ~= "string" then return fn(where, opts) end
+    if where ~= last.text then
+      local list, database = connection_string.parse(where)
+      if not list then return nil, database end
+      last = { text = where, nodes = list[2] and list or list[1], database = database }
+    end
+    if not last.database then return fn(last.nodes, opts) end
+    local all, err = with_database(opts, last.database)
+    if not all then return nil, err end
+    return fn(last.nodes, all)
+  end
 end
 
 -- ---- reading a store ----

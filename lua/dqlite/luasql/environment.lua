@@ -13,19 +13,11 @@ local environment = {}
 
 local Environment = object.class "environment"
 
--- Splits a comma-separated list of addresses, unless the text is the path of a Unix socket. A
--- single address is returned as a string, so that only that node is dialled.
-local function nodes_of(text)
-  if text:find "^[/@]" then return text end
-  local list = {}
-  for address in text:gmatch "[^,%s]+" do list[#list + 1] = address end
-  return #list > 1 and list or list[1] or text
-end
-
--- Splits "host:port,host:port/database" into the nodes and the name of the database.
+-- Separates the database from "host:port,host:port/database". dqlite.connect parses the rest.
 local function parse(source)
+  if source:find("://", 1, true) then return source end
   local nodes, database = source:match "^([^/@][^/]*)/(.*)$"
-  return nodes_of(nodes or source), database
+  return nodes or source, database
 end
 
 -- Returns the nodes and the name of the database to connect to.
@@ -55,7 +47,6 @@ function environment.new(where, opts)
   if opts ~= nil and type(opts) ~= "table" then
     errors.misuse("options must be a table, not a " .. type(opts))
   end
-  if type(where) == "string" then where = nodes_of(where) end
   return object.new(Environment, {
     where = where, -- if nil, each `connect` call names the nodes itself
     options = opts or {},
@@ -65,7 +56,7 @@ end
 --- Connects to the leader.
 -- @tparam Where source nodes and database: "10.0.0.1:9001", "10.0.0.1:9001,10.0.0.2:9001/inventory"
 -- (several nodes, any of which may be down; without a name the database is "default"),
--- "[::1]:9001/inventory", "/path/to/socket"; or a list, a store or a cluster, as for
+-- "[::1]:9001/inventory", "/path/to/socket"; or a URL, a list, a store or a cluster, as for
 -- dqlite.connect. If the nodes were given to the environment, this is just the database name
 -- @tparam string|ClusterOptions ... LuaSQL's user name and password, which are ignored; and, in any
 -- position, a table of dqlite.connect options (an extension to LuaSQL)

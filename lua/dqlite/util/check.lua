@@ -106,6 +106,10 @@ function check.table(value)
   if type(value) ~= "table" then return "a table" end
 end
 
+function check.nodes(value)
+  if type(value) ~= "table" and type(value) ~= "string" then return "a table or a string" end
+end
+
 function check.fn(value)
   if type(value) ~= "function" then return "a function" end
 end

@@ -1,6 +1,7 @@
 --- Validates, copies and compares lists of nodes, as kept in stores.
 -- @module dqlite.util.node_list
 
+local connection_string = require "dqlite.util.connection_string"
 local errors = require "dqlite.error"
 local addresses = require "dqlite.util.address"
 
@@ -37,11 +38,19 @@ local function entry_error(i, value, reason)
   return ("entry %d%s: %s"):format(i, text or "", reason)
 end
 
+local function read_string(text)
+  local list, database = connection_string.parse(text)
+  if not list then return nil, database.message end
+  if database then return nil, "a store holds only addresses: use the option 'database'" end
+  return node_list.read(list)
+end
+
 --- Validates a list of nodes. Of entries with the same address, only the first is kept.
--- @param list entries in a form that `read` of dqlite.util.address accepts
+-- @param list entries in a form that `read` of dqlite.util.address accepts, or a connection string
 -- @treturn table|nil a new list of new tables: id (or nil), address, role
 -- @treturn string|nil the error message
 function node_list.read(list)
+  if type(list) == "string" then return read_string(list) end
   if type(list) ~= "table" then return nil, "it is a " .. type(list) .. ", not a list" end
   local count, problem = node_list.count(list)
   if not count then return nil, problem end

@@ -2,6 +2,7 @@
 -- pool for them.
 -- @module resty.dqlite.options
 
+local accept_strings = require "dqlite.leader.endpoints".accept_strings
 local check = require "dqlite.util.check"
 local clusters = require "dqlite.cluster"
 local dqlite = require "dqlite"
@@ -12,10 +13,12 @@ local concat, loaded, unpack = table.concat, package.loaded, table.unpack or raw
 
 local resty_options = {}
 
+local pool_for = accept_strings(clusters.resty_pool)
+
 local DAY_SECONDS = 86400
 
 local TRANSLATED = {
-  host = check.text, port = check.number, path = check.text, cluster = check.table,
+  host = check.text, port = check.number, path = check.text, cluster = check.nodes,
   compact_arrays = check.flag, max_packet_size = check.number,
   ssl = check.flag, ssl_verify = check.flag, ssl_server_name = check.text,
 }
@@ -134,7 +137,7 @@ function resty_options.pool(opts, seconds)
   if not valid then return nil, invalid end
   local where, missing = where_of(valid)
   if not where then return nil, missing end
-  local pool, err = clusters.resty_pool(where, translate(valid, seconds))
+  local pool, err = pool_for(where, translate(valid, seconds))
   if not pool or pool.manager.only_user or pool.manager.is_private then return pool, err end
   local copied, count = copy(opts)
   anchor[1] = { opts = copied, count = count, seconds = seconds, cjson = loaded.cjson, pool = pool }

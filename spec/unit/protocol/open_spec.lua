@@ -84,7 +84,7 @@ describe("connect", function()
   it("refuses malformed addresses before it dials", function()
     for _, address in ipairs {
       "", "host", "host:", ":9001", "host:x", "host:0", "host:65536", "::1:9001", "[::1]",
-      "[::1:9001", "a b:1", "@", "/", "a:1\n", ("x"):rep(260) .. ":1",
+      "[::1:9001", "a b:1", "@", "/", "a:1\27", ("x"):rep(260) .. ":1",
     } do
       local server = fake.scripted()
       local conn, err = dqlite.connect(address, { loop = server.loop })

@@ -183,7 +183,7 @@ describe("a list of nodes", function()
       assert.is_nil(read)
       assert.matches(wanted, reason)
     end
-    assert.same({ nil, "it is a string, not a list" }, { members.read "a:1" })
+    assert.same({ nil, "it is a number, not a list" }, { members.read(1) })
   end)
 
   it("has at most 10,000 entries", function()
