@@ -86,8 +86,7 @@ dqlite.create_pool = accept_strings(clusters.create_pool)
 -- @function temporary
 -- @tparam[opt] PoolOptions opts any except `tls`
 -- @treturn[nodiscard] dqlite.pool|nil
--- @treturn dqlite.error|nil why the node did not start; in nginx, "unsupported" unless `loop` is
--- "blocking"
+-- @treturn dqlite.error|nil why the node did not start; in nginx, always "unsupported"
 dqlite.temporary = clusters.temporary
 
 --- One migration: a string of SQL statements, or a function that applies the change and reports

@@ -102,6 +102,12 @@ describe("nginx connects", function()
       return unpack(results)]]):format(one.nodes[1].address)) })
   end)
 
+  it("not to a temporary database, and the error says what to use", function()
+    local _, err = start() [[return dqlite.temporary()]]
+    assert.equal("unsupported", err.kind)
+    assert.matches("luadqlite node", err.message)
+  end)
+
   it("not to abstract sockets, and the error says what to use", function()
     local _, err = start() [[return dqlite.connect("@door", { timeout = HOUR })]]
     assert.equal("unsupported", err.kind)

@@ -195,8 +195,8 @@ function clusters.create_pool(where, opts)
   return pools.new(cluster, settings, pool_opts)
 end
 
-local NO_TEMPORARY_IN_NGINX = "nginx's sockets cannot reach a temporary database: in a test, pass"
-  .. ' { loop = "blocking" }; to serve requests, use dqlite.app'
+local NO_TEMPORARY_IN_NGINX = "nginx's sockets cannot reach a temporary database: run the tests"
+  .. " with luajit, or start a node with `luadqlite node` and use dqlite.create_pool"
 
 --- Implements dqlite.temporary.
 -- @local
@@ -204,7 +204,7 @@ function clusters.temporary(opts)
   local for_connections, pool_opts = pool_options.split(opts)
   if for_connections.tls then errors.misuse "option 'tls' is not for a temporary database" end
   local settings = options.cluster(for_connections)
-  if loops.is_nginx(settings.loop) then
+  if in_nginx then
     return nil, errors.new { kind = "unsupported", message = NO_TEMPORARY_IN_NGINX }
   end
   native.load "dqlite.node_core" -- says what to install
