@@ -11,6 +11,7 @@
 -- @tfield[opt] string name the name of the code, such as "SQLITE_CONSTRAINT_UNIQUE"
 -- @tfield[opt] string raw the server's original message, at most 4 KiB
 -- @tfield[opt] string address the node's address
+-- @tfield[opt] string database for "no such table": the database that lacks it
 -- @tfield[opt] string sql the statement, truncated and without parameters
 -- @tfield[opt] string leader the new leader, if a leader change interrupted the call
 -- @tfield[opt] int index the position of the statement or parameter set that failed, in a batch
@@ -153,6 +154,9 @@ function Error:__tostring()
   if self.name then
     parts[#parts + 1] = (" (%s, %s)"):format(self.name, tostring(self.code))
   end
+  if self.database then
+    parts[#parts + 1] = (" in database '%s'"):format(errors.visible(self.database))
+  end
   if self.address then parts[#parts + 1] = " at " .. errors.visible(self.address) end
   if self.ambiguous then parts[#parts + 1] = "; the write may have been applied" end
   return table.concat(parts)
@@ -196,6 +200,7 @@ function errors.new(fields)
     name = fields.name,
     raw = fields.raw,
     address = fields.address,
+    database = fields.database,
     sql = errors.shown_sql(fields.sql),
     leader = fields.leader,
     index = fields.index,
@@ -237,8 +242,8 @@ end
 --- Creates the error for a FAILURE response.
 -- @tparam number code the server's code
 -- @tparam string text the server's message
--- @tparam table about the request: `address`, `sql`, and the booleans `write` (it could have
--- changed the database), `one_statement` (it is known to be a single statement) and `pragma`
+-- @tparam table about the request: `address`, `database`, `sql`, and the booleans `write` (it
+-- could have changed data), `one_statement` (it is known to be a single statement) and `pragma`
 -- @treturn table the error
 -- @local
 function errors.from_failure(code, text, about)
@@ -251,6 +256,7 @@ function errors.from_failure(code, text, about)
     name = entry.name,
     raw = text:sub(1, MAX_RAW_BYTES),
     address = about.address,
+    database = text:find("no such table", 1, true) and about.database,
     sql = about.sql,
     fatal = entry.fatal,
     retryable = entry.effect == "refused" or unknown and not about.write,

@@ -72,6 +72,7 @@ local function error_context(conn, stmt, is_risky)
   local info = stmt and request.info(conn, stmt)
   return {
     address = conn.address,
+    database = conn.database,
     sql = text_of(conn, stmt),
     write = conn.core:in_doubt(),
     one_statement = true, -- always true here, as SQL with several statements is never sent

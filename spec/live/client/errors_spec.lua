@@ -69,6 +69,29 @@ live.each("a failing statement", function(server)
       .. "(SQLITE_CONSTRAINT_PRIMARYKEY, 1555) at " .. server.address, tostring(err))
   end)
 
+  it("names the database if a table is missing, and keeps SQLite's message", function()
+    local function verify(_, err)
+      assert.same({ "no such table: t", server.database }, { err.message, err.database })
+      assert.matches(("in database '%s'"):format(server.database), tostring(err), 1, true)
+    end
+    local READ, WRITE = "SELECT id FROM t", "INSERT INTO t (id) VALUES (?)"
+    local pool = assert(dqlite.create_pool(server.address, server:options()))
+    local prepared = assert(conn:prepare(READ))
+    assert(conn:execute "DROP TABLE t")
+    verify(prepared:fetch())
+    verify(conn:prepare(WRITE))
+    verify(pool:fetch(READ, dqlite.options { max_age = 1 }))
+    for _, db in ipairs { conn, pool } do
+      verify(db:fetch(READ))
+      verify(db:execute(WRITE, 1))
+      verify(db:script(READ))
+      verify(db:executemany(WRITE, { { 1 }, { 2 } }))
+      verify(db:atomic { { WRITE, 1 }, { READ } })
+      verify(nil, db:pipeline { { READ } }[1].error)
+    end
+    pool:close()
+  end)
+
   it("cannot forge lines of a log", function()
     local name = "no\27[31m\nsuch\226\128\174\194\155"
     local err = live.fails("sql", conn:fetch(('SELECT * FROM "%s"'):format(name)))
