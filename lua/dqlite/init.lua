@@ -414,7 +414,7 @@ end
 -- @tfield[opt] bool served true if the waiting caller got a connection
 -- @tfield[opt] string message describes a connection that was garbage-collected while in use
 
--- Loaded on first use; dqlite.node needs the C module of the lua-dqlite-node rock.
+-- Loaded on first use; dqlite.node is in the lua-dqlite-node rock.
 local ON_DEMAND = { host = "dqlite.host", node = "dqlite.node" }
 
 local function refuse_colon(name, fn)

@@ -1,7 +1,7 @@
 --- An embedded dqlite node: the server runs inside this process, on libdqlite's own threads.
 --
--- `require "dqlite.node"` needs its C part, the lua-dqlite-node rock, and libdqlite 1.11.1 or
--- newer. If either is missing, it raises an error that says what to install. A failed assertion in
+-- `require "dqlite.node"` needs the lua-dqlite-node rock, and libdqlite 1.11.1 or newer. If
+-- libdqlite is missing, it raises an error that says what to install. A failed assertion in
 -- libdqlite aborts the whole process, so in production run the node in a separate process.
 --
 -- If libdqlite is newer than the latest tested version, this node runs without the guard (this

@@ -38,6 +38,10 @@ defines() {
     "$scratch/definitions" && [ -s "$scratch/definitions/$1.lua" ]
 }
 
+uses_temporary() {
+  installed "$lua" "$1" "$lua" -e 'assert(require "dqlite".temporary():fetchval "SELECT 7" == 7)'
+}
+
 with_tls() {
   DQLITE_TLS_CA=$scratch/tls/ca.pem DQLITE_TLS_CERT=$scratch/tls/cluster.pem \
     DQLITE_TLS_KEY=$scratch/tls/cluster.key DQLITE_TLS_SERVER_NAME=db.example "$@"
@@ -69,6 +73,7 @@ step 'it needs libc alone' needs_libc_alone "$made"
 step 'the quick start' quick_start "$lua" "$made"
 step 'definitions for editors' defines dqlite
 step 'dqlite.app names its rock' fails_with lua-dqlite-node requires "$lua" "$made" dqlite.app
+step 'so does dqlite.temporary' fails_with lua-dqlite-node uses_temporary "$made"
 
 step 'the command depends on argparse' fails_with 'dependency argparse' make_rock luadqlite
 step 'argparse' install_argparse "$made"
@@ -109,6 +114,7 @@ for rock in lua-dqlite-node lua-dqlite-tls luadqlite; do
 done
 step 'the license of the client' has_license "$released/luadqlite" lua-dqlite
 step 'the node alone' quick_start_with_node "$lua" "$released/lua-dqlite-node"
+step 'dqlite.temporary' uses_temporary "$released/lua-dqlite-node"
 step 'TLS alone' requires "$lua" "$released/lua-dqlite-tls" dqlite.tls_core
 step 'the command alone' luadqlite "$released/luadqlite" status
 if [ "$packing" ]; then
