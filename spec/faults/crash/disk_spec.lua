@@ -78,6 +78,7 @@ describe("a node whose disk fails for a while", function()
     node:await_log "ready:"
     rig:start_writers()
     node:plan("eio 0 %d append open-!(1) *", FOREVER)
+    node:await_log "error exit: "
     node:await_log "restarted"
     node:plan()
     verify_across_restart(node)

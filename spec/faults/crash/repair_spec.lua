@@ -49,6 +49,7 @@ describe("a damaged node", function()
     node:start()
     node:await_log "ready:"
     rig:verify()
+    node:await_log "error repair: "
     assert.not_equal(id, rig:id_of(node))
     assert.equal(before, damage.fingerprint(node.dir .. "/data.damaged"))
 
@@ -56,6 +57,7 @@ describe("a damaged node", function()
     before = damage.fingerprint(node.dir)
     node:start()
     node:await_log "already repaired less than a day ago"
+    node:await_log "error failed: "
     rig:await("it has ended", function() return not node:is_running() end)
     assert.equal(before, damage.fingerprint(node.dir))
 
@@ -75,7 +77,9 @@ describe("a damaged node", function()
     local before = damage.fingerprint(node.dir)
     node:start()
     node:await_log "The repair will start when there is enough space"
+    node:await_log "error damaged: "
     rig:await_status "damaged\n.+its data is damaged.+when there is enough space"
+    node:await_log "error damaged: "
     assert.equal(before, damage.fingerprint(node.dir))
     node:make_room()
     node:await_log "ready:"

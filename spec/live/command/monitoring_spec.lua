@@ -159,16 +159,17 @@ describe("a single node", function()
     local client = find_client("state", "idle in transaction")
     local id = ("%d"):format(client.id)
     assert.same({ "shop", "UPDATE t SET a = ?" }, { client.database, client.statement })
+    local socket = send_statement(node.address, "EXEC_SQL", "INSERT INTO t VALUES ('next')")
+    assert.equal("INSERT INTO t VALUES ('next')", find_client("state",
+      "waiting for lock").statement)
     assert.equal(client.address, node:await_event("lock", "luadqlite kill " .. id).address)
     await_status(3, "degraded.*\nshop: it has been locked for .* by client " .. id
       .. ".*UPDATE t SET a = %?.*luadqlite kill " .. id, "--strict")
     await_status(0, "degraded")
     assert.matches(id .. " .* shop .* idle in transaction .* UPDATE t", (cluster:run "clients"))
 
-    local socket = send_statement(node.address, "EXEC_SQL", "INSERT INTO t VALUES ('next')")
-    assert.equal("INSERT INTO t VALUES ('next')", find_client("state",
-      "waiting for lock").statement)
     await_metric(node, 'write_queue_length{database="shop"}', function(n) return n == 1 end)
+    local waiter = find_client("state", "waiting for lock")
 
     assert.equal(0, (select(2, cluster:run("kill", id))))
     eventually("the next write",
@@ -178,6 +179,10 @@ describe("a single node", function()
     node:await_event("killed", "an operator")
     assert.matches("has no client " .. id, (cluster:run("kill", id)))
     await_status(0, "healthy", "--strict")
+    for _, event in ipairs(node:events "slow_statement") do -- the wait does not count
+      assert.is_true(event.sql ~= waiter.statement
+        or tonumber(event.message:match "(%S+) seconds") < waiter.state_seconds)
+    end
     close_all { socket }
     holder:close()
   end)
@@ -336,6 +341,8 @@ describe("three nodes", function()
     await_status(1, "  no leader\n", "--strict")
     assert.equal("error", follower:await_event("quorum", "no leader").level)
     assert.equal(200, (follower:get "/livez"))
+    leader:start()
+    follower:await_event("quorum", "has a leader again")
   end)
 end)
 
@@ -354,6 +361,7 @@ describe("luadqlite node", function()
     node:start()
     node:await("/readyz", 503, cluster[2].address .. " is not responding")
     assert.equal(200, (node:get "/livez"))
+    node:await_event("waiting", cluster[2].address)
     cluster[2]:start()
     node:await_event("ready", "is a member")
     node:await_event("member", cluster[2].address)
@@ -361,6 +369,20 @@ describe("luadqlite node", function()
     eventually("the last message", function() return scratch.read(received):find "STOPPING=1" end)
     assert.matches("^READY=1\nSTATUS=.*is not responding.*READY=1\nSTATUS=node",
       scratch.read(received))
+  end)
+
+  it("lists and kills a running statement", function()
+    cluster = services.start(1)
+    if node_status.read(cluster[1].address, patient()).libdqlite_version < 11803 then
+      return pending "before 1.18.3, a running statement blocks the node"
+    end
+    local sql = ENDLESS:gsub("?", "0")
+    local socket = send_statement(cluster[1].address, "QUERY_SQL", sql)
+    local client = find_client("statement", sql)
+    assert.equal("active", client.state)
+    assert.equal(0, (select(2, cluster:run("kill", ("%d"):format(client.id)))))
+    eventually("it has gone", function() return not cluster:run "clients":find "RECURSIVE" end)
+    close_all { socket }
   end)
 
   it("stops at a signal although nobody reads its log", function()
@@ -409,6 +431,12 @@ describe("dqlite.app", function()
     eventually("the limit is logged", function() return app:status() and events.limit_exceeded end)
     assert.same({ "shop", "BEGIN IMMEDIATE" }, { events.limit_exceeded.database,
       events.limit_exceeded.sql })
+    events.limit_exceeded = nil
+    local pool = assert(app:pool "shop")
+    conn:execute "ROLLBACK"
+    assert(conn:execute "BEGIN IMMEDIATE")
+    eventually("a pool delivers it too",
+      function() return pool:fetchval "SELECT 1" and events.limit_exceeded end)
     conn:close()
     attempts.until_undisturbed(function() -- the node has a second to accept a connection
       local stats = app:stats()

@@ -185,6 +185,7 @@ describe("luadqlite node", function()
       if i == 3 then faults.set(dir, "clock", -7200) end
       start(faults.preload(dir, ""), "--members", members)
     end
+    await(started[3], "warning clock: ")
     await(started[3], "seconds behind those of the other nodes")
     for i = 1, 2 do await(started[i], "ready:") end
     attempts.until_undisturbed(function() -- a clock that takes a second to read is left out

@@ -161,6 +161,7 @@ step 'each Lua has all modules' on 1 'for lua in lua5.{1,2,3,4} luajit; do
   $lua -l dqlite.tls_core /shared/src/examples/quickstart.lua; done'
 step 'the man page and the completions' on 1 'zgrep -F "standbys N" /usr/share/man/man1/luadqlite.1.gz
   . /usr/share/bash-completion/completions/luadqlite; complete -p luadqlite'
+step 'the alerting rules' on 1 'dpkg -L lua-dqlite | grep "^/usr/share/doc/lua-dqlite/.*/alerts.yml$"'
 step 'a node without settings does not start' on 1 '! systemctl start dqlite'
 step 'it says what is missing' eventually on 1 'journalctl -u dqlite | grep DQLITE_ADDRESS'
 step 'a missing certificate fails the start, without a timeout' on 1 '
