@@ -152,6 +152,16 @@ describe("a single node", function()
     await_metric(node, 'database_size_bytes{database="shop"}', function(n) return n == 8192 end)
   end)
 
+  it("counts an atomic list as one write, and a failed one as none", function()
+    local function writes() return node_status.read(node.address, patient()).writes end
+    assert(conn:execute "CREATE TABLE u (a NOT NULL)")
+    local before, insert = writes(), { "INSERT INTO u VALUES (1)" }
+    assert(conn:atomic { insert, insert, insert })
+    assert.equal(before + 1, writes())
+    assert.is_nil(conn:atomic { insert, { "INSERT INTO u VALUES (NULL)" }, insert })
+    assert.equal(before + 1, writes())
+  end)
+
   it("names the client that holds a write lock, and kills it", function()
     local holder = cluster:connect()
     assert(holder:execute "BEGIN IMMEDIATE")

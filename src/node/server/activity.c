@@ -62,7 +62,7 @@ static void log_if_slow(const struct dqn_activity *activity,
 
 /* ---- counters ---- */
 
-static uint64_t count_writes(const struct dqn_group *group)
+static uint64_t count_statements(const struct dqn_group *group)
 {
   uint64_t n = 0;
   for (const struct dqn_write *write = group->first; write;
@@ -81,7 +81,7 @@ static void count_commit(const struct dqn_client *client)
     stats->commit_buckets[i]++;
   stats->commits++;
   stats->commit_seconds += seconds;
-  stats->writes += client->group ? count_writes(client->group) : 1;
+  stats->writes += client->group ? dqn_count_applied(client->group) : 1;
 }
 
 /* ---- requests ---- */
@@ -127,7 +127,7 @@ void dqn_activity_respond(struct dqn_activity *activity, int response_type,
   change_state(activity, has_more_rows ? DQN_SENDING_ROWS : DQN_IDLE);
   if (has_more_rows || !client->db) return;
   client->node->stats.statements +=
-      client->group ? count_writes(client->group) : 1;
+      client->group ? count_statements(client->group) : 1;
   if ((client->request.commit_began_ns || client->is_write) &&
       dqn_take_written_pages(client) > 0) {
     if (client->request.commit_began_ns &&

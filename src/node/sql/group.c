@@ -335,3 +335,13 @@ int dqn_run_group(struct dqn_client *client, sqlite3_stmt *begin)
   dqn_set_counts(client, own);
   return rc == SQLITE_OK ? SQLITE_DONE : rc;
 }
+
+uint64_t dqn_count_applied(const struct dqn_group *group)
+{
+  uint64_t n = 0;
+  for (const struct dqn_write *write = group->first; write;
+       write = write->next)
+    n += write->outcome == DQN_ANSWERED && !next_in_list(write) &&
+         !has_failed(write);
+  return n;
+}

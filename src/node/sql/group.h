@@ -50,6 +50,9 @@ struct dqn_group {
  * the statement; returns as sqlite3_step does. */
 int dqn_run_group(struct dqn_client *client, sqlite3_stmt *begin);
 
+/* Returns how many single writes and lists of a group have succeeded. */
+uint64_t dqn_count_applied(const struct dqn_group *group);
+
 #pragma GCC visibility pop
 
 #endif
