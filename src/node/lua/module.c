@@ -45,6 +45,7 @@ int luaopen_dqlite_node_core(lua_State *L)
   dqn_open_library(L);
   dqn_open_node(L);
   dqn_open_supervisor(L);
+  dqn_open_supervised(L);
   dqn_open_signals(L);
   dqn_open_sqlite_file(L);
   dqn_open_bootstrap_server(L);

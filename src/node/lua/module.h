@@ -10,6 +10,7 @@
 void dqn_open_library(lua_State *L);
 void dqn_open_node(lua_State *L);
 void dqn_open_supervisor(lua_State *L);
+void dqn_open_supervised(lua_State *L);
 void dqn_open_signals(lua_State *L);
 void dqn_open_sqlite_file(lua_State *L);
 void dqn_open_bootstrap_server(lua_State *L);

@@ -14,6 +14,9 @@
 
 #pragma GCC visibility push(hidden)
 
+/* How long a child may keep running without its host */
+#define DQN_GRACE_PERIOD_S 3
+
 struct dqn_program {
   char **command; /* ends with NULL */
   int directory; /* its working directory, independent of the host's */
