@@ -249,7 +249,7 @@ struct dqn_compat {
   int returning_needs_transaction;
   int max_message_bytes; /* that raft can receive without DQN_INTERNALS */
 
-  /* lua/node.c calls these. */
+  /* lua/handle.c calls these. */
   void (*on_create)(struct dqn_node *node);
   void (*before_destroy)(struct dqn_node *node);
   /* Gets the first two entries that SQLite's list of VFSs had before the

@@ -271,7 +271,7 @@ static int barrier(void *raft, struct barrier *request, callback *done)
   return 0;
 }
 
-/* Nodes are created one at a time (lua/node.c). */
+/* Nodes are created one at a time (lua/handle.c). */
 static int init(struct io *io, void *loop, const char *dir, void *transport)
 {
   int rc = raft_uv_init(io, loop, dir, transport);

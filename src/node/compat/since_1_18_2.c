@@ -234,7 +234,7 @@ static int open_file(sqlite3_vfs *vfs, const char *name, sqlite3_file *file,
   return SQLITE_OK;
 }
 
-/* Nodes are created one at a time (lua/node.c). */
+/* Nodes are created one at a time (lua/handle.c). */
 static int register_vfs(sqlite3_vfs *vfs, int is_default)
 {
   if (!original_open) original_open = vfs->xOpen;

@@ -1,6 +1,6 @@
 /* Creates, starts and stops a node. Runs in the Lua thread.
  *
- * A handle passes through the states below in one direction. A method called
+ * A handle passes through its states (handle.h) in one direction. A method called
  * in the wrong state raises an error, because libdqlite would end the process
  * with a failed assertion. dqlite/node.lua checks the values of options and
  * creates the error values.
@@ -25,20 +25,10 @@
 
 #include "lua/compat.h"
 #include "node/install.h"
-#include "node/io/process_exit.h"
+#include "node/lua/handle.h"
 #include "node/lua/module.h"
 #include "node/lua/options.h"
 #include "node/lua/values.h"
-#include "node/raft/dial.h"
-#include "node/raft/identity.h"
-#include "node/raft/lease.h"
-#include "node/raft/progress.h"
-#include "node/sql/catalog.h"
-#include "node/state.h"
-#include "node/storage/disk.h"
-#include "node/storage/snapshot_policy.h"
-#include "node/storage/watchdog.h"
-#include "node/tls/proxy.h"
 
 static const char NODE_TYPE[] = "dqlite.node_core";
 
@@ -48,25 +38,6 @@ static const char NODE_TYPE[] = "dqlite.node_core";
 #define LOCK_NAME "lua-dqlite.lock"
 
 #define LOCAL_CONNECT_MS 1000
-
-enum state { STOPPED, LOCKED, CREATED, BOUND, RUNNING };
-
-/* The userdata: a node, and the memory that it points to */
-struct handle {
-  enum state state;
-  dqlite_node *engine; /* NULL when STOPPED */
-  int lock; /* descriptor of the lock file, -1 when STOPPED */
-  pid_t process; /* the process that took the lock */
-  int listener; /* libdqlite's TCP socket while the node is BOUND, or -1 */
-  struct proxy *acceptor, *connector; /* with TLS */
-  struct dqn_node node;
-  struct dqn_identity identity;
-  struct dqn_disk disk;
-  struct dqn_snapshot_policy snapshot_policy;
-  struct dqn_lease lease;
-  struct dqn_progress progress;
-  struct dqn_watchdog watchdog;
-};
 
 /* ---- results ---- */
 
@@ -97,123 +68,12 @@ static int failed(lua_State *L, const char *what, dqlite_node *node, int code)
 
 /* ---- arguments ---- */
 
-static struct handle *check_handle(lua_State *L, enum state wanted)
+static struct dqn_handle *check_handle(lua_State *L,
+                                       enum dqn_handle_state wanted)
 {
-  struct handle *handle = dql_checkclass(L, 1, NODE_TYPE);
+  struct dqn_handle *handle = dql_checkclass(L, 1, NODE_TYPE);
   if (handle->state != wanted) luaL_error(L, "node handle used out of order");
   return handle;
-}
-
-/* ---- the life of a node ---- */
-
-/* Lets the node answer what it has received (server/drain.h). The loop does not
- * run while the process exits. */
-static void drain(struct dqn_node *node)
-{
-  if (!(dqn_features & DQN_GUARD) || dqn_is_set(&dqn_is_exiting)) return;
-  dqn_set_flag(&node->is_shutting_down, 1);
-  dqn_request_transfer(node, node->id);
-}
-
-/* Stops the node if it runs and returns the code of dqlite_node_stop. The node
- * is destroyed later, in release, so that its error text can still be read. */
-static int halt(struct handle *handle)
-{
-  if (handle->state != RUNNING || handle->process != getpid() ||
-      dqn_is_unloading())
-    return 0;
-  handle->state = BOUND;
-  drain(&handle->node);
-  dqn_set_flag(&handle->node.is_stopping, 1);
-  /* Once the node has closed its abstract socket, another process could take
-   * the name and receive what the proxy has decrypted. */
-  dqn_proxy_stop(handle->acceptor);
-  handle->acceptor = NULL;
-  int code = dqlite_node_stop(handle->engine);
-  dqn_watchdog_stop(&handle->watchdog);
-  return code;
-}
-
-/* Unlocks explicitly: close() alone would not do it while a forked child still
- * has the descriptor, before its exec. */
-static void unlock(int lock)
-{
-  flock(lock, LOCK_UN);
-  close(lock);
-}
-
-/* Stops and destroys the node and unlocks the directory. Can be called again.
- *
- * In all versions a node that never ran leaves some descriptors of its event
- * loop open, because dqlite__close cannot close a loop that did not run. So a
- * node is created only when it is about to be started. */
-static void release(struct handle *handle)
-{
-  if (handle->lock >= 0 && handle->process != getpid()) {
-    /* The node and the lock belong to the parent process, only the descriptor
-     * is a copy. */
-    close(handle->lock);
-  } else if (dqn_is_unloading()) {
-    dqn_watchdog_stop(&handle->watchdog); /* the rest ends with the process */
-  } else {
-    halt(handle);
-    DQN_FOR_EACH_COMPAT (compat, before_destroy)
-      compat->before_destroy(&handle->node);
-    if (handle->engine) dqlite_node_destroy(handle->engine);
-    dqn_unregister_node(&handle->node);
-    dqn_free_catalog(&handle->node);
-    dqn_proxy_stop(handle->acceptor);
-    dqn_proxy_stop(handle->connector);
-    if (handle->lock >= 0) unlock(handle->lock);
-  }
-  handle->engine = NULL;
-  handle->acceptor = handle->connector = NULL;
-  handle->lock = -1;
-  handle->state = STOPPED;
-}
-
-/* Keeps other threads from registering a VFS meanwhile. */
-static pthread_mutex_t creating = PTHREAD_MUTEX_INITIALIZER;
-
-static int create(struct handle *handle, const char *address, const char *dir)
-{
-  struct dqn_node *node = &handle->node;
-  pthread_mutex_lock(&creating);
-  dqn_install(DQN_LIBRARY, dqlite_version_number(), 0);
-  sqlite3_vfs *first = sqlite3_vfs_find(NULL);
-  sqlite3_vfs *second = first ? first->pNext : NULL;
-  int code = dqlite_node_create(node->id, address, dir, &handle->engine);
-  if (code) {
-    DQN_FOR_EACH_COMPAT (compat, on_create_error)
-      compat->on_create_error(first, second);
-  } else {
-    node->engine = handle->engine;
-    node->vfs = first ? first->pNext : NULL;
-    DQN_FOR_EACH_COMPAT (compat, on_create) compat->on_create(node);
-    dqn_register_node(node);
-  }
-  pthread_mutex_unlock(&creating);
-  return code;
-}
-
-static void init_node(struct handle *handle, uint64_t id, const char *address)
-{
-  handle->node =
-      (struct dqn_node){.id = id,
-                        .limits = dqn_default_limits,
-                        .has_fast_failover = !dqn_fast_failover_is_disabled(),
-                        .identity = &handle->identity,
-                        .disk = &handle->disk,
-                        .snapshot_policy = &handle->snapshot_policy,
-                        .lease = &handle->lease,
-                        .progress = &handle->progress};
-  /* The id of a client is then unlikely to be valid on another node, or after
-   * a restart. */
-  handle->node.last_client_id = (id ^ uv_hrtime()) % 1000 * 1000;
-  snprintf(handle->node.address, sizeof handle->node.address, "%s", address);
-  handle->lease = (struct dqn_lease){0};
-  handle->progress = (struct dqn_progress){0};
-  dqn_disk_init(&handle->disk, handle->lock);
 }
 
 /* ---- methods ---- */
@@ -222,7 +82,7 @@ static void init_node(struct handle *handle, uint64_t id, const char *address)
  * message */
 static int node_lock(lua_State *L)
 {
-  struct handle *handle = check_handle(L, STOPPED);
+  struct dqn_handle *handle = check_handle(L, DQN_HANDLE_STOPPED);
   const char *dir = luaL_checkstring(L, 2);
   const char *path = lua_pushfstring(L, "%s/%s", dir, LOCK_NAME);
   if (lua_toboolean(L, 3) && mkdir(dir, 0700) != 0 && errno != EEXIST)
@@ -231,11 +91,11 @@ static int node_lock(lua_State *L)
   if (handle->lock < 0) return dqn_push_os_error(L, path, errno);
   handle->process = getpid();
   if (flock(handle->lock, LOCK_EX | LOCK_NB) == 0) {
-    handle->state = LOCKED;
+    handle->state = DQN_HANDLE_LOCKED;
     return done(L);
   }
   int error = errno;
-  release(handle);
+  dqn_handle_release(handle);
   if (error != EWOULDBLOCK) return dqn_push_os_error(L, path, error);
   lua_pushboolean(L, 0);
   return 1;
@@ -245,17 +105,17 @@ static int node_lock(lua_State *L)
  * newer versions keep the node for its message. */
 static int node_create(lua_State *L)
 {
-  struct handle *handle = check_handle(L, LOCKED);
+  struct dqn_handle *handle = check_handle(L, DQN_HANDLE_LOCKED);
   uint64_t id = dqn_check_word(L, 2, UINT64_MAX);
   const char *address = luaL_checkstring(L, 3);
   const char *dir = luaL_checkstring(L, 4);
   luaL_argcheck(L, id != 0, 2, "0 is not a valid node id");
-  init_node(handle, id, address);
+  dqn_handle_init(handle, id, address);
   dqn_snapshot_policy_init(&handle->snapshot_policy, dir);
-  int code = create(handle, address, dir);
+  int code = dqn_handle_create(handle, address, dir);
   if (code) return failed(L, dir, handle->engine, code);
   dqn_identity_load(&handle->identity, dir, dqn_is_bootstrap_id(id));
-  handle->state = CREATED;
+  handle->state = DQN_HANDLE_CREATED;
   return done(L);
 }
 
@@ -263,7 +123,7 @@ static int node_create(lua_State *L)
  * setting. */
 static int node_set(lua_State *L)
 {
-  struct handle *handle = check_handle(L, CREATED);
+  struct dqn_handle *handle = check_handle(L, DQN_HANDLE_CREATED);
   const char *name = luaL_checkstring(L, 2);
   int code = dqn_option_apply(L, DQN_LIBRARY, &handle->node);
   return code ? failed(L, name, handle->engine, code) : done(L);
@@ -281,31 +141,6 @@ static void set_local_address(struct dqn_node *node, const char *bound)
            needs_ipv4 ? "127.0.0.1" : "", needs_ipv4 ? bound + 4 : bound);
 }
 
-/* Decides how the node connects to others, and how clients with TLS reach it.
- * Returns 0 or an errno. */
-static int set_dial(struct handle *handle, struct dqt_endpoint *endpoint,
-                    const char *address, const char *bound)
-{
-  struct dqn_node *node = &handle->node;
-  int error =
-      endpoint ? dqn_proxy_start(&handle->acceptor, endpoint, address, bound,
-                                 dqn_features & DQN_GUARD ? DQN_HAND_OFF
-                                                          : DQN_FORWARD)
-               : 0;
-  if (endpoint && !error)
-    error =
-        dqn_proxy_start(&handle->connector, endpoint, NULL, NULL, DQN_FORWARD);
-  if (error) return error;
-  node->dial = endpoint ? dqn_proxy_dial : dqn_dial_plain;
-  node->dial_data = handle->connector;
-  node->tls = endpoint;
-  if (!dqn_guard_is_disabled())
-    dqlite_node_set_connect_func(handle->engine, dqn_dial_member, node);
-  else if (endpoint)
-    dqlite_node_set_connect_func(handle->engine, node->dial, node->dial_data);
-  return 0;
-}
-
 /* bind(address, endpoint) -> the bound address | nil, message, code.
  * `endpoint` is as for bootstrap_server.
  *
@@ -314,7 +149,7 @@ static int set_dial(struct handle *handle, struct dqt_endpoint *endpoint,
  * open after the node has stopped, so we set the flag here. */
 static int node_bind(lua_State *L)
 {
-  struct handle *handle = check_handle(L, CREATED);
+  struct dqn_handle *handle = check_handle(L, DQN_HANDLE_CREATED);
   const char *address = luaL_checkstring(L, 2);
   struct dqt_endpoint *endpoint = dqn_opt_endpoint(L, 3);
   int fd = dqn_next_descriptor(handle->lock);
@@ -330,9 +165,9 @@ static int node_bind(lua_State *L)
   if (fd >= 0) fcntl(fd, F_SETFD, FD_CLOEXEC);
   handle->listener = *bound == '@' ? -1 : fd;
   set_local_address(&handle->node, bound);
-  int error = set_dial(handle, endpoint, address, bound);
+  int error = dqn_handle_set_dial(handle, endpoint, address, bound);
   if (error) return dqn_push_os_error(L, "cannot listen", error);
-  handle->state = BOUND;
+  handle->state = DQN_HANDLE_BOUND;
   lua_pushstring(L, endpoint ? address : bound);
   return 1;
 }
@@ -346,14 +181,14 @@ static int start(void *engine)
  * while the log and the last snapshot are loaded. */
 static int node_run(lua_State *L)
 {
-  struct handle *handle = check_handle(L, BOUND);
+  struct dqn_handle *handle = check_handle(L, DQN_HANDLE_BOUND);
   dqn_ignore_sigpipe();
   dqn_snapshot_policy_start(&handle->snapshot_policy);
   int code = dqn_without_signals(start, handle->engine);
   /* After a failure, libdqlite would keep listening without ever answering. */
   if (code && handle->listener >= 0) shutdown(handle->listener, SHUT_RDWR);
   if (code) return failed(L, "cannot start", handle->engine, code);
-  handle->state = RUNNING;
+  handle->state = DQN_HANDLE_RUNNING;
   int error = dqn_watchdog_start(&handle->watchdog, &handle->node);
   return error ? dqn_push_os_error(L, "cannot start a thread", error)
                : done(L);
@@ -363,8 +198,8 @@ static int node_run(lua_State *L)
  * seconds the node has been waiting for it */
 static int node_disk_error(lua_State *L)
 {
-  struct handle *handle = dql_checkclass(L, 1, NODE_TYPE);
-  if (handle->state != RUNNING) return 0;
+  struct dqn_handle *handle = dql_checkclass(L, 1, NODE_TYPE);
+  if (handle->state != DQN_HANDLE_RUNNING) return 0;
   struct dqn_disk_status status = dqn_disk_status(&handle->disk);
   if (!status.error) return 0;
   dqn_push_os_error(L, "cannot write to the disk", status.error);
@@ -376,7 +211,7 @@ static int node_disk_error(lua_State *L)
 /* limit_snapshots(whether another member cannot load large ones) */
 static int node_limit_snapshots(lua_State *L)
 {
-  struct handle *handle = dql_checkclass(L, 1, NODE_TYPE);
+  struct dqn_handle *handle = dql_checkclass(L, 1, NODE_TYPE);
   dqn_set_flag(&handle->snapshot_policy.has_member_with_limit,
                lua_toboolean(L, 2));
   return 0;
@@ -384,16 +219,16 @@ static int node_limit_snapshots(lua_State *L)
 
 static int node_stop(lua_State *L)
 {
-  struct handle *handle = dql_checkclass(L, 1, NODE_TYPE);
-  int code = halt(handle);
+  struct dqn_handle *handle = dql_checkclass(L, 1, NODE_TYPE);
+  int code = dqn_handle_halt(handle);
   int results = code ? failed(L, "stopped", handle->engine, code) : done(L);
-  release(handle);
+  dqn_handle_release(handle);
   return results;
 }
 
 static int node_gc(lua_State *L)
 {
-  release(dql_checkclass(L, 1, NODE_TYPE));
+  dqn_handle_release(dql_checkclass(L, 1, NODE_TYPE));
   return 0;
 }
 
@@ -402,7 +237,7 @@ static int node_gc(lua_State *L)
  * or 2, because libdqlite asserts it. */
 static int node_recover(lua_State *L)
 {
-  struct handle *handle = check_handle(L, CREATED);
+  struct dqn_handle *handle = check_handle(L, DQN_HANDLE_CREATED);
   size_t n, i;
   int code;
   dqlite_node_info_ext *infos;
@@ -426,7 +261,7 @@ static int node_recover(lua_State *L)
  * the lock or the node. */
 static int core_handle(lua_State *L)
 {
-  struct handle *handle = dql_newuserdata(L, sizeof *handle, 0);
+  struct dqn_handle *handle = dql_newuserdata(L, sizeof *handle, 0);
   memset(handle, 0, sizeof *handle);
   handle->lock = -1;
   dql_setclass(L, NODE_TYPE);
