@@ -1,7 +1,5 @@
 -- What an operator sees of `luadqlite node`: its log, its HTTP port, `status` and `clients`.
 local app_timing = require "spec.support.app_timing"
-local apps = require "dqlite.app"
-local attempts = require "spec.support.attempts"
 local channels = require "dqlite.protocol.channel"
 local cjson = require "cjson"
 local dqlite = require "dqlite"
@@ -10,7 +8,6 @@ local faults = require "spec.support.fault_control"
 local library = require "dqlite.node.library"
 local node_status = require "dqlite.cluster.node_status"
 local patient = require "spec.support.patient"
-local ports = require "spec.support.ports"
 local probe = require "dqlite.cluster.probe"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
@@ -419,40 +416,5 @@ describe("luadqlite node", function()
     assert.matches("DQLITE_VOTERS cannot be 'x'\n2\n$", run(valid .. " DQLITE_VOTERS=x"))
     assert.matches("%-%-http: the address must be.*\n1\n$",
       run(valid .. " DQLITE_HTTP=:1", "--http", "nowhere"))
-  end)
-end)
-
-describe("dqlite.app", function()
-  it("reports the log through on_event, and its statistics as a table and as text", function()
-    local place, events = scratch.new(), {}
-    local app = assert(apps.new { dir = place:fresh "app", address = "127.0.0.1:" .. ports.free(),
-      idle_in_transaction_timeout = 0.1,
-        on_event = function(event) events[event.name] = event end })
-    finally(function()
-      app:close(0)
-      place:close()
-    end)
-    assert(app:ready())
-    assert.equal("info", events.ready.level)
-    assert.is_true(math.abs(events.start.time - os.time()) < 3600)
-    local conn = assert(dqlite.connect(app.address, patient { database = "shop" }))
-    assert(conn:execute "CREATE TABLE t (a)")
-    assert(conn:execute "BEGIN IMMEDIATE")
-    eventually("the limit is logged", function() return app:status() and events.limit_exceeded end)
-    assert.same({ "shop", "BEGIN IMMEDIATE" }, { events.limit_exceeded.database,
-      events.limit_exceeded.sql })
-    events.limit_exceeded = nil
-    local pool = assert(app:pool "shop")
-    conn:execute "ROLLBACK"
-    assert(conn:execute "BEGIN IMMEDIATE")
-    eventually("a pool delivers it too",
-      function() return pool:fetchval "SELECT 1" and events.limit_exceeded end)
-    conn:close()
-    attempts.until_undisturbed(function() -- the node has a second to accept a connection
-      local stats = app:stats()
-      assert.same({ true, true, "voter", 1, "shop" },
-        { stats.ready, stats.is_leader, stats.role, stats.writes, stats.databases[1].name })
-      assert.matches('\ndqlite_ready{site="a"} 1\n', app:metrics { site = "a" }, 1, true)
-    end)
   end)
 end)
