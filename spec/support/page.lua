@@ -40,10 +40,12 @@ end
 -- One shell runs all scripts, so that it keeps directory, variables and jobs.
 local shell = io.popen("bash -e", "w")
 shell:write "trap 'echo $? >/run/status' EXIT\n"
+shell:write 'sudo() { "$@"; }\n' -- the page runs as root
+shell:write 'prints() { local got; got=$(tee -a /run/output); [ "$got" = "$1" ]; }\n'
 
---- Runs a script.
+--- Runs a script. A command with the comment `# prints TEXT` must print just that.
 function page.sh(line, script)
-  scratch.write("/run/script", script)
+  scratch.write("/run/script", (script:gsub(" # prints ([^\n]+)", " | prints '%1'")))
   os.remove "/run/output" -- programs in the background may still write to it
   shell:write ". /run/script </dev/null >/run/output 2>&1; echo 0 >/run/status\n"
   shell:flush()

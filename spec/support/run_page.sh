@@ -8,11 +8,12 @@ cd "$(dirname "$0")/../.."
 unset "${!LUA_PATH@}" "${!LUA_CPATH@}" # as from `make env`
 [ "$(id -u)" -eq 0 ] || as_root=--map-root-user
 exec unshare ${as_root:-} --net --mount --pid --fork --kill-child --mount-proc bash -euc '
-  for dir in /run /var/lib /var/backups /etc/cron.daily; do mount -t tmpfs none "$dir"; done
+  for dir in /run /var/{lib,log,backups} /etc/cron.daily; do mount -t tmpfs none "$dir"; done
+  mkdir /var/{lib,log}/nginx
   ip address add 10.0.0.0/8 dev lo
   ip link set lo up
   make -s install LUA=lua5.4 DESTDIR=/run/installed
-  if grep -qE "^ *(nginx|luajit) " "$1"; then # LuaJIT and its headers may be missing
+  if grep -qE "^ *(sudo )?(nginx|luajit) " "$1"; then # LuaJIT and its headers may be missing
     make -s install LUA=luajit DESTDIR=/run/installed
     cp -r spec/support/stand_ins/resty /run/installed/usr/local/share/lua/5.1
   fi
