@@ -23,7 +23,7 @@ local connection_state = require "dqlite.lsqlite3.connection_state"
 local sql = require "dqlite.client.statement_info"
 local statements = require "dqlite.lsqlite3.statement"
 
-local assert, ipairs, math, pairs, setmetatable = assert, ipairs, math, pairs, setmetatable
+local ipairs, math, pairs, setmetatable = ipairs, math, pairs, setmetatable
 local getmetatable, select, tonumber, type = getmetatable, select, tonumber, type
 local unpack = table.unpack or rawget(_G, "unpack")
 
