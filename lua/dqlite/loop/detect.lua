@@ -1,5 +1,5 @@
 --- Detects which event loop is running the caller: luv's, a cqueues controller, or a host loop
--- (dqlite.host). It never loads luv or cqueues itself.
+-- (dqlite.host). It never loads cqueues, and loads luv only if a C program has given it a loop.
 --
 -- After a fork, parent and child share one epoll set: either process may receive the other's
 -- events, and removing a descriptor removes it for both. A child therefore refuses loops that were
@@ -7,7 +7,9 @@
 -- chosen.
 -- @module dqlite.loop.detect
 
+local blocking_tasks = require "dqlite.loop.backend.blocking_tasks"
 local core = require "dqlite.core"
+local coroutines = require "dqlite.util.coroutine"
 
 local setmetatable = setmetatable
 local loaded, forks = package.loaded, core.forks
@@ -29,18 +31,30 @@ function detect.has_inherited_luv()
   return loaded.luv ~= nil and is_inherited "luv"
 end
 
-detect.has_inherited_luv()
+-- A C program that has called luv_set_loop runs the loop itself, so all its coroutines wait in that
+-- loop. Neovim is an exception: its plugins use coroutines that only they may resume.
+local may_use_external = coroutines.yields_in_pcall and rawget(_G, "vim") == nil
+local is_external = nil -- unknown until luv is loaded
+
+local function is_in_external_loop()
+  if is_external == nil then is_external = may_use_external and core.has_external_luv_loop() end
+  if not is_external then return false end
+  return core.track_luv_callbacks() or coroutines.is_yieldable() and not blocking_tasks.in_task()
+end
 
 local is_luv_caller = nil
 
---- Returns true if luv's loop is running the caller. luv itself knows this only from version 1.40,
--- and only if `uv.run` started the loop. For programs that run the loop from C, such as Neovim, see
--- `set_luv_test`.
+--- Returns true if the caller belongs to luv's loop, and so must not block. luv itself knows this
+-- only from version 1.40, and only if `uv.run` started the loop.
 function detect.luv()
   local uv = loaded.luv
   if not uv or is_inherited "luv" then return false end
-  return uv.loop_mode and uv.loop_mode() ~= nil or is_luv_caller ~= nil and is_luv_caller()
+  return uv.loop_mode and uv.loop_mode() ~= nil or is_in_external_loop()
+    or is_luv_caller ~= nil and is_luv_caller()
 end
+
+if may_use_external and core.has_external_luv_loop() then pcall(require, "luv") end
+detect.luv() -- records which process owns the loop, and starts tracking its callbacks
 
 --- Sets the test that `detect.luv` falls back on.
 -- @tparam function test returns whether the caller belongs to luv's loop

@@ -300,6 +300,26 @@ describe("a connection that the server resets under luv", function()
   end)
 end)
 
+describe("a luv program", function()
+  it("can exit while the library's handles are still closing", function()
+    assert.same({ "", 0 }, { subprocess.run [[
+      local dqlite, uv = require "dqlite", require "luv"
+      local server = uv.new_tcp()
+      server:bind("127.0.0.1", 0)
+      server:listen(1, function() end)
+      local address = "127.0.0.1:" .. server:getsockname().port
+      dqlite.spawn(function()
+        local stream = assert(require "dqlite.loop.backend.luv".connect(address, math.huge))
+        -- Close callbacks run last, so the loop stops before it has closed the stream's handle.
+        uv.new_idle():close(function()
+          stream:close()
+          uv.stop()
+        end)
+      end)
+      uv.run()]] })
+  end)
+end)
+
 describe("connecting under luv", function()
   before_each(start)
   after_each(stop)

@@ -1,21 +1,21 @@
-/* Stops luv from printing "EBADF: bad file descriptor" to standard error.
- * libuv passes that status to a poll handle for any socket error, such as a
- * connection reset, and luv prints it before calling Lua. */
+/* What the luv backend cannot do through luv's Lua API. */
+#include "lua/os/luv.h"
+
+#include <stdlib.h>
+#include <string.h>
+
 #include "lua/module.h"
 
-#include <stddef.h>
+/* ---- socket errors ----
+ * libuv passes EBADF to a poll handle for any socket error, such as a
+ * connection reset, and luv prints it to standard error before calling Lua. */
 
 struct poll_handle;
 typedef void poll_cb(struct poll_handle *handle, int status, int events);
 
-/* The first members of uv_poll_t, whose layout is the same throughout libuv
- * 1.x. They are repeated here because the client is built without libuv's
- * headers. */
+/* The leading members of uv_poll_t. */
 struct poll_handle {
-  void *data, *loop;
-  int type;
-  void *close_cb, *queue[2], *reserved[4], *next_closing;
-  unsigned flags;
+  struct dql_uv_handle handle;
   poll_cb *callback;
 };
 
@@ -46,8 +46,139 @@ static int silence_poll_errors(lua_State *L)
   return 0;
 }
 
+/* ---- lua_close ---- */
+
+/* detach_luv_handle(handle, metatable): makes the loop free a closing handle
+ * without using luv, the Lua state or this library, which lua_close may
+ * unload. A closed handle is freed at once. The new metatable replaces luv's
+ * finalizer, and its methods, which crash after that finalizer (1.48). */
+static int detach_luv_handle(lua_State *L)
+{
+  luaL_checktype(L, 2, LUA_TTABLE);
+  lua_settop(L, 2);
+  luaL_argcheck(L, dql_is_luv_handle(L, 1), 1, "luv handle expected");
+  struct dql_uv_handle **block = lua_touserdata(L, 1), *handle = *block;
+  if (!handle || !(handle->flags & DQL_UV_CLOSING)) return 0;
+  free(handle->data);
+  handle->data = NULL;
+  handle->close_cb = free;
+  if (handle->flags & DQL_UV_CLOSED) free(handle);
+  lua_setmetatable(L, 1);
+  return 0;
+}
+
+/* The registry's "uv_handle" is the set of the metatables of luv's handles. */
+int dql_is_luv_handle(lua_State *L, int index)
+{
+  int top = lua_gettop(L), is_member = 0;
+  lua_getfield(L, LUA_REGISTRYINDEX, "uv_handle");
+  if (lua_istable(L, -1) && lua_isuserdata(L, index) &&
+      lua_getmetatable(L, index)) {
+    lua_rawget(L, -2);
+    is_member = lua_toboolean(L, -1);
+  }
+  lua_settop(L, top);
+  return is_member;
+}
+
+int dql_skip_luv_callback(lua_State *L, int nargs, int nresults, int flags)
+{
+  (void)nresults;
+  (void)flags;
+  lua_pop(L, nargs + 1);
+  return 0;
+}
+
+/* ---- a loop that belongs to the program ---- */
+
+/* Scans the registry, since lua_getfield could run out of memory. luv creates
+ * "uv_loop.meta" only along with a loop of its own. */
+struct dql_luv_context *dql_external_luv(lua_State *L)
+{
+  struct dql_luv_context *luv = NULL;
+  int has_own_loop = 0;
+  for (lua_pushnil(L); lua_next(L, LUA_REGISTRYINDEX); lua_pop(L, 1)) {
+    if (lua_type(L, -2) != LUA_TSTRING) continue;
+    const char *key = lua_tostring(L, -2);
+    if (strcmp(key, "luv_context") == 0) luv = lua_touserdata(L, -1);
+    if (strcmp(key, "uv_loop.meta") == 0) has_own_loop = 1;
+  }
+  return luv && luv->loop && !has_own_loop ? luv : NULL;
+}
+
+/* has_external_luv_loop() -> true if the program has called luv_set_loop */
+static int has_external_luv_loop(lua_State *L)
+{
+  lua_pushboolean(L, dql_external_luv(L) != NULL);
+  return 1;
+}
+
+/* A userdata in the registry that counts the luv callbacks in progress. */
+struct tracker {
+  struct dql_luv_context *luv;
+  dql_luv_pcall *pcall; /* the function that tracked_pcall has replaced */
+  int depth;
+};
+
+static const char TRACKER[] = "dqlite.luv_tracker";
+
+static struct tracker *tracker_of(lua_State *L)
+{
+  lua_rawgetp(L, LUA_REGISTRYINDEX, TRACKER);
+  struct tracker *tracker = lua_touserdata(L, -1);
+  lua_pop(L, 1);
+  return tracker;
+}
+
+static int tracked_pcall(lua_State *L, int nargs, int nresults, int flags)
+{
+  struct tracker *tracker = tracker_of(L);
+  tracker->depth++;
+  int rc = tracker->pcall(L, nargs, nresults, flags);
+  tracker->depth--;
+  return rc;
+}
+
+/* The tracker's finalizer. It runs before lua_close unloads this library. */
+static int stop_tracking(lua_State *L)
+{
+  struct tracker *self = lua_touserdata(L, 1);
+  if (self->luv->pcall == tracked_pcall) self->luv->pcall = self->pcall;
+  return 0;
+}
+
+static void start_tracking(lua_State *L)
+{
+  struct dql_luv_context *luv = dql_external_luv(L);
+  if (!luv || !luv->pcall || luv->pcall == dql_skip_luv_callback) return;
+  struct tracker *tracker = dql_newuserdata(L, sizeof *tracker, 0);
+  *tracker = (struct tracker){luv, luv->pcall, 0};
+  lua_newtable(L);
+  lua_pushcfunction(L, stop_tracking);
+  lua_setfield(L, -2, "__gc");
+  lua_setmetatable(L, -2);
+  lua_rawsetp(L, LUA_REGISTRYINDEX, TRACKER);
+  luv->pcall = tracked_pcall;
+}
+
+/* track_luv_callbacks() -> true if the program's loop is in a luv callback.
+ * Only callbacks that begin after the first call are noticed. */
+static int track_luv_callbacks(lua_State *L)
+{
+  const struct tracker *tracker = tracker_of(L);
+  if (!tracker) start_tracking(L);
+  lua_pushboolean(L, tracker && tracker->depth > 0);
+  return 1;
+}
+
 void dql_register_luv(lua_State *L)
 {
-  lua_pushcfunction(L, silence_poll_errors);
-  lua_setfield(L, -2, "silence_poll_errors");
+  static const luaL_Reg functions[] = {
+      {"silence_poll_errors", silence_poll_errors},
+      {"detach_luv_handle", detach_luv_handle},
+      {"has_external_luv_loop", has_external_luv_loop},
+      {"track_luv_callbacks", track_luv_callbacks},
+      {NULL, NULL},
+  };
+  dql_setfuncs(L, functions);
 }

@@ -12,6 +12,7 @@
 local assemble = require "dqlite.loop.assemble"
 local core = require "dqlite.core"
 local detect = require "dqlite.loop.detect"
+local handles = require "dqlite.loop.backend.luv_handles"
 local suspend = require "dqlite.loop.suspend"
 local schedulers = require "dqlite.loop.scheduler"
 local streams = require "dqlite.loop.stream"
@@ -20,6 +21,7 @@ local uv = require "luv"
 local math, pairs, setmetatable = math, pairs, setmetatable
 local running, status = coroutine.running, coroutine.status
 local call, protect = suspend.call, suspend.protect
+local close = handles.close
 
 local luv = { name = "luv", is_running = detect.luv, stop = uv.stop }
 
@@ -51,11 +53,6 @@ local function callback(fn)
   end
 end
 
-local function is_inside_loop()
-  if scheduler:is_inherited() then return false end
-  return in_callback or uv.loop_mode and uv.loop_mode() ~= nil
-end
-
 detect.set_luv_test(function()
   if in_callback then return true end
   local thread, is_main = running()
@@ -84,19 +81,11 @@ local timer_due = math.huge -- the time at which the timer fires
 local users = 0 -- number of open streams; the handles stay open while there are any
 local on_timer, on_idle
 
--- luv crashes if a program exits after a handle was closed but before the loop has run again (seen
--- with 1.44.2). So handles are closed only from inside the loop.
-local function close(handle)
-  if is_inside_loop() then return handle:close() end -- closing also stops the handle
-  handle:stop()
-  scheduler:later(handle.close, handle)
-end
-
 -- Creates the timer and the idle handle if they do not exist. Allocating them may run a finalizer
 -- that reenters this function and creates them first, so `timer` is checked again afterwards.
 local function open_handles()
   if timer then return end
-  local new_timer, new_idle = uv.new_timer(), uv.new_idle()
+  local new_timer, new_idle = handles.new(uv.new_timer), handles.new(uv.new_idle)
   new_timer:unref()
   if timer then
     close(new_timer)
@@ -109,25 +98,21 @@ local function are_handles_unused()
   return timer and users == 0 and scheduler.refs == 0 and not scheduler.is_scheduled
 end
 
-local function close_handles()
+local function close_unused_handles()
+  if not are_handles_unused() then return end
   local old_timer, old_idle = timer, idle
   timer, idle = nil, nil
   scheduler.timers:clear()
-  old_timer:close()
-  old_idle:close()
+  close(old_timer)
+  close(old_idle)
 end
 
-local function close_unused_handles()
-  if not are_handles_unused() then return end
-  if is_inside_loop() then return close_handles() end
-  scheduler:schedule_queue()
-end
-
+-- The program may close all handles before lua_close, which then runs finalizers that queue work.
 function scheduler:schedule_queue()
   if self.is_scheduled then return end
   open_handles()
   self.is_scheduled = true
-  idle:start(on_idle)
+  if not idle:is_closing() then idle:start(on_idle) end
 end
 
 function scheduler:run_idle()
@@ -135,7 +120,7 @@ function scheduler:run_idle()
   if self.queued > 0 then return end
   self.is_scheduled = false
   idle:stop()
-  if are_handles_unused() then close_handles() end
+  close_unused_handles()
 end
 
 on_idle = callback(function() scheduler:run_idle() end)
@@ -197,7 +182,7 @@ end
 -- Creates a stream with a poll handle. The handle's callback references the stream, so if the
 -- application drops a connection, its stream survives garbage collection until the loop closes it.
 function Stream:new(_, sock)
-  local poll, reason = uv.new_poll(sock:fd())
+  local poll, reason = handles.new(uv.new_poll, sock:fd())
   if not poll then return nil, reason end
   poll:unref()
   open_handles()
@@ -223,6 +208,7 @@ function Stream:watch(events)
   -- Refuse in a forked child: poll:start would first remove the descriptor from the epoll set,
   -- which the child shares with its parent.
   if scheduler:is_inherited() then return nil, "misuse", scheduler:refusal() end
+  if self.poll:is_closing() then return nil, "closed", "the event loop is shutting down" end
   local started, reason = self.poll:start(events, self.on_event)
   if not started then return nil, "closed", reason end
   silence(self.poll)
@@ -255,10 +241,10 @@ end
 
 --- Sleeps without keeping the loop alive.
 function luv.sleep_detached(seconds)
-  local woken, handle = luv.cond(), uv.new_timer()
+  local woken, handle = luv.cond(), handles.new(uv.new_timer)
   handle:unref()
   handle:start(math.ceil(seconds * 1000), 0, callback(function()
-    handle:close()
+    close(handle)
     woken:signal()
   end))
   woken:wait()
