@@ -122,7 +122,7 @@ $(out)/compile: FORCE
 	@mkdir -p $(@D)
 	@echo '$(compile)' | cmp -s - $@ || echo '$(compile)' >$@
 
-# The static library contains the Lua files as text. All objects are linked into two,
+# The static library contains the Lua files as text. All objects are linked into three,
 # which export only the functions in src/host/luadqlite.h. AR, LD and OBJCOPY select the tools.
 ## make static             build build/<lua>/libluadqlite.a and luadqlite.h, for C programs
 .PHONY: static
@@ -131,13 +131,15 @@ tool = $(if $(filter default undefined,$(origin $(1))),$(shell $(CC) -print-prog
 embedded_node := $(wildcard $(foreach m,app node,lua/dqlite/$m.lua lua/dqlite/$m/*.lua))
 embedded_client := $(filter-out $(embedded_node) lua/dqlite/command%, \
   $(sort $(shell find lua/dqlite -name '*.lua')))
-exports_client := luadqlite_preload luaopen_dqlite_core
+exports_client := luadqlite_preload luadqlite_close luaopen_dqlite_core
 exports_node := luadqlite_preload_node luaopen_dqlite_node_core
+exports_tls := luadqlite_preload_tls luaopen_dqlite_tls_core
 host_objects = $(call objects,$(1) src/host/embedded.c src/host/$(2).c) \
-  $(out)/obj/host/$(2)_text.o
+  $(if $(embedded_$(2)),$(out)/obj/host/$(2)_text.o)
 
-$(out)/host/luadqlite_client.o: $(call host_objects,src/core/*.c src/lua/*.c src/lua/*/*.c,client)
+$(out)/host/luadqlite_client.o: $(call host_objects,src/core/*.c src/lua/*.c src/lua/*/*.c src/host/close.c,client)
 $(out)/host/luadqlite_node.o: $(call host_objects,$(node_sources),node)
+$(out)/host/luadqlite_tls.o: $(call host_objects,$(tls_sources),tls)
 $(out)/host/luadqlite_%.o:
 	@mkdir -p $(@D)
 	$(call say,link $@)
@@ -145,7 +147,8 @@ $(out)/host/luadqlite_%.o:
 	$(quiet)$(call tool,OBJCOPY,objcopy) $(exports_$*:%=--keep-global-symbol=%) $@.all $@
 	@rm $@.all
 
-$(out)/libluadqlite.a: $(out)/host/luadqlite_client.o $(if $(has_dqlite),$(out)/host/luadqlite_node.o)
+$(out)/libluadqlite.a: $(patsubst %,$(out)/host/luadqlite_%.o,\
+    client $(if $(has_dqlite),node) $(if $(has_openssl),tls))
 	$(call say,archive $@)
 	@rm -f $@
 	$(quiet)$(call tool,AR,ar) rcs $@ $^
@@ -286,6 +289,7 @@ $(INSTALL) -m 644 $(out)/libluadqlite.a '$(lib_dir)/lib$(LUA)-dqlite.a'
 $(INSTALL) -m 644 $(out)/luadqlite.h '$(include_dir)'
 $(call write_pc,)
 $(if $(has_dqlite),$(call write_pc,-node,$(DQLITE_LIBS) $(node_libs)))
+$(if $(has_openssl),$(call write_pc,-tls,$(OPENSSL_LIBS)))
 endef
 
 # Says what the user still has to do.
@@ -299,12 +303,15 @@ LUA_PATH='$(installed_path);' '$(LUA_BIN)' -e 'require "argparse"' 2>/dev/null |
   "  export LUA_PATH='$(installed_path);' LUA_CPATH='$(installed_cpath);'"
 endef
 
-# Writes a pkg-config file. There is one for the client, and one for the client and a node.
+# Writes a pkg-config file. There is one for the client, one that adds the node, and one that adds TLS.
+# pkg-config keeps only the last of two equal flags, which would put the archive after libraries that it
+# needs. So that the files can be combined, the one for TLS spells the archive differently.
 define write_pc
 sed $(call fill,PREFIX,$(PREFIX)) $(call fill,LIBDIR,$(call below_prefix,$(LIBDIR))) \
   $(call fill,INCLUDEDIR,$(call below_prefix,$(INCLUDEDIR))) $(call fill,LUA,$(LUA)) \
   $(call fill,NAME,$(LUA)-dqlite$(1)) $(call fill,REQUIRES,$(lua_package)) \
   $(call fill,LIBS,$(strip $(2) -lm)) $(call fill,VERSION,$(version)) \
+  $(call fill,ARCHIVE,$(if $(filter -tls,$(1)),:lib$(LUA)-dqlite.a,$(LUA)-dqlite)) \
   src/host/dqlite.pc.in >$(call pc_of,$(1)) && chmod 644 $(call pc_of,$(1))
 endef
 fill = -e 's|@$(1)@|$(subst &,\&,$(2))|'
@@ -316,7 +323,8 @@ uninstall:
 	! $(is_ours) || rm -f '$(bin_dir)/luadqlite'
 	[ ! -d '$(lua_dir)' ] || (cd '$(lua_dir)' && rm -f $(modules:lua/%=%))
 	rm -f $(patsubst %,'$(c_dir)/%.so',core node_core terminal_core tls_core) \
-	  '$(include_dir)/luadqlite.h' '$(lib_dir)/lib$(LUA)-dqlite.a' $(call pc_of,) $(call pc_of,-node)
+	  '$(include_dir)/luadqlite.h' '$(lib_dir)/lib$(LUA)-dqlite.a' \
+	  $(call pc_of,) $(call pc_of,-node) $(call pc_of,-tls)
 	find '$(lua_dir)/dqlite' '$(lua_dir)/resty/dqlite' '$(c_dir)' -depth -type d -empty -delete \
 	  2>/dev/null || true
 	rmdir '$(lua_dir)/resty' '$(include_dir)' 2>/dev/null || true

@@ -163,7 +163,7 @@ clashes() {
   local program=$cache/program library names
   echo 'int main(void) { return 0; }' >"$program.c"
   gcc "$program.c" -Wl,--whole-archive "$2" -Wl,--no-whole-archive -Wl,--no-as-needed \
-    -ldqlite -lraft -luv -lsqlite3 $(pkg-config --libs "$1") -ldl -o "$program" || return
+    -ldqlite -lraft -luv -lsqlite3 -lssl -lcrypto $(pkg-config --libs "$1") -ldl -o "$program" || return
   names=$(nm -g --defined-only "$2" | awk 'NF == 3 { print $3 }')
   ldd "$program" | awk '$3 ~ "^/" && $3 !~ "/libc\\." { print $3 }' >"$program.libraries"
   [ "$(grep -cE '/lib(dqlite|raft|uv|sqlite3|lua)' "$program.libraries")" -ge 5 ] ||
@@ -289,8 +289,8 @@ rule 'a file of src/node/compat exports its descriptor alone' \
 rule 'each quotes the hazards that it works around' unknown_hazards src/node/compat/*.c
 rule 'OpenSSL is known to src/tls alone' \
   uses "$include(openssl/.*)\.h" $(printf '%s\n' "${sources[@]}" | grep -v '^src/tls/')
-rule 'src/host knows itself, lua/compat.h and the C library alone' \
-  uses "$include(?!host/|lua/compat\.h|\w+\.h>)" src/host/*.[ch]
+rule 'src/host knows itself, lua/compat.h, lua/os/luv.h and the C library alone' \
+  uses "$include(?!host/|lua/(compat|os/luv)\.h|\w+\.h>)" src/host/*.[ch]
 rule 'luadqlite.h includes nothing' \
   uses "$include" src/host/luadqlite.h
 rule 'a folder of lua/dqlite requires only itself and what is above it in the order' \
@@ -319,7 +319,7 @@ for lua in lua5.4 luajit; do
   archive=$build/$lua/libluadqlite.a
   rule "libluadqlite.a defines all of it, $lua" lacks "$archive" $documented
   rule "only its node needs libdqlite, $lua" \
-    wants '\b(dqlite|sqlite3|uv|raft)_' "$archive" luadqlite_client.o
+    wants 'U (dqlite|sqlite3|uv|raft)_' "$archive" luadqlite_{client,tls}.o
   rule "it clashes with no library of a node or of Lua, $lua" clashes "$lua" "$archive"
 done
 

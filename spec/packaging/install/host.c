@@ -1,6 +1,6 @@
 /* host FILE: runs this file in a new Lua state that can only require
  * modules from the archive. With NODE defined, these include the embedded
- * node. */
+ * node; with TLS defined, the TLS module. */
 #include <stdio.h>
 
 #include <lauxlib.h>
@@ -19,8 +19,11 @@ int main(int argc, char **argv)
 #ifdef NODE
   luadqlite_preload_node(L);
 #endif
+#ifdef TLS
+  luadqlite_preload_tls(L);
+  if (luaL_dostring(L, "require 'dqlite.tls_core'")) return 3;
+#endif
   failed = luaL_dofile(L, argv[1]);
   if (failed) fprintf(stderr, "%s\n", lua_tostring(L, -1));
-  lua_close(L);
-  return failed;
+  return luadqlite_close(L, NULL, NULL) || failed;
 }

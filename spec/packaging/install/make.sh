@@ -123,6 +123,9 @@ step 'a program in C' compile "$lua-dqlite"
 step 'the quick start in it' hosted "$lua-dqlite"
 step 'a program in C with a node' compile "$lua-dqlite-node" -DNODE
 step 'the quick start in it' hosted_with_node "$lua-dqlite-node"
+step 'a program in C with TLS' compile "$lua-dqlite-tls" -DTLS
+step 'the quick start in it' hosted "$lua-dqlite-tls"
+step 'a program in C with both' compile "$lua-dqlite-node $lua-dqlite-tls" -DNODE -DTLS
 step "installing and uninstalling for $other changes nothing" leaves_alone of_both
 step 'Lua files of another version' skew
 step 'are told' fails_with 'are version 99.0, but the C module dqlite.core' \
