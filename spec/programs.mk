@@ -152,6 +152,15 @@ $(oom)/compile: FORCE
 
 # The static library in a program -----------------------------------------------
 
+# The host of spec/packaging/host/libuv_spec.lua.
+.PHONY: libuv-host
+libuv-host: $(out)/spec/packaging/host/libuv_host
+$(out)/spec/packaging/host/libuv_host: spec/packaging/host/libuv_host.c $(out)/libluadqlite.a
+	@mkdir -p $(@D)
+	$(call say,link $@)
+	$(quiet)$(compile) -o $@ $^ -llua$(LUA_VERSION)-luv $(DQLITE_LIBS) $(node_libs) $(OPENSSL_LIBS) \
+	  $(lua_libs) -lm
+
 # The texts of the Lua files are linked a second time for comparison.
 .PHONY: preload-test
 preload-test: $(out)/spec/packaging/host/preload_test

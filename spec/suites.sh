@@ -241,8 +241,9 @@ c_hosts() {
   local gcc="make -C examples/c_host LUA=lua5.4 WERROR=-Werror CC=${CC:-cc} BUILD=$build"
   local clang="make -C examples/c_host LUA=lua5.4 WERROR=-Werror CC=clang BUILD=$build/clang-host"
   for lua in $luas; do
-    compile preload-test LUA="$lua"
+    compile preload-test libuv-host LUA="$lua"
     suite cpu "libluadqlite.a, $lua" "$build/$lua/spec/packaging/host/preload_test"
+    suite live "libuv host, $lua" "$(specs "$lua" spec/packaging/host/libuv_spec.lua)"
   done
   quietly $gcc all
   quietly $clang all

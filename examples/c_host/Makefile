@@ -1,7 +1,7 @@
 # Builds the C programs that host Lua and use lua-dqlite. README.md lists the
 # targets.
 
-programs := script_host two_states poll_host notes
+programs := uv_host script_host two_states poll_host notes
 
 LUA := lua5.4
 CFLAGS ?= -O2 -g
@@ -11,9 +11,15 @@ top := ../..
 BUILD ?= $(abspath $(top))/build
 
 # What a program needs in addition to the library, libdqlite and Lua.
+uv_host_needs := $(LUA)-luv libuv openssl
 script_host_needs := $(LUA)-luv libuv
+# The Debian package for each name that pkg-config must know.
+debian_packages := $(LUA):lib$(LUA)-dev $(LUA)-luv:lua-luv-dev libuv:libuv1-dev \
+  openssl:libssl-dev dqlite:libdqlite-dev sqlite3:libsqlite3-dev
 # The arguments of each program.
 scripts = $(addprefix scripts/,$(1:=.lua))
+uv_host_arguments := $(call scripts,reloads) 100
+uv_host_wrapper = ./with_tls_node.sh $(LUA) $(BUILD)
 script_host_arguments := --memory 6000000 --instructions 2000000 --seconds 60 \
   $(call scripts,sells raises hoards spins clings) \
   --seconds 1 $(call scripts,waits) --seconds 60 $(call scripts,counts)
@@ -34,11 +40,17 @@ libs_of = $(shell $(PKG_CONFIG) --libs $(1) $(LUA))
 compile := $(CC) -std=c99 -Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes $(WERROR) \
   -I$(BUILD)/$(LUA) $(CPPFLAGS) $(CFLAGS)
 
-.PHONY: all run check valgrind tsan clean library
+.PHONY: all run check valgrind tsan clean library packages
 all: $(programs:%=$(out)/%)
 
-library:
-	@$(MAKE) -s -C $(top) LUA=$(LUA) BUILD='$(BUILD)' static
+packages:
+	@command -v $(PKG_CONFIG) >/dev/null || missing=' pkg-config'; \
+	[ -n "$$missing" ] || for pair in $(debian_packages); do \
+	  $(PKG_CONFIG) --exists $${pair%:*} || missing="$$missing $${pair#*:}"; done; \
+	[ -z "$$missing" ] || { echo "Packages are missing. On Debian: apt-get install$$missing" >&2; exit 1; }
+
+library: packages
+	@$(MAKE) -s -C $(top) LUA=$(LUA) BUILD='$(BUILD)' all static
 
 $(library): library
 	@:
@@ -52,11 +64,11 @@ $(out)/%.o: %.c $(wildcard *.h) Makefile | library
 	$(compile) $(call flags_of,$($*_needs)) -c -o $@ $<
 
 run: all
-	@$(foreach p,$(programs),echo '== $p' && $(out)/$p $($p_arguments) &&) :
+	@$(foreach p,$(programs),echo '== $p' && $($p_wrapper) $(out)/$p $($p_arguments) &&) :
 
 # Compares the output of the programs with expected/.
 check: all
-	@./check.sh $(foreach p,$(programs),'$p=$(out)/$p $($p_arguments)')
+	@./check.sh $(foreach p,$(programs),'$p=$($p_wrapper) $(out)/$p $($p_arguments)')
 
 # Fails on any error or leak that is not in valgrind.supp.
 memcheck := valgrind --quiet --error-exitcode=9 --leak-check=full \
@@ -64,7 +76,8 @@ memcheck := valgrind --quiet --error-exitcode=9 --leak-check=full \
   --suppressions=valgrind.supp
 # Skips `notes`: Debian's valgrind lacks pidfd_open, which the node's process needs.
 valgrind: all
-	@./check.sh $(foreach p,$(filter-out notes,$(programs)),'$p, valgrind=$(memcheck) $(out)/$p $($p_arguments)')
+	@CHECK_SECONDS=1200 ./check.sh $(foreach p,$(filter-out notes,$(programs)),\
+	  '$p, valgrind=$($p_wrapper) $(memcheck) $(out)/$p $($p_arguments)')
 
 # Runs the multithreaded program and the library under ThreadSanitizer.
 tsan:

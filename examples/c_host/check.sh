@@ -6,12 +6,10 @@ set -u
 cd "$(dirname "$0")" || exit 1
 passed=0
 failed=0
-messages=$(mktemp)
-trap 'rm -f "$messages"' EXIT
 
 for check in "$@"; do
   name=${check%%=*}
-  found=$(timeout $((${TEST_TIMEOUT_SCALE:-1} * 120)) bash -c "${check#*=}" </dev/null 2>"$messages")
+  found=$(timeout $((${TEST_TIMEOUT_SCALE:-1} * ${CHECK_SECONDS:-120})) bash -c "${check#*=}" </dev/null)
   status=$?
   if [ $status -eq 0 ] && diff "expected/${name%%,*}.txt" - <<<"$found"; then
     passed=$((passed + 1))
@@ -20,7 +18,6 @@ for check in "$@"; do
     failed=$((failed + 1))
     echo "FAIL  $name (exit status $status)"
   fi
-  cat "$messages" >&2
 done
 echo "$passed passed, $failed failed"
 [ "$failed" -eq 0 ]

@@ -74,33 +74,6 @@ static void on_time(uv_timer_t *timer)
   uv_stop(timer->loop);
 }
 
-static void close_handle(uv_handle_t *handle, void *timer)
-{
-  if (handle != timer && !uv_is_closing(handle)) uv_close(handle, NULL);
-}
-
-/* Runs at the end of lua_close. luv has closed its handles by then, but the
- * loop must finish closing them while the state still exists. */
-static int leave_loop(lua_State *L)
-{
-  struct host *host = script_of(L)->host;
-  uv_walk(&host->loop, close_handle, &host->timer);
-  while (uv_loop_alive(&host->loop)) uv_run(&host->loop, UV_RUN_ONCE);
-  return 0;
-}
-
-/* Must be called before luv is opened: Lua finalizes objects in reverse
- * order of creation. */
-static void leave_loop_at_close(lua_State *L)
-{
-  lua_newuserdatauv(L, 1, 0);
-  lua_createtable(L, 0, 1);
-  lua_pushcfunction(L, leave_loop);
-  lua_setfield(L, -2, "__gc");
-  lua_setmetatable(L, -2);
-  luaL_ref(L, LUA_REGISTRYINDEX);
-}
-
 /* ---- a script ---- */
 
 static void hide(lua_State *L, const char *module, const char *function)
@@ -115,7 +88,6 @@ static void hide(lua_State *L, const char *module, const char *function)
 /* luv must be loaded in the main coroutine, which then runs its callbacks. */
 static void prepare(lua_State *L, struct host *host)
 {
-  leave_loop_at_close(L);
   luaL_openlibs(L);
   luv_set_loop(L, &host->loop);
   luv_set_callback(L, call_back);
@@ -164,15 +136,14 @@ static void report(lua_State *L, struct script *script, int rc)
   printf("%s: %s\n", script->name, text);
 }
 
-/* Skips all further callbacks. The loop runs once more for handles that the
- * script has just closed. */
+/* The loop runs until it has closed the script's handles and its state. */
 static void finish(lua_State *L, struct script *script)
 {
   struct host *host = script->host;
   budget_end(&script->budget, OVER);
   uv_timer_stop(&host->timer);
-  uv_run(&host->loop, UV_RUN_NOWAIT);
-  lua_close(L);
+  luadqlite_close(L, NULL, NULL);
+  while (uv_run(&host->loop, UV_RUN_DEFAULT)) continue; /* after a uv_stop */
   if (script->budget.blocks != 0) {
     printf("%s: %zu blocks leaked\n", script->name, script->budget.blocks);
   }
