@@ -34,6 +34,11 @@ local HOW_TO_INSTALL = {
     .. how_to_install "lua-dqlite-tls",
 }
 
+-- A C program that links the static library adds TLS with a call.
+if package and package.preload and package.preload["dqlite.util.native"] then
+  HOW_TO_INSTALL["dqlite.tls_core"] = "the C program must call luadqlite_preload_tls"
+end
+
 local ROCK_OF = {
   ["dqlite.app"] = "lua-dqlite-node",
   ["dqlite.node"] = "lua-dqlite-node",

@@ -178,6 +178,12 @@ describe("a C program with its own libuv loop", function()
       shutdown()]])
   end)
 
+  it("is told how to add TLS", function()
+    assert.match("must call luadqlite_preload_tls", host [[
+      package.cpath, package.preload["dqlite.tls_core"] = "", nil
+      connect()]])
+  end)
+
   it("closes a state only once", function()
     assert.equal("0\ntrue\n0", host [[print(shutdown()) go(connect) print(shutdown() < 0)]])
   end)
