@@ -10,32 +10,46 @@ local tls = require "dqlite.config.tls"
 local io, table, ipairs = io, table, ipairs
 
 -- The common start of the shell scripts MAKE and REVOKE. Each prints an error message on failure,
--- or ends with the line "done <directory>". New files are built in a temporary subdirectory, so a
--- failure leaves nothing behind.
+-- or ends with the line "done <directory>". Several may run at once without a lock, because they
+-- only append to the files that they share.
+--
+-- issued.txt has a line "serial=HEX NAME" for each client certificate. If it has been kept since
+-- the authority was created, and so is complete, it also has a checksum of that authority.
 local PROLOGUE = [[
 exec 2>&1
 set -e
+umask 077
 fail() { echo "$@"; exit 1; }
 command -v openssl >/dev/null || fail "openssl is not installed (Debian: apt install openssl)"
-enter() {
-  umask 077
-  cd -- "$dir" >/dev/null
-  new=$(mktemp -d new.XXXXXX)
-  trap 'rm -r $new; [ -z "$is_created" ] || rmdir "$PWD" 2>/dev/null || :' EXIT
+serial_of() { openssl x509 -noout -serial -in "$1"; }
+checksum_of() { echo authority=$(sed -n '/^-----BEGIN/,/^-----END/p' $1 | cksum | tr ' ' -); }
+append() { # FILE LINE: the file may lack its final newline
+  grep -qsxF "$2" $1 || printf '\n%s\n' "$2" | cat >>$1
+  sync $1
 }
-dir=$1 name=$2 is_created=
+record() { # DIRECTORY NAME
+  serial=$(serial_of $1/$2.pem)
+  append issued.txt "$serial $2"
+}
+dir=$1 name=$2
 ]]
 
+-- New files are built in a temporary subdirectory, so a failure leaves nothing behind. A
+-- certificate is recorded before it is moved into place.
 local MAKE = [[
-subject=$3 extensions=$4
+subject=$3 extensions=$4 is_created=
 if [ $name = cluster ]; then
   [ -e "$dir" ] || { mkdir -p -m 700 -- "$dir"; is_created=1; }
 elif [ ! -e "$dir/ca.pem" ]; then
   fail "$dir has no certificate authority: specify the directory with the nodes' ca.pem and ca.key"
 fi
-enter
+cd -- "$dir" >/dev/null
+new=$(mktemp -d new.XXXXXX)
+trap 'rm -r $new; [ -z "$is_created" ] || rmdir "$PWD" 2>/dev/null || :' EXIT
+exists="$dir already has a certificate: to create a new one, move $name.pem and $name.key elsewhere"
 if [ -e $name.pem ] || [ -e $name.key ]; then
-  fail "$dir already has a certificate: to create a new one, move $name.pem and $name.key elsewhere"
+  if [ $name != cluster ] && serial_of $name.pem >/dev/null 2>&1; then record . $name; fi
+  fail "$exists"
 elif [ -e ca.pem ] && [ ! -e ca.key ]; then
   fail "$dir lacks ca.key, which signs certificates: run this command where that key is stored"
 fi
@@ -72,17 +86,26 @@ write $name.pem openssl x509 -req -in $new/request -days 3650 -CA $authority/ca.
   -CAkey $authority/ca.key -CAcreateserial -CAserial $new/serial -extfile $new/settings \
   -extensions member
 chmod 644 $new/*.pem
+[ $authority = . ] || append issued.txt $(checksum_of $new/ca.pem)
+[ $name = cluster ] || record $new $name
+(set -C; : >$name.key) 2>/dev/null || fail "$exists" # another command was faster
 mv $new/*.key $new/*.pem .
 echo "done $(pwd)"]]
 
--- Appends a "revoked" line to ca.pem. Nodes read it (src/tls/rights.c); other programs ignore it.
+-- Appends "revoked" lines to ca.pem. Nodes read them; other programs ignore them. Prints each
+-- serial number, and "incomplete" if issued.txt may lack some.
 local REVOKE = [[
-[ -e "$dir/ca.pem" ] && [ -e "$dir/$name.pem" ] || fail "$dir must contain ca.pem and $name.pem"
-enter
-serial=$(openssl x509 -noout -serial -in $name.pem)
-cp -p ca.pem $new
-grep -q "^revoked $serial " ca.pem || printf '\nrevoked %s %s\n' $serial $name | cat >>$new/ca.pem
-mv $new/ca.pem .
+[ -e "$dir/ca.pem" ] || fail "$dir must contain ca.pem"
+cd -- "$dir" >/dev/null
+serials= current=
+[ ! -e issued.txt ] || serials=$(awk -v name=$name '$2 == name "" { print $1 }' issued.txt)
+[ ! -e $name.pem ] || current=$(serial_of $name.pem)
+[ -n "$serials$current" ] || fail "$dir has neither $name.pem nor a record of $name in issued.txt"
+for serial in $(printf '%s\n' $serials $current | sort -u); do
+  append ca.pem "revoked $serial $name"
+  echo $serial
+done
+for word in $(checksum_of ca.pem) $current; do grep -qsw $word issued.txt || echo incomplete; done
 echo "done $(pwd)"]]
 
 -- Added to the names in every node certificate. The first host name in a certificate is the one
@@ -93,6 +116,7 @@ local DONE = [[
 %s now contains:
    ca.pem, ca.key             the certificate authority (CA) and its signing key
    cluster.pem, cluster.key   the certificate shared by all nodes, and its key
+   issued.txt                 the record of client certificates, which --revoke needs
 The certificate is valid for %s.
 
 What to do:
@@ -109,12 +133,19 @@ What to do:
 
 local CLIENT_DONE = [[
 %s now contains NAME.pem and NAME.key, with these rights: %s
-Give the client both files and ca.pem, but no other key. Keep a copy of NAME.pem here for --revoke.
+Give the client both files and ca.pem, but no other key. Keep issued.txt here for --revoke.
 ]]
 
 local REVOKED = [[
-%s/ca.pem now lists %s.pem as revoked. Replace ca.pem on every node with this file.
+%s/ca.pem now lists %d certificate%s of %s as revoked. Replace ca.pem on every node with this file.
 Each node then closes that client's connections within a second and refuses new ones.
+]]
+
+local INCOMPLETE = [[
+luadqlite: warning: earlier certificates of %s may still be valid. issued.txt lacks those that were
+created by lua-dqlite 1.1.0, by another program or in another directory. To revoke one, copy it to
+%s/old.pem and use --revoke old. If you have no copy, replace the certificate authority: see
+docs/security.md.
 ]]
 
 local certificates = { summary = "Create TLS certificates for a cluster and its clients." }
@@ -130,7 +161,8 @@ function certificates.define(command)
   command:option("--write", "Allow the client to read and write this database. Can be repeated.")
     :argname "DATABASE":count "*"
   command:flag("--admin", "Allow the client to do everything except act as a node.")
-  command:option("--revoke", "Revoke the client certificate NAME.pem."):argname "NAME"
+  command:option("--revoke", "Revoke all certificates created so far for this client.")
+    :argname "NAME"
   command:epilog [[
 Examples:
    luadqlite certificates /etc/dqlite --name db.example
@@ -169,8 +201,8 @@ local function quote(text)
   return "'" .. text:gsub("'", "'\\''") .. "'"
 end
 
--- Runs a shell script with the given arguments. Returns the directory from its final "done" line,
--- or nil and its error output.
+-- Runs a shell script with the given arguments. Returns the directory from its final "done" line
+-- and all of its output, or nil and its error output.
 local function run_script(script, ...)
   local words = { ... }
   for i, word in ipairs(words) do words[i] = quote(word) end
@@ -178,7 +210,7 @@ local function run_script(script, ...)
   local printed = pipe:read "*a"
   pipe:close()
   local dir = printed:match "%f[^%z\n]done ([^\n]*)\n$"
-  return dir, not dir and printed:gsub("%s+$", "") or nil
+  return dir, (printed:gsub("%s+$", ""))
 end
 
 local function make_for_nodes(args, context)
@@ -223,9 +255,13 @@ local function make_for_client(args, rights)
 end
 
 local function revoke(args)
-  local dir, err = run_script(REVOKE, args.dir, args.revoke)
-  if dir then output.write(REVOKED:format(dir, args.revoke)) end
-  return dir, err
+  local dir, printed = run_script(REVOKE, args.dir, args.revoke)
+  if not dir then return nil, printed end
+  local _, count = printed:gsub("serial=%S+\n", "")
+  output.write(REVOKED:format(dir, count, count == 1 and "" or "s", args.revoke))
+  output.flush()
+  if printed:find "\nincomplete\n" then io.stderr:write(INCOMPLETE:format(args.revoke, dir)) end
+  return true
 end
 
 function certificates.run(args, context)

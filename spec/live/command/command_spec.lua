@@ -558,7 +558,7 @@ END
     nodes = plan(1)
     shows("luadqlite certificates $HOME/tls --name db.test --name 10.0.0.1",
       "for db.test, 10.0.0.1, localhost, 127.0.0.1, ::1.", "DQLITE_TLS_SERVER_NAME=db.test\n")
-    assert.equal("600\n644\n600\n644\n", run "cd $HOME/tls; stat -c %a *")
+    assert.equal("600\n644\n600\n644\n600\n", run "cd $HOME/tls; stat -c %a *")
     local made = tls.certificates(place.path .. "/tls")
     local proxies = tls.start_proxies(made, {
       node = { to = nodes.list[1], shows = "cluster", demands = "ca" },

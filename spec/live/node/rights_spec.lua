@@ -391,7 +391,7 @@ describe("certificates with rights", function()
     assert.matches("must be used together.*status 2", run(dir, "--read", "shop"))
     assert.matches("not a client certificate.*status 2", run(dir, "--revoke", "cluster"))
     assert.matches("already has a certificate.*status 1", run(dir, "--client", "web", "--admin"))
-    assert.matches("must contain ca.pem and x.pem.*status 1", run(dir, "--revoke", "x"))
+    assert.matches("neither x.pem nor a record of x.*status 1", run(dir, "--revoke", "x"))
     assert.matches("no certificate authority.*status 1", run(missing, "--client", "x", "--admin"))
     local bin = place:fresh "bin"
     subprocess.output_of(("mkdir %s; ln -s $(command -v env) $(command -v %s) %s"):format(bin,
