@@ -56,10 +56,6 @@ const char *dqt_rights(const X509 *cert);
  * support, other than the one that holds our access rights. */
 int dqt_has_unknown_critical_extension(const X509 *cert);
 
-/* True if the PEM texts contain the line "revoked serial=HEX" for this
- * certificate. Also true if out of memory. */
-int dqt_is_revoked(const X509 *cert, const char *texts, size_t size);
-
 /* Adds the function `endpoint` to the table on top of the stack. */
 void dqt_open_endpoint(lua_State *L);
 

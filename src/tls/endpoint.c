@@ -11,8 +11,7 @@
 
 #include <openssl/err.h>
 
-#include "tls/common.h"
-#include "tls/endpoint.h"
+#include "tls/revocations.h"
 
 static const char ENDPOINT[] = DQT_ENDPOINT;
 
@@ -23,11 +22,9 @@ struct endpoint {
    * dialed host. */
   const char *host;
   int verifies;
-  BIO *loaded; /* the texts from which ctx was created */
+  BIO *loaded; /* the latest texts, or NULL if they were unusable */
   SSL_CTX *ctx;
-  /* The latest contents of the CA file, including its list of revoked
-   * certificates. It is updated even while `cert` or `key` is unusable. */
-  BIO *authorities;
+  struct dqt_revocations revocations;
   struct peer *peers; /* linked list of peers past the handshake */
   int n_revoked; /* connections shut down since the last `reload` */
 };
@@ -42,18 +39,11 @@ struct peer {
   int *is_revoked; /* set to 1 if `cert` is revoked; may be NULL */
 };
 
-/* Protects `loaded`, `ctx`, `authorities`, `peers` and `n_revoked` of every
+/* Protects `loaded`, `ctx`, `revocations`, `peers` and `n_revoked` of every
  * endpoint, and the peers in those lists. */
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
 /* ---- revocation; the caller holds the lock ---- */
-
-static int is_revoked(const struct endpoint *e, const X509 *cert)
-{
-  char *texts = NULL;
-  long size = BIO_get_mem_data(e->authorities, &texts);
-  return dqt_is_revoked(cert, texts, (size_t)size);
-}
 
 static void remove_peer(struct peer *peer)
 {
@@ -68,7 +58,7 @@ static void remove_peer(struct peer *peer)
 static void end_revoked_peers(struct endpoint *e)
 {
   for (struct peer *peer = e->peers; peer; peer = peer->next) {
-    if (!is_revoked(e, peer->cert)) continue;
+    if (!dqt_is_revoked(&e->revocations, peer->cert)) continue;
     if (peer->is_revoked)
       __atomic_store_n(peer->is_revoked, 1, __ATOMIC_RELAXED);
     shutdown(peer->fd, SHUT_RDWR);
@@ -102,18 +92,23 @@ static int is_same(BIO *a, BIO *b)
   return b && n == BIO_get_mem_data(b, &y) && memcmp(x, y, (size_t)n) == 0;
 }
 
-static SSL_CTX *load(BIO *all, const size_t lengths[DQT_TEXTS])
+/* Reads the sources into `all`, to which the texts then point. */
+static void read_sources(const struct endpoint *e, BIO *all,
+                         struct dqt_text texts[DQT_TEXTS])
 {
-  struct dqt_text texts[DQT_TEXTS];
   char *bytes;
-  int i;
-  SSL_CTX *ctx = dqt_new_context(TLS_method());
-  BIO_get_mem_data(all, &bytes);
-  for (i = 0; i < DQT_TEXTS; i++) {
+  for (int i = 0; i < DQT_TEXTS; i++)
+    texts[i].length = append(all, e->sources[i]);
+  if (BIO_get_mem_data(all, &bytes) == 0) bytes = "";
+  for (int i = 0; i < DQT_TEXTS; i++) {
     texts[i].bytes = bytes;
-    texts[i].length = lengths[i];
-    bytes += lengths[i];
+    bytes += texts[i].length;
   }
+}
+
+static SSL_CTX *load(const struct dqt_text texts[DQT_TEXTS])
+{
+  SSL_CTX *ctx = dqt_new_context(TLS_method());
   if (!ctx || dqt_load(ctx, texts)) {
     SSL_CTX_free(ctx);
     return NULL;
@@ -129,45 +124,39 @@ static SSL_CTX *load(BIO *all, const size_t lengths[DQT_TEXTS])
   return ctx;
 }
 
-static void refresh_revocations(struct endpoint *e)
+/* Returns 0 if any text is unusable, as in the middle of a renewal. The
+ * previous certificates then stay in use, and revocations are only added. */
+static int use_texts(struct endpoint *e,
+                     const struct dqt_text texts[DQT_TEXTS])
 {
-  BIO *text = BIO_new(BIO_s_mem());
-  if (!text || !append(text, e->sources[DQT_CA]) ||
-      is_same(text, e->authorities)) {
-    BIO_free(text);
-    return;
-  }
-  BIO_free(e->authorities);
-  e->authorities = text;
+  SSL_CTX *ctx = load(texts);
+  int is_used =
+      dqt_read_revocations(&e->revocations, texts[DQT_CA], !ctx) && ctx;
+  SSL_CTX_free(is_used ? e->ctx : ctx);
+  if (is_used) e->ctx = ctx;
   end_revoked_peers(e);
+  return is_used;
 }
 
-/* Reloads the certificates. If any is unusable, as in the middle of a renewal,
- * the previous set stays in use. */
 static void refresh(struct endpoint *e)
 {
-  size_t lengths[DQT_TEXTS];
-  int i, is_complete = 1;
+  struct dqt_text texts[DQT_TEXTS];
   BIO *all = BIO_new(BIO_s_mem());
-  refresh_revocations(e);
-  if (!all || !e->authorities) {
-    BIO_free(all);
-    return;
-  }
-  for (i = 0; i < DQT_TEXTS; i++) {
-    lengths[i] = append(all, e->sources[i]);
-    is_complete = is_complete && lengths[i] > 0;
-  }
-  SSL_CTX *ctx =
-      is_complete && !is_same(all, e->loaded) ? load(all, lengths) : NULL;
-  if (!ctx) {
-    BIO_free(all);
-    return;
-  }
+  if (!all) return;
+  read_sources(e, all, texts);
+  int is_loaded = is_same(all, e->loaded) || use_texts(e, texts);
   BIO_free(e->loaded);
-  SSL_CTX_free(e->ctx);
-  e->loaded = all;
-  e->ctx = ctx;
+  e->loaded = is_loaded ? all : NULL;
+  if (!is_loaded) BIO_free(all);
+}
+
+static struct dqt_revocation_summary revocations(struct dqt_endpoint *endpoint)
+{
+  const struct endpoint *e = (struct endpoint *)endpoint;
+  pthread_mutex_lock(&lock);
+  struct dqt_revocation_summary summary = e->revocations.summary;
+  pthread_mutex_unlock(&lock);
+  return summary;
 }
 
 static int reload(struct dqt_endpoint *endpoint)
@@ -200,8 +189,9 @@ static int verify_client(int is_valid, X509_STORE_CTX *check)
                     dqt_has_unknown_critical_extension(cert)))
     return 0;
   pthread_mutex_lock(&lock);
-  error =
-      is_revoked(peer->endpoint, cert) ? X509_V_ERR_CERT_REVOKED : X509_V_OK;
+  error = dqt_is_revoked(&peer->endpoint->revocations, cert)
+              ? X509_V_ERR_CERT_REVOKED
+              : X509_V_OK;
   pthread_mutex_unlock(&lock);
   if (dqt_rights(cert) && !peer->enforces_rights)
     error = X509_V_ERR_UNHANDLED_CRITICAL_EXTENSION;
@@ -285,7 +275,7 @@ static int add_peer(SSL *ssl)
   struct endpoint *e = peer->endpoint;
   peer->cert = SSL_get_peer_certificate(ssl);
   pthread_mutex_lock(&lock);
-  if (peer->cert && !is_revoked(e, peer->cert)) {
+  if (peer->cert && !dqt_is_revoked(&e->revocations, peer->cert)) {
     peer->next = e->peers;
     peer->link = &e->peers;
     if (peer->next) peer->next->link = &peer->next;
@@ -379,8 +369,8 @@ static void close_tls(void *tls)
 static int new_endpoint(lua_State *L)
 {
   static const struct dqt_endpoint functions = {
-      open_tls, handshake, receive, send_bytes, adopt,
-      take,     rights,    reload,  close_tls};
+      open_tls, handshake, receive, send_bytes,  adopt,
+      take,     rights,    reload,  revocations, close_tls};
   int i;
   lua_settop(L, 5);
   struct endpoint *e = dql_newuserdata(L, sizeof *e, 1);
@@ -406,8 +396,9 @@ static int endpoint_gc(lua_State *L)
   struct endpoint *e = dql_checkself(L, ENDPOINT);
   BIO_free(e->loaded);
   SSL_CTX_free(e->ctx);
-  BIO_free(e->authorities);
-  e->loaded = e->authorities = NULL;
+  free(e->revocations.serials);
+  e->revocations.serials = NULL;
+  e->loaded = NULL;
   e->ctx = NULL;
   return 0;
 }

@@ -6,13 +6,21 @@
 #define DQT_ENDPOINT_H
 
 #include <stddef.h>
+#include <stdint.h>
 
 /* The metatable name of the endpoint userdata. The suffix is the ABI
  * version. */
-#define DQT_ENDPOINT "dqlite.tls_endpoint.2"
+#define DQT_ENDPOINT "dqlite.tls_endpoint.3"
 
 /* Limit on unsent bytes that TLS itself generates, such as key updates. */
 #define DQT_OWN_BYTES 4096
+
+/* Describes the list of revoked certificates that is in effect. */
+struct dqt_revocation_summary {
+  size_t count;
+  uint32_t checksum; /* independent of order and notation; 0 for no entries */
+  size_t bad_line; /* the first line that was not understood, or 0 */
+};
 
 struct dqt_endpoint {
   /* Creates the TLS state for a socket, without any I/O on it: as a client of
@@ -53,6 +61,8 @@ struct dqt_endpoint {
    * certificates have been revoked; `open` does the same. Returns the number
    * of peers disconnected since the last `reload`. */
   int (*reload)(struct dqt_endpoint *endpoint);
+
+  struct dqt_revocation_summary (*revocations)(struct dqt_endpoint *endpoint);
 
   /* Sends close_notify if it can, and frees the state. The socket stays open. */
   void (*close)(void *tls);

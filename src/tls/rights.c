@@ -1,11 +1,8 @@
-/* Reads the rights in a certificate, and the list of revoked certificates
- * (docs/security.md).
+/* Reads the rights in a certificate (docs/security.md).
  *
  * The rights are stored in a Netscape comment extension that is marked
  * critical. Software that does not enforce them, such as older nodes, Go nodes
  * and all clients, therefore rejects the certificate. */
-#define _GNU_SOURCE /* memmem */
-
 #include <string.h>
 
 #include <openssl/x509v3.h>
@@ -49,24 +46,4 @@ int dqt_has_unknown_critical_extension(const X509 *cert)
       return 1;
   }
   return 0;
-}
-
-/* Revoked certificates are listed by serial number, which the CA's signature
- * covers. A fingerprint would not be safe: anyone can turn an ECDSA signature
- * into another valid one, which changes the fingerprint and would evade the
- * revocation. */
-int dqt_is_revoked(const X509 *cert, const char *texts, size_t size)
-{
-  BIO *line = BIO_new(BIO_s_mem());
-  char *wanted;
-  int is_revoked = !line || BIO_puts(line, "\nrevoked serial=") <= 0 ||
-                   i2a_ASN1_INTEGER(line, X509_get0_serialNumber(cert)) <= 0;
-  size_t length = is_revoked ? 0 : (size_t)BIO_get_mem_data(line, &wanted);
-  for (const char *at = texts, *end = texts + size;
-       !is_revoked && (at = memmem(at, (size_t)(end - at), wanted, length));) {
-    at += length;
-    is_revoked = at == end || OPENSSL_hexchar2int((unsigned char)*at) < 0;
-  }
-  BIO_free(line);
-  return is_revoked;
 }

@@ -11,7 +11,6 @@
 #include "node/raft/status.h"
 #include "node/storage/disk.h"
 #include "node/storage/snapshot_policy.h"
-#include "tls/endpoint.h"
 
 #define TICK_MS 100
 #define HUNG_MS 3000 /* before a leader with a hung disk hands over */
@@ -95,6 +94,24 @@ static void release_memory(struct dqn_watchdog *watchdog)
   }
 }
 
+static void log_revocations(struct dqn_watchdog *watchdog,
+                            struct dqt_revocation_summary now)
+{
+  struct dqt_revocation_summary before = watchdog->revocations;
+  watchdog->revocations = now;
+  if (now.checksum != before.checksum)
+    dqn_log(now.count > before.count ? DQN_INFO("revoked")
+                                     : DQN_WARNING("revoked"),
+            "revoked certificates in the CA file: %zu (previously %zu)",
+            now.count, before.count);
+  if (now.bad_line && now.bad_line != before.bad_line)
+    dqn_log(
+        DQN_WARNING("revoked"),
+        "line %zu of the CA file is not understood, so a certificate may "
+        "still be accepted: write \"revoked serial=HEX\" on a line of its own",
+        now.bad_line);
+}
+
 static void reload_certificates(struct dqn_watchdog *watchdog)
 {
   struct dqt_endpoint *tls = watchdog->node->tls;
@@ -104,6 +121,7 @@ static void reload_certificates(struct dqn_watchdog *watchdog)
     dqn_log(DQN_WARNING("revoked"),
             "connections closed because their certificates were revoked: %d",
             n);
+  log_revocations(watchdog, tls->revocations(tls));
 }
 
 /* A slow operation has ended when the oldest one is younger than at the last tick. */

@@ -9,6 +9,7 @@
 #include <uv.h>
 
 #include "node/state.h"
+#include "tls/endpoint.h"
 
 #pragma GCC visibility push(hidden)
 
@@ -16,6 +17,7 @@ struct dqn_watchdog {
   struct dqn_node *node; /* NULL unless the thread runs */
   size_t next_candidate; /* an index into the members */
   unsigned ticks;
+  struct dqt_revocation_summary revocations; /* as last logged */
   int slow_ms; /* the age of a slow file operation at the last tick, or 0 */
   /* until free memory is released; 0 if that is not due */
   int ticks_to_release;

@@ -1,0 +1,69 @@
+-- How a node reads its list of revoked certificates (docs/security.md).
+local authority = require "spec.support.authority"
+local dqlite = require "dqlite"
+local patient = require "spec.support.patient"
+local scratch = require "spec.support.scratch"
+local services = require "spec.support.services"
+
+local place, ca, cluster, pem, serial
+
+local function options(more)
+  local all = patient(more)
+  all.tls = ca:tls "web"
+  all.tls.ca = pem
+  return all
+end
+
+local function is_admitted()
+  local conn, err = dqlite.connect(cluster[1].address, options())
+  if conn then conn:close() else assert.matches("certificate revoked", err.message) end
+  return conn ~= nil
+end
+
+describe("the list of revoked certificates", function()
+  setup(function()
+    place = scratch.new()
+    ca = authority.new(place:fresh "tls")
+    ca:run("--client", "web", "--admin")
+    pem, serial = ca:read "ca.pem", ca:serial "web"
+    cluster = services.start(1, ca:variables "cluster")
+  end)
+  before_each(function() ca:write("ca.pem", pem) end)
+  teardown(function()
+    cluster:stop()
+    place:close()
+  end)
+
+  it("accepts the usual notations, anywhere in the file", function()
+    local start = "revoked serial="
+    for _, line in ipairs { start .. serial:lower(), start .. "0x00" .. serial,
+      start .. serial:gsub("..", ":%0"):sub(2), start .. serial .. "\r", start .. serial .. "# x",
+      "\t Revoked  Serial = " .. serial .. " web", "\239\187\191" .. start .. serial } do
+      for _, text in ipairs { line .. "\n" .. pem, pem .. line, pem .. line .. "\n" .. pem } do
+        ca:write("ca.pem", text)
+        assert.is_false(is_admitted(), text)
+        ca:write("ca.pem", pem)
+        assert.is_true(is_admitted())
+      end
+    end
+  end)
+
+  it("ignores comments, other text and other numbers", function()
+    local text = ca:shell "openssl x509 -text -subject -fingerprint -in ca.pem"
+      .. ("# revoked serial=N\nrevoked serial=N\nrevoked serial=1N db\n"):gsub("N", serial, 1)
+      :gsub("N", serial:sub(1, -2))
+    ca:write("ca.pem", text .. "revoked")
+    assert.is_true(is_admitted())
+    cluster[1]:await_event("revoked", ("line %d of"):format(select(2, text:gsub("\n", "")) + 1))
+  end)
+
+  it("stays in effect while the file is missing or damaged", function()
+    ca:run("--revoke", "web")
+    for _, damage in ipairs { ":", "truncate -s 200 ca.pem", "echo garbage >ca.pem", ": >ca.pem",
+      "rm ca.pem", "mkdir ca.pem", "rmdir ca.pem" } do
+      ca:shell(damage)
+      assert.is_false(is_admitted(), damage)
+    end
+    cluster[1]:await_event("certificates", "the files cannot be used")
+  end)
+end)

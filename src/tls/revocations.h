@@ -1,0 +1,29 @@
+/* The list of revoked certificates: the lines "revoked serial=HEX" in the file
+ * of the certificate authorities (docs/security.md). */
+#ifndef DQT_REVOCATIONS_H
+#define DQT_REVOCATIONS_H
+
+#include "tls/common.h"
+#include "tls/endpoint.h"
+
+#pragma GCC visibility push(hidden)
+
+/* Upper-case hexadecimal digits, without leading zeros */
+typedef char dqt_serial[129];
+
+/* All zeros is an empty list. The owner frees `serials`. */
+struct dqt_revocations {
+  struct dqt_revocation_summary summary;
+  dqt_serial *serials; /* sorted, without duplicates */
+};
+
+/* Replaces the list with the one in a text, or extends it if `keeps_old` is
+ * set. Returns 0, leaving the list unchanged, if out of memory. */
+int dqt_read_revocations(struct dqt_revocations *list, struct dqt_text text,
+                         int keeps_old);
+
+int dqt_is_revoked(const struct dqt_revocations *list, const X509 *cert);
+
+#pragma GCC visibility pop
+
+#endif
