@@ -79,6 +79,14 @@ local function failure_message(options, what, reason, subject)
   return errors.visible(MESSAGES[what](reason, options, subject))
 end
 
+--- Returns true if the server has rejected the client's certificate as revoked.
+-- @param filter from `handshake`
+-- @treturn boolean
+function tls.is_revoked(filter)
+  local what, reason = filter:failure()
+  return what == "refused" and reason:find "certificate revoked" ~= nil
+end
+
 -- ---- certificates ----
 
 local function is_pem(given)

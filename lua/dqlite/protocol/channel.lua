@@ -165,6 +165,9 @@ function Channel:fail(kind, reason, about)
     is_risky = about and kind ~= "timeout" and (about.is_risky or may_have_stalled_leader(self)),
     leader = self.new_leader,
   })
+  if self.filter and not write and tls_filter.is_revoked(self.filter) then
+    err = errors.with(err, { kind = "value", retryable = false }) -- no other node is tried
+  end
   if is_inherited(self) then
     self:close(err)
     return err

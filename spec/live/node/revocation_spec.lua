@@ -66,4 +66,27 @@ describe("the list of revoked certificates", function()
     end
     cluster[1]:await_event("certificates", "the files cannot be used")
   end)
+
+  it("makes calls and commands fail with the reason, instead of waiting for a leader", function()
+    local addresses = { "127.0.0.1:1", cluster[1].address }
+    local pool = assert(dqlite.create_pool(addresses, options()))
+    finally(function() pool:close() end)
+    assert(pool:execute "CREATE TABLE t (a)")
+    ca:run("--revoke", "web")
+    local function refused(_, err)
+      assert.matches("^the server refuses the client certificate.*revoked$", err.message)
+      assert.same({ "value", false }, { err.kind, err.retryable })
+    end
+    refused(dqlite.connect(addresses, options()))
+    refused(pool:fetch "SELECT 1")
+    refused(pool:execute "DELETE FROM t")
+    refused(pool:transaction(error))
+    assert.matches("^luadqlite: the server refuses[^\n]*revoked\nstatus 1",
+      ca:run_as("web", addresses, "sql", "shop", "SELECT 1"))
+    assert.matches("revoked.*get a new certificate.*status 1",
+      ca:run_as("web", addresses, "status"))
+    ca:sign("web", "nsComment = critical, dqlite: admin")
+    serial = ca:serial "web"
+    assert(pool:execute "DELETE FROM t")
+  end)
 end)
