@@ -157,6 +157,7 @@ end
 -- @tfield string message
 -- @tfield[opt] string address of a client or of another node
 -- @tfield[opt] string database
+-- @tfield[opt] string certificate the name in the client's certificate
 -- @tfield[opt] string sql the start of a statement, without its parameters
 
 --- The statistics of a node. The optional fields need a guarded node that responds. Counters start

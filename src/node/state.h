@@ -165,6 +165,7 @@ struct dqn_client {
   struct dqn_stream *stream; /* NULL once it is closed */
   const char
       *rights; /* server/rights.h; NULL for all. Ends with the stream. */
+  const char *certificate; /* its name, or NULL. Ends with the stream. */
   enum dqn_access requested_access; /* for the latest OPEN */
   int is_killed; /* a flag: by an operator, or since its certificate is revoked */
   struct dqn_listener *listener; /* server/notify.c */

@@ -2,6 +2,7 @@
  * verifies a server. */
 #include <arpa/inet.h>
 #include <stdio.h>
+#include <string.h>
 #include <sys/socket.h>
 
 #include <openssl/err.h>
@@ -158,6 +159,17 @@ void dqt_subject(const X509 *cert, char room[DQT_NAME_BYTES])
     X509_NAME_oneline(subject, room, DQT_NAME_BYTES);
   else
     dqt_list_names(cert, room);
+}
+
+void dqt_short_name(const X509 *cert, char room[DQT_NAME_BYTES])
+{
+  char subject[DQT_NAME_BYTES] = "";
+  dqt_subject(cert, subject);
+  int is_simple =
+      strncmp(subject, "/CN=", 4) == 0 && !strchr(subject + 1, '/');
+  strcpy(room, is_simple ? subject + 4 : subject);
+  for (char *c = room; *c; c++)
+    if (*c < ' ' || *c > '~') *c = '?';
 }
 
 void dqt_list_names(const X509 *cert, char room[DQT_NAME_BYTES])

@@ -5,6 +5,7 @@
 #include <openssl/ssl.h>
 
 #include "lua/compat.h"
+#include "tls/endpoint.h"
 
 #pragma GCC visibility push(hidden)
 
@@ -15,8 +16,6 @@ struct dqt_text {
 
 /* Indexes of the PEM texts from which a context is built. */
 enum { DQT_CA, DQT_CERT, DQT_KEY, DQT_TEXTS };
-
-#define DQT_NAME_BYTES 256 /* buffer size for a subject or a list of names */
 
 /* Returns a context with the settings common to all connections, or NULL. */
 SSL_CTX *dqt_new_context(const SSL_METHOD *method);
@@ -36,6 +35,10 @@ int dqt_dial(SSL *ssl, const char *host, int verifies, SSL_verify_cb callback);
  * the certificate lacks that information. */
 void dqt_list_names(const X509 *cert, char room[DQT_NAME_BYTES]);
 void dqt_subject(const X509 *cert, char room[DQT_NAME_BYTES]);
+
+/* The subject for logs, in printable ASCII. "/CN=web" becomes "web", which is
+ * the name that `luadqlite certificates` uses. */
+void dqt_short_name(const X509 *cert, char room[DQT_NAME_BYTES]);
 
 /* The time until a certificate expires, and its subject */
 struct dqt_expiry {

@@ -26,7 +26,6 @@ struct endpoint {
   SSL_CTX *ctx;
   struct dqt_revocations revocations;
   struct peer *peers; /* linked list of peers past the handshake */
-  int n_revoked; /* connections shut down since the last `reload` */
 };
 
 /* Per-connection state, stored as the SSL object's application data. */
@@ -35,11 +34,13 @@ struct peer {
   struct endpoint *endpoint;
   int enforces_rights;
   X509 *cert; /* set when the handshake completes */
+  struct dqt_identity identity;
   int fd;
+  dqt_revoked_cb *on_revoked;
   int *is_revoked; /* set to 1 if `cert` is revoked; may be NULL */
 };
 
-/* Protects `loaded`, `ctx`, `revocations`, `peers` and `n_revoked` of every
+/* Protects `loaded`, `ctx`, `revocations` and `peers` of every
  * endpoint, and the peers in those lists. */
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
@@ -61,9 +62,9 @@ static void end_revoked_peers(struct endpoint *e)
     if (!dqt_is_revoked(&e->revocations, peer->cert)) continue;
     if (peer->is_revoked)
       __atomic_store_n(peer->is_revoked, 1, __ATOMIC_RELAXED);
+    peer->on_revoked(peer->fd, peer->identity.name);
     shutdown(peer->fd, SHUT_RDWR);
     remove_peer(peer);
-    e->n_revoked++;
   }
 }
 
@@ -159,16 +160,12 @@ static struct dqt_revocation_summary revocations(struct dqt_endpoint *endpoint)
   return summary;
 }
 
-static int reload(struct dqt_endpoint *endpoint)
+static void reload(struct dqt_endpoint *endpoint)
 {
-  struct endpoint *e = (struct endpoint *)endpoint;
   pthread_mutex_lock(&lock);
-  refresh(e);
-  int n = e->n_revoked;
-  e->n_revoked = 0;
+  refresh((struct endpoint *)endpoint);
   pthread_mutex_unlock(&lock);
   ERR_clear_error();
-  return n;
 }
 
 /* ---- connections ---- */
@@ -181,9 +178,10 @@ static int verify_client(int is_valid, X509_STORE_CTX *check)
 {
   const SSL *ssl =
       X509_STORE_CTX_get_ex_data(check, SSL_get_ex_data_X509_STORE_CTX_idx());
-  const struct peer *peer = SSL_get_app_data(ssl);
+  struct peer *peer = SSL_get_app_data(ssl);
   const X509 *cert = X509_STORE_CTX_get_current_cert(check);
   int error = X509_STORE_CTX_get_error(check);
+  dqt_short_name(X509_STORE_CTX_get0_cert(check), peer->identity.name);
   if (X509_STORE_CTX_get_error_depth(check) != 0) return is_valid;
   if (!is_valid && (error != X509_V_ERR_UNHANDLED_CRITICAL_EXTENSION ||
                     dqt_has_unknown_critical_extension(cert)))
@@ -218,13 +216,16 @@ static int set_up_client(SSL *ssl, const struct endpoint *e,
 }
 
 static void *open_tls(struct dqt_endpoint *endpoint, int fd,
-                      const char *address, int enforces_rights)
+                      const char *address, int enforces_rights,
+                      dqt_revoked_cb *on_revoked)
 {
   struct endpoint *e = (struct endpoint *)endpoint;
   struct peer *peer = malloc(sizeof *peer);
   if (!peer) return NULL;
-  *peer = (struct peer){
-      .endpoint = e, .enforces_rights = enforces_rights, .fd = fd};
+  *peer = (struct peer){.endpoint = e,
+                        .enforces_rights = enforces_rights,
+                        .fd = fd,
+                        .on_revoked = on_revoked};
   pthread_mutex_lock(&lock);
   refresh(e);
   SSL *ssl = e->ctx ? SSL_new(e->ctx) : NULL;
@@ -274,8 +275,11 @@ static int add_peer(SSL *ssl)
   struct peer *peer = SSL_get_app_data(ssl);
   struct endpoint *e = peer->endpoint;
   peer->cert = SSL_get_peer_certificate(ssl);
+  if (!peer->cert) return 0;
+  dqt_short_name(peer->cert, peer->identity.name);
+  peer->identity.rights = dqt_rights(peer->cert);
   pthread_mutex_lock(&lock);
-  if (peer->cert && !dqt_is_revoked(&e->revocations, peer->cert)) {
+  if (!dqt_is_revoked(&e->revocations, peer->cert)) {
     peer->next = e->peers;
     peer->link = &e->peers;
     if (peer->next) peer->next->link = &peer->next;
@@ -294,14 +298,18 @@ static int handshake(void *tls, const char **reason)
   return add_peer(tls) ? 0 : -1;
 }
 
-static const char *rights(void *tls, int *flag)
+static const struct dqt_identity *identity(void *tls)
+{
+  return &((struct peer *)SSL_get_app_data(tls))->identity;
+}
+
+static void watch(void *tls, int *flag)
 {
   struct peer *peer = SSL_get_app_data(tls);
   pthread_mutex_lock(&lock);
   peer->is_revoked = flag;
   *flag = !peer->link;
   pthread_mutex_unlock(&lock);
-  return dqt_rights(peer->cert);
 }
 
 static int receive(void *tls, void *bytes, int size)
@@ -369,8 +377,8 @@ static void close_tls(void *tls)
 static int new_endpoint(lua_State *L)
 {
   static const struct dqt_endpoint functions = {
-      open_tls, handshake, receive, send_bytes,  adopt,
-      take,     rights,    reload,  revocations, close_tls};
+      open_tls, handshake, receive, send_bytes,  adopt,    take,
+      identity, watch,     reload,  revocations, close_tls};
   int i;
   lua_settop(L, 5);
   struct endpoint *e = dql_newuserdata(L, sizeof *e, 1);

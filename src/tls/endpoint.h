@@ -22,6 +22,19 @@ struct dqt_revocation_summary {
   size_t bad_line; /* the first line that was not understood, or 0 */
 };
 
+#define DQT_NAME_BYTES 256 /* buffer size for a subject or a list of names */
+
+/* The certificate that a peer has presented. Until the handshake has succeeded,
+ * only `name` is set, and it proves nothing. */
+struct dqt_identity {
+  char name[DQT_NAME_BYTES]; /* printable ASCII; empty without a certificate */
+  const char *rights; /* NULL if it is unrestricted */
+};
+
+/* Called, in any thread, before the socket of a revoked peer is shut down. It
+ * must not use the endpoint. */
+typedef void dqt_revoked_cb(int fd, const char *name);
+
 struct dqt_endpoint {
   /* Creates the TLS state for a socket, without any I/O on it: as a client of
    * the node at `address`, or as a server if `address` is NULL. Returns NULL
@@ -29,7 +42,7 @@ struct dqt_endpoint {
    * only if `enforces_rights` is set. The other functions require the socket
    * to be non-blocking. */
   void *(*open)(struct dqt_endpoint *endpoint, int fd, const char *address,
-                int enforces_rights);
+                int enforces_rights, dqt_revoked_cb *on_revoked);
 
   /* Returns 0 when the handshake is complete, POLLIN or POLLOUT to be called
    * again after that event, or -1 on failure. `reason` is then a static
@@ -51,16 +64,16 @@ struct dqt_endpoint {
    * buffer may hold up to DQT_OWN_BYTES of TLS's own messages. */
   size_t (*take)(void *tls, void *bytes, size_t size);
 
-  /* Returns the access rights listed in the peer's certificate, or NULL if it
-   * is unrestricted. Also registers `is_revoked`, a flag that is set
-   * atomically, from any thread, if the certificate is revoked. The string is
-   * valid, and the flag must stay valid, until `close`. */
-  const char *(*rights)(void *tls, int *is_revoked);
+  /* The result is valid until `close`. */
+  const struct dqt_identity *(*identity)(void *tls);
+
+  /* Registers a flag that is set atomically, from any thread, if the peer's
+   * certificate is revoked. It must stay valid until `close`. */
+  void (*watch)(void *tls, int *is_revoked);
 
   /* Rereads the certificates, and shuts down the sockets of peers whose
-   * certificates have been revoked; `open` does the same. Returns the number
-   * of peers disconnected since the last `reload`. */
-  int (*reload)(struct dqt_endpoint *endpoint);
+   * certificates have been revoked; `open` does the same. */
+  void (*reload)(struct dqt_endpoint *endpoint);
 
   struct dqt_revocation_summary (*revocations)(struct dqt_endpoint *endpoint);
 

@@ -8,6 +8,8 @@ local io, tonumber = io, tonumber
 
 local log = {}
 
+local EVENT = "^event\t(%d+)\t(%l+)\t([%l_]+)" .. ("\t([^\t]*)"):rep(5) .. "$"
+
 local stderr_prefix -- nil unless alerts also go to standard error
 
 --- Opens the log, in the node's process.
@@ -39,10 +41,10 @@ end
 -- @tparam string line
 -- @treturn NodeEvent|nil nil if the line is garbled
 function log.parse(line)
-  local ms, level, name, message, address, database, sql =
-    line:match "^event\t(%d+)\t(%l+)\t([%l_]+)\t([^\t]*)\t([^\t]*)\t([^\t]*)\t([^\t]*)$"
+  local ms, level, name, message, address, database, sql, certificate = line:match(EVENT)
   return ms and { time = tonumber(ms) / 1000, level = level, name = name, message = message,
-    address = optional(address), database = optional(database), sql = optional(sql) }
+    address = optional(address), database = optional(database), sql = optional(sql),
+    certificate = optional(certificate) }
 end
 
 return log

@@ -21,12 +21,13 @@ local function print_clients(list, context)
   if context.json then return context:print_json(list) end
   local rows = {}
   for i, each in ipairs(list) do
-    rows[i] = { each.id, each.address, each.database, output.duration(each.age_seconds), each.state,
-      output.duration(each.state_seconds), each.lock_seconds and output.duration(each.lock_seconds),
+    rows[i] = { each.id, each.address, each.certificate, each.database,
+      output.duration(each.age_seconds), each.state, output.duration(each.state_seconds),
+      each.lock_seconds and output.duration(each.lock_seconds),
       each.statement and each.statement:gsub("%s+", " ") }
   end
-  context:print_table({ "ID", "ADDRESS", "DATABASE", "AGE", "STATE", "FOR", "LOCK", "STATEMENT" },
-    rows)
+  context:print_table({ "ID", "ADDRESS", "CERTIFICATE", "DATABASE", "AGE", "STATE", "FOR", "LOCK",
+    "STATEMENT" }, rows)
 end
 
 local clients = { summary = "List client connections and what they are doing." }

@@ -105,9 +105,9 @@ end
 local function format_text(event)
   local parts = { format_time(event.time), event.level, event.name .. ":",
     errors.visible(event.message) }
-  for _, field in ipairs { "address", "database", "sql" } do
+  for _, field in ipairs { "address", "certificate", "database", "sql" } do
     local value = event[field] and errors.visible(event[field]:gsub(" +", " "))
-    if value and value:find '[ "=]' then value = '"' .. value:gsub('"', '\\"') .. '"' end
+    if value and value:find '[ "=]' then value = '"' .. value:gsub('["\\]', "\\%0") .. '"' end
     if value then parts[#parts + 1] = field .. "=" .. value end
   end
   return table.concat(parts, " ")

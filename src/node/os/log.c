@@ -18,6 +18,7 @@
 
 #define MAX_NAMES 64
 #define MESSAGE_BYTES 1536
+#define CERTIFICATE_BYTES 255
 #define FIELD_BYTES 600 /* limit for each of the other fields */
 
 /* The recent events with one name and level */
@@ -60,7 +61,8 @@ static char *put_body(char *end, const struct dqn_event *event,
   end = put_field(end, message, MESSAGE_BYTES);
   end = put_field(end, event->address, FIELD_BYTES);
   end = put_field(end, event->database, FIELD_BYTES);
-  return put_field(end, event->sql, FIELD_BYTES);
+  end = put_field(end, event->sql, FIELD_BYTES);
+  return put_field(end, event->certificate, CERTIFICATE_BYTES);
 }
 
 size_t dqn_format_event(char line[DQN_EVENT_SIZE],

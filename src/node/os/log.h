@@ -1,7 +1,8 @@
 /* The log of the process that dqlite.app starts. Each event is one line on the
  * socket to the host, whose supervisor keeps it for dqlite/app/log.lua:
  *
- *   event, milliseconds since 1970, level, name, message, address, database, SQL
+ *   event, milliseconds since 1970, level, name, message, address, database,
+ *   SQL, certificate
  *
  * The fields are separated by tabs. In other processes the log is closed, and
  * events are discarded. Any thread may call these functions; none blocks. */
@@ -15,13 +16,14 @@
 #define DQN_EVENT_PREFIX "event\t"
 #define DQN_EVENT_SIZE 4096 /* bytes of a line, including the NUL */
 
-/* docs/monitoring.md lists the names. The last three fields are optional. */
+/* docs/monitoring.md lists the names. The last four fields are optional. */
 struct dqn_event {
   const char *level; /* "info", "warning" or "error" */
   const char *name;
   const char *address; /* of a client or of another node */
   const char *database;
   const char *sql;
+  const char *certificate; /* its name, in at most 255 bytes */
 };
 
 #define DQN_INFO(...) (&(struct dqn_event){"info", .name = __VA_ARGS__})

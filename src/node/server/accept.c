@@ -12,6 +12,15 @@
 #include "node/server/receive.h"
 #include "node/server/send.h"
 
+static void identify(struct dqn_connection *connection)
+{
+  const struct dqn_handoff *handoff = &connection->stream.handoff;
+  const struct dqt_identity *peer = handoff->endpoint->identity(handoff->tls);
+  connection->client->certificate = peer->name;
+  connection->client->rights = peer->rights;
+  handoff->endpoint->watch(handoff->tls, &connection->client->is_killed);
+}
+
 static int accept_stream(uv_stream_t *listener, uv_stream_t *handle)
 {
   if (!dqn_loop_node) return uv_accept(listener, handle);
@@ -39,10 +48,7 @@ static int accept_stream(uv_stream_t *listener, uv_stream_t *handle)
   connection->missing = DQC_WORD;
   dqn_stream_open(&connection->stream, handle, dqn_receive);
   dqn_activity_open(&connection->activity, &connection->writer);
-  const struct dqn_handoff *handoff = &connection->stream.handoff;
-  if (handoff->tls)
-    client->rights =
-        handoff->endpoint->rights(handoff->tls, &client->is_killed);
+  if (connection->stream.handoff.tls) identify(connection);
   return 0;
 }
 
@@ -78,6 +84,7 @@ static void close_handle(uv_handle_t *handle, uv_close_cb closed)
     dqn_activity_close(&connection->activity);
     dqn_stop_listening(connection->client);
     if (connection->client->rights) connection->client->rights = "";
+    connection->client->certificate = NULL;
     dqn_writer_leave(&connection->writer);
     dqn_peer_close(connection->peer);
     connection->peer = NULL;

@@ -44,8 +44,20 @@ void dqn_activity_warn(const struct dqn_activity *activity, const char *name,
   const struct dqn_database *database = activity->client->database;
   dqn_log(DQN_WARNING(name, .address = activity->address,
                       .database = database ? database->name : NULL,
-                      .sql = activity->sql),
+                      .sql = activity->sql,
+                      .certificate = activity->client->certificate),
           "%s", message);
+}
+
+/* rights.c logs the requests that never reach SQLite. */
+static void log_if_denied(struct dqn_activity *activity)
+{
+  const struct dqn_request_state *request = &activity->client->request;
+  if (request->refusal_code != SQLITE_READONLY &&
+      request->refusal_code != SQLITE_PERM)
+    return;
+  if (activity->state != DQN_RUNNING) activity->sql[0] = '\0'; /* PREPARE */
+  dqn_activity_warn(activity, "refused", request->refusal);
 }
 
 static void log_if_slow(const struct dqn_activity *activity,
@@ -123,6 +135,7 @@ void dqn_activity_respond(struct dqn_activity *activity, int response_type,
                           int has_more_rows)
 {
   struct dqn_client *client = activity->client;
+  if (client->request.refusal) log_if_denied(activity);
   if (activity->state != DQN_RUNNING) return;
   change_state(activity, has_more_rows ? DQN_SENDING_ROWS : DQN_IDLE);
   if (has_more_rows || !client->db) return;

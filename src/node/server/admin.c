@@ -223,6 +223,7 @@ static void put_client(struct result *result,
       {"waiting",
        lock_ms < 0 ? null : integer(dqn_count_waiting(activity->writer))},
       {"statement", text(activity->sql)},
+      {"certificate", text(client->certificate)},
   };
   PUT_ROW(result, row);
 }

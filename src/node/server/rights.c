@@ -47,7 +47,9 @@ static int refuse(struct dqn_client *client, const char *message)
 {
   char address[DQN_ADDRESS_SIZE];
   dqn_peer_address(client->stream->fd, address);
-  dqn_log(DQN_WARNING("refused", .address = address), "%s", message);
+  dqn_log(DQN_WARNING("refused", .address = address,
+                      .certificate = client->certificate),
+          "%s", message);
   dqn_force_error(client, SQLITE_PERM, message);
   return SQLITE_PERM;
 }

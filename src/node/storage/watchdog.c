@@ -116,11 +116,7 @@ static void reload_certificates(struct dqn_watchdog *watchdog)
 {
   struct dqt_endpoint *tls = watchdog->node->tls;
   if (!tls || ++watchdog->ticks % RELOAD_TICKS != 0) return;
-  int n = tls->reload(tls);
-  if (n > 0)
-    dqn_log(DQN_WARNING("revoked"),
-            "connections closed because their certificates were revoked: %d",
-            n);
+  tls->reload(tls);
   log_revocations(watchdog, tls->revocations(tls));
 }
 

@@ -17,10 +17,10 @@
 #include <sys/un.h>
 
 #include "node/os/assert.h"
-#include "node/os/log.h"
 #include "node/os/loop_thread.h"
 #include "node/os/net.h"
 #include "node/os/thread.h"
+#include "node/tls/events.h"
 #include "node/tls/handoff.h"
 
 #define CONNECT_TIMEOUT_MS 5000
@@ -196,20 +196,14 @@ static int start_forwarding(struct connection *conn, enum state from)
 
 /* ---- from the handshake to the node ---- */
 
-static void log_failed_handshake(const struct connection *conn,
-                                 const char *reason)
-{
-  dqn_log(DQN_WARNING("refused", .address = conn->address),
-          "the TLS handshake with %s failed: %s",
-          conn->state == INCOMING_HANDSHAKE ? "a client" : "another node",
-          reason);
-}
-
 static int continue_handshake(struct connection *conn)
 {
   const char *reason;
-  int wanted = conn->proxy->endpoint->handshake(conn->tls, &reason);
-  if (wanted < 0 && reason) log_failed_handshake(conn, reason);
+  const struct dqt_endpoint *endpoint = conn->proxy->endpoint;
+  int wanted = endpoint->handshake(conn->tls, &reason);
+  if (wanted < 0 && reason)
+    dqn_log_handshake(conn->address, endpoint->identity(conn->tls)->name,
+                      conn->state == INCOMING_HANDSHAKE, reason);
   if (wanted < 0) return -1;
   if (wanted > 0) {
     dqn_watcher_set_events(&conn->peer,
@@ -317,8 +311,9 @@ static struct connection *new_connection(struct proxy *proxy, int peer,
 static void start_handshake(struct connection *conn, const char *address)
 {
   struct proxy *proxy = conn->proxy;
-  conn->tls = proxy->endpoint->open(proxy->endpoint, conn->peer.fd, address,
-                                    proxy->mode != DQN_FORWARD);
+  conn->tls =
+      proxy->endpoint->open(proxy->endpoint, conn->peer.fd, address,
+                            proxy->mode != DQN_FORWARD, dqn_log_revoked);
   if (!conn->tls || dqn_watcher_attach(&conn->peer, &proxy->thread, 0)) {
     close_connection(conn);
     return;
