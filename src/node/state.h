@@ -122,6 +122,8 @@ extern int dqn_is_exiting;
 /* SQLITE_IOERR_LEADERSHIP_LOST; a write may have been applied */
 #define DQN_LEADERSHIP_LOST 10506
 
+#define DQN_EXPIRED "the client certificate has expired"
+
 /* For sql/changes.c */
 struct dqn_changes {
   int is_set; /* `last` replaces SQLite's count while its total is unchanged */
@@ -166,6 +168,7 @@ struct dqn_client {
   const char
       *rights; /* server/rights.h; NULL for all. Ends with the stream. */
   const char *certificate; /* its name, or NULL. Ends with the stream. */
+  int is_expired; /* the certificate was, when this request was admitted */
   enum dqn_access requested_access; /* for the latest OPEN */
   int is_killed; /* a flag: by an operator, or since its certificate is revoked */
   struct dqn_listener *listener; /* server/notify.c */

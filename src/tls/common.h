@@ -55,6 +55,9 @@ int dqt_own_expiry(SSL_CTX *ctx, struct dqt_expiry *expiry);
  * (docs/security.md), as text, or NULL if it is unrestricted. */
 const char *dqt_rights(const X509 *cert);
 
+/* Describes `cert`, the peer's certificate, after the handshake. */
+void dqt_identify(const SSL *ssl, const X509 *cert, struct dqt_identity *peer);
+
 /* True if the certificate has a critical extension that OpenSSL does not
  * support, other than the one that holds our access rights. */
 int dqt_has_unknown_critical_extension(const X509 *cert);

@@ -276,8 +276,7 @@ static int add_peer(SSL *ssl)
   struct endpoint *e = peer->endpoint;
   peer->cert = SSL_get_peer_certificate(ssl);
   if (!peer->cert) return 0;
-  dqt_short_name(peer->cert, peer->identity.name);
-  peer->identity.rights = dqt_rights(peer->cert);
+  dqt_identify(ssl, peer->cert, &peer->identity);
   pthread_mutex_lock(&lock);
   if (!dqt_is_revoked(&e->revocations, peer->cert)) {
     peer->next = e->peers;

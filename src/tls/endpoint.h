@@ -29,6 +29,7 @@ struct dqt_revocation_summary {
 struct dqt_identity {
   char name[DQT_NAME_BYTES]; /* printable ASCII; empty without a certificate */
   const char *rights; /* NULL if it is unrestricted */
+  int64_t expires; /* the earliest Unix time in its chain, or 0 if unknown */
 };
 
 /* Called, in any thread, before the socket of a revoked peer is shut down. It

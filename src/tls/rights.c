@@ -4,6 +4,7 @@
  * critical. Software that does not enforce them, such as older nodes, Go nodes
  * and all clients, therefore rejects the certificate. */
 #include <string.h>
+#include <time.h>
 
 #include <openssl/x509v3.h>
 
@@ -35,6 +36,15 @@ const char *dqt_rights(const X509 *cert)
   for (int i = 0; !words && i < X509_get_ext_count(cert); i++)
     words = rights_in(X509_get_ext(cert, i));
   return words;
+}
+
+void dqt_identify(const SSL *ssl, const X509 *cert, struct dqt_identity *peer)
+{
+  struct dqt_expiry left;
+  dqt_short_name(cert, peer->name);
+  peer->rights = dqt_rights(cert);
+  if (dqt_first_expiry(SSL_get0_verified_chain(ssl), &left))
+    peer->expires = time(NULL) + (int64_t)left.days * 86400 + left.seconds;
 }
 
 int dqt_has_unknown_critical_extension(const X509 *cert)

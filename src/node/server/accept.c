@@ -8,6 +8,7 @@
 #include "node/raft/lease.h"
 #include "node/raft/peer.h"
 #include "node/raft/reconnect.h"
+#include "node/server/expiry.h"
 #include "node/server/notify.h"
 #include "node/server/receive.h"
 #include "node/server/send.h"
@@ -19,6 +20,7 @@ static void identify(struct dqn_connection *connection)
   connection->client->certificate = peer->name;
   connection->client->rights = peer->rights;
   handoff->endpoint->watch(handoff->tls, &connection->client->is_killed);
+  if (peer->expires) dqn_expiry_start(connection, peer->expires);
 }
 
 static int accept_stream(uv_stream_t *listener, uv_stream_t *handle)
@@ -80,6 +82,7 @@ static void close_handle(uv_handle_t *handle, uv_close_cb closed)
     if (connection->confirmation.waiter.link)
       dqn_release_response(connection, DQN_DEPOSED);
     uv_timer_stop(&connection->timer);
+    dqn_expiry_stop(connection);
     dqn_drain_end(&connection->drain, connection->client->node);
     dqn_activity_close(&connection->activity);
     dqn_stop_listening(connection->client);

@@ -41,6 +41,11 @@ struct dqn_connection {
   uv_timer_t timer; /* for an idle transaction, or for whatever is held */
   int is_idle; /* the node waits for the client to send or to read something */
 
+  /* For its certificate (expiry.c) */
+  uv_timer_t *expiry_timer; /* NULL without TLS */
+  int64_t expires_ms; /* of dqn_wall_clock */
+  int has_expired;
+
   struct dqc_frame frame; /* the last request; its body is in request_buffer */
   struct dqn_request request; /* what is still needed of it for the response */
   const char *injected; /* that request, if the client gets no response */

@@ -7,6 +7,7 @@
 #include "core/le.h"
 #include "node/raft/lease.h"
 #include "node/raft/peer.h"
+#include "node/server/expiry.h"
 #include "node/server/group_commit.h"
 #include "node/server/notify.h"
 #include "node/server/validate.h"
@@ -63,6 +64,8 @@ static int begin_request(struct dqn_connection *connection, uint8_t *header)
   dqn_reset_request(client);
   connection->request_buffer.len = 0;
   dqn_drain_check_request(client, header[4]);
+  if (dqn_expiry_refuses(client))
+    dqn_force_error(client, DQN_NOT_LEADER, DQN_EXPIRED);
   int rc = dqn_validate_header(client, header,
                                connection->expects == DQN_FIRST_HEADER,
                                &connection->frame);
@@ -100,7 +103,8 @@ static int admit(struct dqn_connection *connection, struct dqc_bytes input)
   dqn_set_flag(&connection->client->is_write, 0);
   if (needs_members(connection, input.ptr[4]))
     return dqn_inject(connection, LIST_MEMBERS, sizeof LIST_MEMBERS);
-  if (rc != DQC_DONE) return 1;
+  connection->client->is_expired = connection->has_expired;
+  if (rc != DQC_DONE || dqn_expiry_refuses(connection->client)) return 1;
   if (request.type == DQC_REQUEST_TRANSFER)
     return admit_transfer(connection, dqc_load64(request.body.ptr));
   if (request.type == DQC_REQUEST_CLIENT)

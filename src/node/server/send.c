@@ -180,8 +180,12 @@ int dqn_write_response(uv_write_t *request, uv_stream_t *handle,
   return 0;
 }
 
-/* A client whose request crosses the shutdown takes this for the response, and
- * so knows that the request has not run. */
+void dqn_announce_end(struct dqn_connection *connection, const char *reason)
+{
+  dqn_stream_try_write(&connection->stream,
+                       signed_failure(connection, DQN_NOT_LEADER, reason));
+}
+
 void dqn_announce_shutdown(struct dqn_connection *connection)
 {
   const struct dqn_client *client = connection->client;
@@ -189,6 +193,5 @@ void dqn_announce_shutdown(struct dqn_connection *connection)
   if (reason && dqn_is_set(&client->node->is_stopping) && client->database &&
       connection->stream.is_reading &&
       connection->writer.state == DQN_WRITER_IDLE)
-    dqn_stream_try_write(&connection->stream,
-                         signed_failure(connection, DQN_NOT_LEADER, reason));
+    dqn_announce_end(connection, reason);
 }

@@ -63,6 +63,8 @@ static int prepare_v2(sqlite3 *db, const char *sql, int length,
   if (rc || !*stmt) return rc;
   dqn_note_text(client, sqlite3_sql(*stmt));
   rc = dqn_check_column_names(client, *stmt);
+  if (client->is_expired && sqlite3_get_autocommit(db)) /* "COMMIT; BEGIN" */
+    rc = dqn_refuse(client, SQLITE_PERM, DQN_EXPIRED);
   DQN_FOR_EACH_COMPAT (compat, on_prepare) {
     if (!rc) rc = compat->on_prepare(client, rest ? *rest : "");
   }

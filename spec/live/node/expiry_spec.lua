@@ -1,0 +1,114 @@
+-- Certificates that expire while they are in use (docs/security.md).
+local attempts = require "spec.support.attempts"
+local authority = require "spec.support.authority"
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local patient = require "spec.support.patient"
+local scratch = require "spec.support.scratch"
+local services = require "spec.support.services"
+local session = require "dqlite.session"
+local state_of = require "dqlite.util.class".state_of
+
+local WRITER, NODE = "nsComment = critical, dqlite: write:shop", "subjectAltName = IP:127.0.0.1"
+local INSERT = "INSERT INTO t VALUES (1)"
+
+local place, ca, cluster, opened
+
+local function open(constructor, name, where)
+  opened[#opened + 1] = assert(constructor(where or cluster.addresses,
+    patient { tls = ca:tls(name), database = not where and "shop" or nil }))
+  return opened[#opened]
+end
+
+-- Calls a function after giving a client a certificate that is about to expire.
+local function before_expiry(name, extension, fn)
+  return attempts.with_growing_timeout(3, function(seconds)
+    ca:sign(name, extension, { to = seconds })
+    return fn()
+  end)
+end
+
+local function await_end(conn)
+  eventually("the connection ends", function() return not state_of(conn).channel.stream:alive() end)
+end
+
+describe("an expired certificate", function()
+  before_each(function()
+    place, opened = scratch.new(), {}
+    ca = authority.new(place:fresh "tls")
+    ca:sign("ops", "")
+    cluster = services.start(1, ca:variables "cluster")
+    assert(open(dqlite.connect, "ops"):execute "CREATE TABLE t (a)")
+  end)
+  after_each(function()
+    while opened[1] do table.remove(opened):close() end
+    local restarts = cluster[1]:events "restarted"
+    cluster:stop()
+    place:close()
+    assert.same({}, restarts)
+  end)
+
+  it("ends a client's connection after its transaction or its result", function()
+    local idle, writer, chained, reader
+    before_expiry("web", WRITER, function()
+      writer = open(dqlite.connect, "web")
+      assert(writer:execute "BEGIN")
+      chained = open(session.connect, "web", cluster[1].address)
+      assert(chained:request("OPEN", { database = "shop" }))
+      assert(chained:request("EXEC_SQL", { sql = "BEGIN" }))
+      reader = open(dqlite.connect, "web"):rows [[WITH RECURSIVE n (i) AS
+        (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 9000) SELECT zeroblob(3000) FROM n]]
+      assert(reader())
+      idle = open(dqlite.connect, "web")
+    end)
+    await_end(idle)
+    assert.equal("web", cluster[1]:await_event("refused", "has expired").certificate)
+    assert(writer:execute(INSERT))
+    assert(writer:execute "COMMIT")
+    for _, conn in ipairs { writer, idle } do
+      local _, err = conn:execute(INSERT)
+      assert.is_true(err.fatal and err.retryable and not err.ambiguous)
+    end
+    for _, sql in ipairs { "COMMIT; BEGIN", INSERT, INSERT } do
+      chained:send("EXEC_SQL", { sql = sql })
+    end
+    for _ = 1, 3 do assert.matches("certificate has expired", chained:receive().message) end
+    for _ = 2, 9000 do assert(reader()) end
+    assert.equal(1, opened[1]:fetchval "SELECT count(*) FROM t")
+  end)
+
+  it("causes no error in a busy pool that has a new one", function()
+    local idle, written = nil, 0
+    local pool = before_expiry("web", "", function()
+      local new = open(dqlite.create_pool, "web")
+      assert(new:fetch "SELECT 1")
+      idle = open(dqlite.connect, "web")
+      return new
+    end)
+    ca:sign("web", "")
+    eventually("the old one has expired", function()
+      assert(pool:execute(INSERT))
+      assert(pool:atomic { { INSERT }, { INSERT } })
+      assert(pool:transaction(function(conn) return conn:execute(INSERT) end))
+      written = written + 4
+      return not state_of(idle).channel.stream:alive()
+    end)
+    assert.equal(written, pool:fetchval "SELECT count(*) FROM t")
+  end)
+
+  it("does not cut the links between nodes", function()
+    cluster:stop()
+    cluster = services.start(3, ca:variables "cluster")
+    local conn
+    await_end(attempts.with_growing_timeout(15, function(seconds)
+      for _, service in ipairs(cluster) do service:crash() end
+      ca:sign("cluster", NODE, { to = seconds })
+      for _, service in ipairs(cluster) do service:start() end
+      conn = open(dqlite.connect, "ops")
+      assert(conn:execute "CREATE TABLE IF NOT EXISTS t (a)")
+      return open(dqlite.connect, "cluster")
+    end))
+    dqlite.sleep(1) -- each node has checked its connections again
+    assert(conn:execute(INSERT))
+  end)
+end)

@@ -1,0 +1,72 @@
+/* Ends connections whose certificates have expired (expiry.h). As in a drain,
+ * requests first fail with DQN_NOT_LEADER, so that every driver knows that they
+ * have not run, and reconnects. Runs in the loop thread. */
+#define _GNU_SOURCE
+
+#include "node/server/expiry.h"
+
+#include <stdlib.h>
+
+#include "node/server/send.h"
+
+#define POLL_MS 500 /* after the certificate has expired */
+#define MAX_WAIT_MS 60000 /* since the clock may be adjusted */
+
+/* Raft and the nodes' checks of each other open no database. */
+static int may_be_node(const struct dqn_client *client)
+{
+  return !client->rights && !client->database;
+}
+
+/* No other thread uses the database while libdqlite is reading. */
+static int is_between_transactions(const struct dqn_connection *connection)
+{
+  sqlite3 *db = connection->client->db;
+  return connection->stream.is_reading && !connection->has_more_rows &&
+         connection->writer.state == DQN_WRITER_IDLE &&
+         connection->stream.handle->write_queue_size == 0 &&
+         (!db || sqlite3_get_autocommit(db));
+}
+
+static void on_timer(uv_timer_t *timer)
+{
+  struct dqn_connection *connection = timer->data;
+  int64_t left_ms = connection->expires_ms - dqn_wall_clock();
+  int64_t wait_ms = left_ms < MAX_WAIT_MS ? left_ms : MAX_WAIT_MS;
+  uv_timer_start(timer, on_timer, left_ms > 0 ? (uint64_t)wait_ms : POLL_MS,
+                 0);
+  if (left_ms > 0 || may_be_node(connection->client)) return;
+  if (!connection->has_expired) {
+    connection->has_expired = 1;
+    dqn_activity_warn(
+        &connection->activity, "refused",
+        DQN_EXPIRED ", so its connection ends after the current transaction");
+  } else if (is_between_transactions(connection)) {
+    dqn_announce_end(connection, DQN_EXPIRED);
+    dqn_stream_fail(&connection->stream, UV_EOF);
+  }
+}
+
+void dqn_expiry_start(struct dqn_connection *connection, int64_t expires)
+{
+  uv_timer_t *timer = connection->expiry_timer = malloc(sizeof *timer);
+  if (!timer) {
+    dqn_stream_abort(&connection->stream);
+    return;
+  }
+  connection->expires_ms = expires * 1000;
+  uv_timer_init(connection->stream.handle->loop, timer);
+  timer->data = connection;
+  uv_timer_start(timer, on_timer, 0, 0);
+}
+
+static void free_timer(uv_handle_t *timer)
+{
+  free(timer);
+}
+
+void dqn_expiry_stop(struct dqn_connection *connection)
+{
+  if (connection->expiry_timer)
+    uv_close((uv_handle_t *)connection->expiry_timer, free_timer);
+}

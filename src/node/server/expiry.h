@@ -1,0 +1,24 @@
+/* Ends the connection of a client whose certificate has expired, once it is
+ * outside a transaction. These functions are for the loop thread. */
+#ifndef DQN_EXPIRY_H
+#define DQN_EXPIRY_H
+
+#include "node/server/connection.h"
+
+#pragma GCC visibility push(hidden)
+
+/* Call the first after accepting a connection, with a Unix time in seconds, and
+ * the second when closing it. */
+void dqn_expiry_start(struct dqn_connection *connection, int64_t expires);
+void dqn_expiry_stop(struct dqn_connection *connection);
+
+/* True if the client's next request must be refused. */
+static inline int dqn_expiry_refuses(const struct dqn_client *client)
+{
+  return client->is_expired &&
+         (!client->db || sqlite3_get_autocommit(client->db));
+}
+
+#pragma GCC visibility pop
+
+#endif
