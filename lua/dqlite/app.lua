@@ -194,6 +194,7 @@ end
 -- @tfield[opt] number disk_free_bytes
 -- @tfield[opt] number disk_bytes
 -- @tfield[opt] int certificate_expires seconds since 1970
+-- @tfield[opt] string certificate_problem set if a certificate has expired or is not valid yet
 -- @tfield {table,...} members with `id`, `address` and `role`; `up`, `lag_entries` and
 -- `lag_seconds` if they are known
 -- @tfield {table,...} databases only on the leader: `name`, `bytes` (up to 30 seconds old),

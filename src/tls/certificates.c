@@ -117,23 +117,52 @@ int dqt_first_expiry(const STACK_OF(X509) * chain, struct dqt_expiry *expiry)
                         X509_get0_notAfter(first));
 }
 
-/* X509_verify_cert is called only to build the chain from our certificate to
- * its CA. Whether the verification succeeds is irrelevant. */
-int dqt_own_expiry(SSL_CTX *ctx, struct dqt_expiry *expiry)
+static int is_date_error(int error)
+{
+  return error == X509_V_ERR_CERT_HAS_EXPIRED ||
+         error == X509_V_ERR_CERT_NOT_YET_VALID;
+}
+
+static int reject_only_dates(int is_valid, X509_STORE_CTX *check)
+{
+  return is_valid || !is_date_error(X509_STORE_CTX_get_error(check));
+}
+
+/* Builds the chain from our certificate to its CA, and checks its dates.
+ * Returns the outcome, which the caller frees, or NULL. */
+static X509_STORE_CTX *verify_own(SSL_CTX *ctx)
 {
   X509 *own = SSL_CTX_get0_certificate(ctx);
   X509_STORE_CTX *check = own ? X509_STORE_CTX_new() : NULL;
   STACK_OF(X509) *others = NULL;
-  int found = 0;
   SSL_CTX_get0_chain_certs(ctx, &others);
-  if (check &&
-      X509_STORE_CTX_init(check, SSL_CTX_get_cert_store(ctx), own, others)) {
-    X509_STORE_CTX_set_flags(check, X509_V_FLAG_NO_CHECK_TIME);
-    (void)X509_verify_cert(check);
-    found = dqt_first_expiry(X509_STORE_CTX_get0_chain(check), expiry);
+  if (!check ||
+      !X509_STORE_CTX_init(check, SSL_CTX_get_cert_store(ctx), own, others)) {
+    X509_STORE_CTX_free(check);
+    return NULL;
   }
+  X509_STORE_CTX_set_verify_cb(check, reject_only_dates);
+  (void)X509_verify_cert(check);
+  return check;
+}
+
+int dqt_own_expiry(SSL_CTX *ctx, struct dqt_expiry *expiry)
+{
+  X509_STORE_CTX *check = verify_own(ctx);
+  int found =
+      check && dqt_first_expiry(X509_STORE_CTX_get0_chain(check), expiry);
   X509_STORE_CTX_free(check);
   return found;
+}
+
+int dqt_check_own_dates(SSL_CTX *ctx, char subject[DQT_NAME_BYTES])
+{
+  X509_STORE_CTX *check = verify_own(ctx);
+  int error = check ? X509_STORE_CTX_get_error(check) : 0;
+  if (!is_date_error(error)) error = 0;
+  if (error) dqt_subject(X509_STORE_CTX_get_current_cert(check), subject);
+  X509_STORE_CTX_free(check);
+  return error;
 }
 
 /* Returns a subject alternative name as text if it is a DNS name or an IP

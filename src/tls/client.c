@@ -101,6 +101,21 @@ static int context_expiry(lua_State *L)
   return found ? push_expiry(L, &expiry) : 0;
 }
 
+/* context:date_problem() -> a message, if our own certificate or one of its CAs
+ * is not valid now. */
+static int context_date_problem(lua_State *L)
+{
+  const struct context *c = dql_checkself(L, CONTEXT);
+  char subject[DQT_NAME_BYTES];
+  int error = c->ctx ? dqt_check_own_dates(c->ctx, subject) : 0;
+  ERR_clear_error();
+  if (!error) return 0;
+  lua_pushfstring(L, "the certificate %s %s", subject,
+                  error == X509_V_ERR_CERT_HAS_EXPIRED ? "has expired"
+                                                       : "is not valid yet");
+  return 1;
+}
+
 /* ---- the BIO through which OpenSSL reads and writes ciphertext ---- */
 
 static int read_bytes(BIO *bio, char *room, int size)
@@ -359,7 +374,10 @@ DQL_EXPORT int luaopen_dqlite_tls_core(lua_State *L);
 DQL_EXPORT int luaopen_dqlite_tls_core(lua_State *L)
 {
   static const luaL_Reg context_methods[] = {
-      {"filter", new_filter}, {"expiry", context_expiry}, {NULL, NULL}};
+      {"filter", new_filter},
+      {"expiry", context_expiry},
+      {"date_problem", context_date_problem},
+      {NULL, NULL}};
   static const luaL_Reg filter_methods[] = {{"handshake", filter_handshake},
                                             {"failure", filter_failure},
                                             {"expiry", filter_expiry},

@@ -51,6 +51,11 @@ struct dqt_expiry {
 int dqt_first_expiry(const STACK_OF(X509) * chain, struct dqt_expiry *expiry);
 int dqt_own_expiry(SSL_CTX *ctx, struct dqt_expiry *expiry);
 
+/* Returns X509_V_ERR_CERT_HAS_EXPIRED or X509_V_ERR_CERT_NOT_YET_VALID, and the
+ * subject, if that applies to a context's own certificate or one of its CAs.
+ * Otherwise returns 0. */
+int dqt_check_own_dates(SSL_CTX *ctx, char subject[DQT_NAME_BYTES]);
+
 /* Returns the access rights to which a client certificate is restricted
  * (docs/security.md), as text, or NULL if it is unrestricted. */
 const char *dqt_rights(const X509 *cert);

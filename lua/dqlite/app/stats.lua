@@ -12,6 +12,7 @@ local probe = require "dqlite.cluster.probe"
 local requests = require "dqlite.protocol.requests"
 local session = require "dqlite.session"
 local stores = require "dqlite.store"
+local tls_config = require "dqlite.config.tls"
 
 local math, table = math, table
 local ipairs, pairs, setmetatable = ipairs, pairs, setmetatable
@@ -260,6 +261,10 @@ function Collector:collect(dir, status, certificate)
   if not result.disk_free_bytes then result.disk_bytes = nil end
   result.problem = add_node(self, result, stores.yaml(dir .. "/cluster.yaml"))
   if status.state == "waiting" or status.state == "failed" then result.problem = status.text end
+  result.certificate_problem = certificate and tls_config.date_problem(self.options.tls)
+  if result.certificate_problem then
+    result.problem = "clients cannot connect: " .. result.certificate_problem
+  end
   result.ready = not result.problem
   if result.is_leader then result.databases = list_databases(self) end
   return result

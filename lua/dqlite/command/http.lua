@@ -47,10 +47,12 @@ function http.start(address)
 end
 
 -- Returns why /livez fails, or nil. A restart helps only a node that hangs, not one that is waiting
--- for the others or loading its data.
+-- for the others, is loading its data, or cannot be queried because of its certificate.
 local function check_liveness(self, stats)
   local now = core.now()
-  if stats.up or stats.state ~= "ready" then self.responded_at = now end
+  if stats.up or stats.state ~= "ready" or stats.certificate_problem then
+    self.responded_at = now
+  end
   if now - self.responded_at < HUNG_SECONDS then return nil end
   return ("the node has not responded for %.0f seconds"):format(now - self.responded_at)
 end

@@ -182,6 +182,14 @@ function tls.own_expiry(given)
   return loop_tls.own_expiry(normalize(given))
 end
 
+--- Checks that the certificate in `given.cert` and its CA certificates are valid at this time.
+-- @tparam table given the user's `tls`
+-- @treturn string|nil which one has expired or is not valid yet
+function tls.date_problem(given)
+  tls.load()
+  return loop_tls.date_problem(normalize(given))
+end
+
 local RENEW_MARGIN_SECONDS = 30 * 24 * 3600 -- warn this long before expiry
 tls.RENEW = "renew it (see `luadqlite certificates --help`)"
 

@@ -180,6 +180,15 @@ function tls.own_expiry(options)
   return certificates and certificates.first, err
 end
 
+--- Checks that each certificate of our own chain is valid at this time.
+-- @tparam table options from dqlite.config.tls
+-- @treturn string|nil which one has expired or is not valid yet
+function tls.date_problem(options)
+  local certificates = load_certificates(options)
+  local problem = certificates and certificates.context:date_problem()
+  return problem and errors.visible(problem)
+end
+
 --- Returns the object through which a node accepts and opens TLS connections (src/tls/endpoint.h).
 -- It rereads the certificates for every connection.
 -- @tparam table options from dqlite.config.tls

@@ -110,5 +110,21 @@ describe("an expired certificate", function()
     end))
     dqlite.sleep(1) -- each node has checked its connections again
     assert(conn:execute(INSERT))
+    for _, service in ipairs(cluster) do service:await("/readyz", 503, "has expired") end
+  end)
+
+  it("of a node or its authority makes /readyz fail until it is renewed", function()
+    local node, pem = cluster[1], ca:read "ca.pem"
+    ca:sign("cluster", NODE, { to = -1 })
+    node:await("/readyz", 503, "clients cannot connect: the certificate /CN=cluster has expired")
+    ca:sign("cluster", NODE, { from = 3600 })
+    node:await("/readyz", 503, "/CN=cluster is not valid yet")
+    ca:sign("cluster", NODE)
+    node:await("/readyz", 200)
+    ca:sign("ca", "basicConstraints = CA:TRUE", { subject = "/CN=dqlite authority", to = -1 })
+    node:await("/readyz", 503, "/CN=dqlite authority has expired")
+    ca:write("ca.pem", ca:read "ca.pem" .. pem)
+    node:await("/readyz", 200)
+    assert(open(dqlite.connect, "ops"):execute(INSERT))
   end)
 end)
