@@ -1,6 +1,7 @@
 /* Client-side TLS, used by lua/dqlite/loop/tls.lua. A "filter" encrypts a
  * session's output buffer and decrypts its input buffer (struct dqc_layer in
  * core/session.h). It has no socket and never blocks. */
+#include <stdlib.h>
 #include <string.h>
 
 #include <openssl/err.h>
@@ -8,7 +9,7 @@
 
 #include "core/session.h"
 #include "lua/version.h"
-#include "tls/common.h"
+#include "tls/revocations.h"
 
 static const char CONTEXT[] = "dqlite.tls_context";
 static const char FILTER[] = "dqlite.tls_filter";
@@ -113,6 +114,19 @@ static int context_date_problem(lua_State *L)
   lua_pushfstring(L, "the certificate %s %s", subject,
                   error == X509_V_ERR_CERT_HAS_EXPIRED ? "has expired"
                                                        : "is not valid yet");
+  return 1;
+}
+
+/* count_revoked(ca) -> the number of certificates that this PEM text revokes */
+static int count_revoked(lua_State *L)
+{
+  struct dqt_revocations list = {0};
+  struct dqt_text text;
+  text.bytes = luaL_checklstring(L, 1, &text.length);
+  if (!dqt_read_revocations(&list, text, 0))
+    return luaL_error(L, "not enough memory");
+  free(list.serials);
+  lua_pushinteger(L, (lua_Integer)list.summary.count);
   return 1;
 }
 
@@ -382,7 +396,9 @@ DQL_EXPORT int luaopen_dqlite_tls_core(lua_State *L)
                                             {"failure", filter_failure},
                                             {"expiry", filter_expiry},
                                             {NULL, NULL}};
-  static const luaL_Reg functions[] = {{"context", new_context}, {NULL, NULL}};
+  static const luaL_Reg functions[] = {{"context", new_context},
+                                       {"count_revoked", count_revoked},
+                                       {NULL, NULL}};
   luaL_checkversion(L);
   new_class(L, CONTEXT, context_gc, context_methods);
   new_class(L, FILTER, filter_gc, filter_methods);

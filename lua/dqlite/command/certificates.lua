@@ -139,6 +139,7 @@ Give the client both files and ca.pem, but no other key. Keep issued.txt here fo
 local REVOKED = [[
 %s/ca.pem now lists %d certificate%s of %s as revoked. Replace ca.pem on every node with this file.
 Each node then closes that client's connections within a second and refuses new ones.
+`luadqlite status` reports any node that you have missed.
 ]]
 
 local INCOMPLETE = [[

@@ -8,6 +8,7 @@ local errors = require "dqlite.error"
 local output = require "dqlite.command.output"
 local probe = require "dqlite.cluster.probe"
 local protection = require "dqlite.util.protection"
+local revocations = require "dqlite.command.revocations"
 local status_report = require "dqlite.command.status_report"
 local write_probe = require "dqlite.command.write_probe"
 local tls = require "dqlite.config.tls"
@@ -265,7 +266,7 @@ end
 -- Returns the list of problems, each with `about`, `problem` and `advice`. Nodes with the same
 -- problem share one entry. The second result is true if there is a real fault, rather than only
 -- warnings about versions.
-local function diagnose(report)
+local function diagnose(report, tls_option)
   local list, positions = {}, {}
   local function add(about, problem, advice)
     if not problem then return end
@@ -289,6 +290,7 @@ local function diagnose(report)
       add(node.address, diagnose_node(node))
     end
   end
+  report.skipped[#report.skipped + 1] = revocations.check(report.nodes, tls_option, add)
   add("this command", tls.check_expiry(report.certificate))
   for _, each in ipairs(report.capacity) do add("the cluster", each.problem, each.advice) end
   if not report.works then return list, true end
@@ -396,7 +398,7 @@ function status.run(args, context)
   local self, err = status_report.read(cluster, context:options(), args.database)
   if not self then return nil, err end
   self.certificate = certificates.own(context:tls())
-  local problems, has_fault = diagnose(self)
+  local problems, has_fault = diagnose(self, context:tls())
   self.problems, self.degraded = problems, self.works and has_fault
   context:progress()
   if context.json then context:print_json(self) else print_report(self, context) end

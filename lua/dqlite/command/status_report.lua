@@ -63,6 +63,8 @@ local function describe_node(node, status, leader)
     tested = is_tested, -- whether its libdqlite is a tested version
     seconds = node.seconds,
     certificate = node.certificate, -- of its certificates, the first to expire
+    revoked = status.revoked and { count = status.revoked, checksum = status.revoked_checksum,
+      bad_line = status.revoked_bad_line },
   }
 end
 

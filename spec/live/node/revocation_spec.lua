@@ -1,9 +1,12 @@
 -- How a node reads its list of revoked certificates (docs/security.md).
 local authority = require "spec.support.authority"
 local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
 local patient = require "spec.support.patient"
+local probe = require "dqlite.cluster.probe"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
+local session = require "dqlite.session"
 
 local place, ca, cluster, pem, serial
 
@@ -55,6 +58,54 @@ describe("the list of revoked certificates", function()
     ca:write("ca.pem", text .. "revoked")
     assert.is_true(is_admitted())
     cluster[1]:await_event("revoked", ("line %d of"):format(select(2, text:gsub("\n", "")) + 1))
+  end)
+
+  it("reports each line that only resembles a revocation", function()
+    local number = select(2, pem:gsub("\n", "")) + 1
+    for _, line in ipairs { "revoked web", "revoked serial=", "revoke serial=1A", "serial=1A",
+      serial, "revoked 1A", "revoked serial=1G", "revoked serial=1A,2B", "revoked serial=1A 2B 3C",
+      "revoked serial=1A webrevoked serial=2B", "revoked serial=" .. ("9"):rep(5000),
+      "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----" } do
+      ca:write("ca.pem", pem .. line)
+      local raw = assert(session.connect(cluster[1].address, options()))
+      local rows = probe.show_on(raw, nil, "NODE")
+      raw:close()
+      assert.equal(number, rows[1].revoked_bad_line, line)
+    end
+    assert.matches(("cannot understand line %d of its CA file.*status 3"):format(number),
+      ca:run_as("web", cluster.addresses, "status", "--strict"))
+  end)
+
+  it("is compared between the nodes by status", function()
+    local three = services.plan(3, ca:variables "cluster")
+    finally(function() three:stop() end)
+    local function expect(lists, pattern)
+      for i, list in ipairs(lists) do
+        ca:write(i .. ".pem", pem .. list:gsub("%S+", "revoked serial=%0\n"))
+      end
+      eventually(pattern, function()
+        local output = ca:run_as("reader", three.addresses, "status", "--strict")
+        return output:find(pattern), output
+      end)
+    end
+    ca:run("--client", "reader", "--read", "shop")
+    for i, service in ipairs(three) do
+      ca:write(i .. ".pem", pem)
+      service.variables = ("%s DQLITE_TLS_CA=%s/%d.pem"):format(service.variables, ca.dir, i)
+      service:start()
+    end
+    expect({ "1A 2B", "2b 0x1a", "001A 2B 1A" }, "healthy.*status 0")
+    expect({ "1A", "", "1A" }, "\n" .. three[2].address .. ": its list of revoked.*status 3")
+    expect({ "2B", "1A", "1A" }, "\n" .. three[1].address .. ": its list of revoked.*status 3")
+    ca:run("--revoke", "web")
+    expect({ "", "", "" }, "differs from that of this command.*status 3")
+    three[3]:crash()
+    three[3].checkout = os.getenv "MIXED"
+    if not three[3].checkout then three[3].variables = three[3].variables .. " DQLITE_GUARD=0" end
+    three[3]:start()
+    three[3]:await("/readyz", 200)
+    assert.matches("Skipped the revoked certificates of " .. three[3].address,
+      ca:run_as("cluster", three.addresses, "status"))
   end)
 
   it("stays in effect while the file is missing or damaged", function()

@@ -199,8 +199,8 @@ describe("certificates with rights", function()
 
   it("show a node's versions, clock and disk without admin, but no counters or sizes", function()
     local rows = assert(open_session "reader":request("QUERY_SQL", { sql = "SHOW NODE" })).rows
-    assert.same({ "id", "version", "libdqlite_version", "is_tested", "clock", "disk" },
-      rows.columns)
+    assert.same({ "id", "version", "libdqlite_version", "is_tested", "clock", "disk", "revoked",
+      "revoked_checksum", "revoked_bad_line" }, rows.columns)
   end)
 
   it("never speak raft, and leave no request type unchecked", function()

@@ -104,12 +104,18 @@ static size_t copy_columns(struct column *to, const struct column *from,
 static size_t describe_node(struct column *out, struct dqn_node *node)
 {
   static const char *const disk_states[] = {"ok", "slow", "full", "failed"};
+  struct dqt_revocation_summary revoked = {0};
+  if (node->tls) revoked = node->tls->revocations(node->tls);
   const struct column row[] = {
       {"version", text(DQL_VERSION)},
       {"libdqlite_version", integer(dqn_version_answer / 256)},
       {"is_tested", integer(dqn_version_answer % 2)},
       {"clock", seconds(dqn_wall_clock())},
       {"disk", text(disk_states[dqn_disk_status(node->disk).state])},
+      {"revoked", node->tls ? integer(revoked.count) : null},
+      {"revoked_checksum", integer(revoked.checksum)},
+      {"revoked_bad_line",
+       revoked.bad_line ? integer(revoked.bad_line) : null},
   };
   return copy_columns(out, row, sizeof row);
 }
