@@ -1,8 +1,11 @@
 -- dqlite.app and the app of go-dqlite in one cluster, with TLS. `make build/go_app` compiles the
 -- program in Go.
 local apps = require "dqlite.app"
+local authority = require "spec.support.authority"
+local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local leashed = require "spec.support.leashed"
+local patient = require "spec.support.patient"
 local ports = require "spec.support.ports"
 local scratch = require "spec.support.scratch"
 local tls = require "spec.support.tls"
@@ -76,6 +79,18 @@ describe("an app in Go and one in Lua", function()
   it("form a cluster that Go has begun", function()
     local first = start_go()
     check(3, start_lua(first), start_lua(first))
+  end)
+
+  it("differ in that Go refuses rights, and ignores revocations", function()
+    local ca = authority.new(place:fresh "tls")
+    ca:run("--client", "web", "--admin")
+    ca:sign("plain", "extendedKeyUsage = clientAuth")
+    ca:run("--revoke", "plain")
+    given = ca:tls "cluster"
+    local address = start_go()
+    local _, err = dqlite.connect(address, patient { tls = ca:tls "web" })
+    assert.matches("refuses the client certificate", err.message)
+    assert(dqlite.connect(address, patient { tls = ca:tls "plain" })):close()
   end)
 
   it("form a cluster that Lua has begun", function()

@@ -1,5 +1,6 @@
 -- Certificates with rights, and their revocation (docs/security.md).
 local attempts = require "spec.support.attempts"
+local authority = require "spec.support.authority"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local patient = require "spec.support.patient"
@@ -10,7 +11,7 @@ local subprocess = require "spec.support.subprocess"
 
 local SECRET = "a secret of the vault"
 
-local place, dir, cluster, address, opened
+local place, dir, ca, cluster, address, opened
 
 local function luadqlite(prefix, ...)
   return subprocess.output_of(("%s %s 2>&1; echo status $?"):format(prefix,
@@ -18,21 +19,11 @@ local function luadqlite(prefix, ...)
 end
 
 local function issue(name, ...)
-  assert.matches("status 0\n$", luadqlite("", "certificates", dir, "--client", name, ...))
-end
-
-local function tls_of(name)
-  local path = dir .. "/" .. name
-  return { ca = dir .. "/ca.pem", cert = path .. ".pem", key = path .. ".key" }
-end
-
-local function variables_of(name)
-  local tls = tls_of(name)
-  return ("DQLITE_TLS_CA=%s DQLITE_TLS_CERT=%s DQLITE_TLS_KEY=%s"):format(tls.ca, tls.cert, tls.key)
+  ca:run("--client", name, ...)
 end
 
 local function run_as(name, ...)
-  return luadqlite(("DQLITE_CLUSTER=%s %s"):format(address, variables_of(name)), ...)
+  return ca:run_as(name, { address }, ...)
 end
 
 local function keep(closable, err)
@@ -41,7 +32,7 @@ local function keep(closable, err)
 end
 
 local function options(name, database)
-  return patient { tls = tls_of(name), database = database }
+  return patient { tls = ca:tls(name), database = database }
 end
 
 local function connect(name, database)
@@ -61,6 +52,7 @@ end
 local function refused(pattern, result, err)
   assert.is_nil(result)
   assert.matches(pattern, err.message)
+  assert.equal(pattern:find "right to write" and "SQLITE_READONLY" or "SQLITE_PERM", err.name)
   assert.is_falsy(err.retryable or err.ambiguous)
 end
 
@@ -121,11 +113,11 @@ describe("certificates with rights", function()
   setup(function()
     place, opened = scratch.new(), {}
     dir = place:fresh "tls"
-    luadqlite("", "certificates", dir)
+    ca = authority.new(dir)
     issue("web", "--write", "shop", "--read", "blog", "--write", "a b%/ü")
     issue("reader", "--read", "shop")
     issue("ops", "--admin")
-    cluster = services.start(1, variables_of "cluster")
+    cluster = services.start(1, ca:variables "cluster")
     address = cluster[1].address
     assert(connect("cluster", "vault"):script(
       ("CREATE TABLE secrets (a); INSERT INTO secrets VALUES ('%s')"):format(SECRET)))
@@ -195,6 +187,26 @@ describe("certificates with rights", function()
     assert.matches('lacks the right "admin".*status 1', run_as("web", "clients"))
     assert.matches('^luadqlite: [^\n]*lacks the right "admin"', run_as("web", "databases"))
     assert.matches("vault", run_as("ops", "databases"))
+    assert.matches('"admin".*status 1', run_as("web", "backup", "--all", place:fresh "all"))
+    assert.matches("status 0\n$", run_as("ops", "backup", "--all", place:fresh "all"))
+    assert.matches("status 0\n$", run_as("reader", "check", "shop")) -- there is only one copy
+    assert(open_session "ops":request("ADD", { id = 9, address = "127.0.0.1:1" }))
+    assert(open_session "ops":request("REMOVE", { id = 9 }))
+  end)
+
+  it("let any client look up the members and the leader", function()
+    local members = assert(dqlite.cluster(address, options "reader"))
+    assert.equal(address, members:leader().address)
+    assert.equal(address, members:nodes()[1].address)
+  end)
+
+  it("can be created with openssl alone", function()
+    ca:sign("own", "nsComment = critical, dqlite: write:a%20b read:blog")
+    assert(connect("own", "a b"):execute "CREATE TABLE t (a)")
+    refused("lacks the right to write", connect("own", "blog"):execute "DELETE FROM posts")
+    refused('the database "shop"', connect("own", "shop"))
+    ca:sign("plain", "nsComment = write:shop")
+    assert.equal(SECRET, connect("plain", "vault"):fetchval "SELECT a FROM secrets")
   end)
 
   it("show a node's versions, clock and disk without admin, but no counters or sizes", function()
@@ -208,7 +220,7 @@ describe("certificates with rights", function()
       for i in $(seq 3000); do [ -s %s ] || sleep 0.02; done) |
       openssl s_client -quiet -no_ign_eof -connect %s -cert %s -key %s >%s 2>/dev/null]]
     for _, name in ipairs { "reader", "ops" } do
-      local tls, out = tls_of(name), place:fresh "out"
+      local tls, out = ca:tls(name), place:fresh "out"
       subprocess.output_of(CONNECT:format(out, address, tls.cert, tls.key, out))
       assert.matches("Raft connections require a node certificate", scratch.read(out))
     end
@@ -303,6 +315,7 @@ describe("certificates with rights", function()
     assert.equal(1, pool:fetchval("SELECT 1", {}, { consistency = "linearizable" }))
     refused("lacks the right to write", pool:dict "d":set("key", 8))
     refused("lacks the right to write", pool:lock "a")
+    refused("lacks the right to write", connect("reader", "shop"):execute "CREATE TEMP TABLE u (a)")
     assert.matches("status 0\n$", run_as("reader", "backup", "shop", place:fresh "copy"))
   end)
 
@@ -311,6 +324,8 @@ describe("certificates with rights", function()
     assert.matches("status 0\n$", run_as("web", "backup", "blog", copy))
     assert.matches("status 0\n$", run_as("web", "restore", "--replace", "a b%/ü", copy))
     assert.equal(0, connect("web", "a b%/ü"):fetchval "SELECT count(*) FROM posts")
+    assert.matches("dropped.*status 0\n$", run_as("web", "drop", "a b%/ü"))
+    assert.matches("right to write.*status 1\n$", run_as("web", "drop", "blog"))
   end)
 
   it("refuse a writer's restore of a virtual table before anything is deleted", function()
@@ -321,6 +336,8 @@ describe("certificates with rights", function()
     assert.matches('"search" requires a certificate with %-%-admin\nstatus 1\n$',
       run_as("web", "restore", "--replace", "a b%/ü", copy))
     assert.equal(7, conn:fetchval "SELECT * FROM last")
+    assert.matches("status 0\n$", run_as("ops", "restore", "--replace", "a b%/ü", copy))
+    assert.matches("dropped.*status 0\n$", run_as("web", "drop", "a b%/ü"))
   end)
 
   it("make status say which checks it has skipped", function()
@@ -375,7 +392,7 @@ describe("certificates with rights", function()
   end)
 
   it("are refused by a node that is not guarded", function()
-    local other = services.start(1, "DQLITE_GUARD=0 " .. variables_of "cluster")
+    local other = services.start(1, "DQLITE_GUARD=0 " .. ca:variables "cluster")
     finally(function() other:stop() end)
     for _, name in ipairs { "web", "ops" } do
       local _, err = dqlite.connect(other[1].address, options(name, "shop"))
