@@ -392,6 +392,14 @@ leadership() {
   live_files leadership confirmation drain list_groups
 }
 
+idle_readers() {
+  suite live 'idle readers' "$(specs lua5.4 "$(files live readers) --tags=quick")"
+}
+
+reader_memory() {
+  suite live 'memory with an idle reader' "$(specs lua5.4 "$(files live reader_memory)")"
+}
+
 round_trips() {
   suite live 'backup round trips' "$(specs lua5.4 "$(files live round_trip)")"
 }
@@ -465,6 +473,8 @@ gate() {
   on_other_releases short_node
   on_other_releases leadership
   leadership
+  on_other_releases idle_readers
+  idle_readers
   matrix
   random_lists guarded
   pages
@@ -524,6 +534,8 @@ long() {
   with CELLS=1000 matrix
   on_other_releases matrix
   with SEEDS=50 lists
+  with UPDATES_MB=2000 NODES=3 reader_memory
+  with UPDATES_MB=2000 NODES=3 on_other_releases reader_memory
   with DATABASES=1000 round_trips
   with DATABASES=1000 on_other_releases round_trips
   long_histories

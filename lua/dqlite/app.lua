@@ -63,6 +63,7 @@ local OPTIONS = {
   statement_timeout = check.seconds_or_none,
   transaction_size = check.count_or_none,
   idle_in_transaction_timeout = check.seconds_or_none,
+  max_wal_size = check.count_or_none,
   slow_statement = check.seconds_or_none,
   stderr = check.flag,
   interpreter = check.text,
@@ -414,6 +415,7 @@ App.__close = App.close
 -- @number[opt] opts.statement_timeout
 -- @int[opt] opts.transaction_size
 -- @number[opt=0] opts.idle_in_transaction_timeout
+-- @int[opt=128000000] opts.max_wal_size
 -- @number[opt=1] opts.slow_statement log statements that take this many seconds; 0 for none
 -- @bool[opt=true] opts.stderr whether disk errors, repairs and the like also go to standard error
 -- @string[opt] opts.interpreter the Lua interpreter for the node's process

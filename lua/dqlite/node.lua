@@ -54,6 +54,7 @@ local SETTINGS = {
   "latency", "failure_domain", "snapshot", "snapshot_compression", "block_size",
   "target_voters", "target_standbys", "role_management", "auto_recovery",
   "busy_timeout", "statement_timeout", "transaction_size", "idle_in_transaction_timeout",
+  "max_wal_size",
 }
 
 local node = {}
@@ -369,6 +370,8 @@ Node.__close = Node.stop
 --   leadership, and otherwise 2 GB. DROP and DELETE may free more
 -- @number[opt=0] opts.idle_in_transaction_timeout seconds after which the node rolls back the
 --   transaction of an idle client; 0 for never
+-- @int[opt=128000000] opts.max_wal_size bytes of a database's write-ahead log above which the node
+--   aborts the transactions and queries of idle readers; 0 for no limit
 -- @tparam[opt] TlsOptions opts.tls clients and nodes must present a certificate signed by `ca`. Set
 --   it on all nodes of a cluster. Needs the lua-dqlite-tls rock
 -- @treturn[nodiscard] Node|nil

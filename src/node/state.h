@@ -27,6 +27,7 @@ struct dqn_limits {
   int64_t statement_timeout_ms; /* -1: the option is not set */
   int64_t transaction_bytes; /* of changed pages; -1: the option is not set */
   int64_t idle_timeout_ms; /* in a transaction */
+  int64_t wal_bytes; /* that an idle reader may hold (server/reader.h) */
 };
 
 #define DQN_COMMIT_BUCKETS 13
@@ -141,6 +142,8 @@ struct dqn_request_state {
   int has_committed; /* even though the statement may have failed */
   uint64_t commit_began_ns; /* of uv_hrtime, or 0 */
   const char *exceeded_limit; /* a message for the log, or NULL */
+  sqlite3_stmt *query; /* valid between two frames of its rows */
+  const char *abort_reason; /* set if the node has reset that query */
   int needs_no_more_rows;
   int has_padding; /* the response contains a blob that needs padding */
   int64_t started_ms; /* when SQLite began to work on the response, or 0 */
@@ -157,6 +160,7 @@ struct dqn_transaction_state {
   int has_freed_pages; /* by DROP or DELETE */
   const char *rollback_reason; /* set if the node has rolled it back */
   int knows_of_rollback;
+  int is_aborted; /* by dqn_abort_transaction */
 };
 
 /* A client belongs to the thread that runs its statement, and otherwise to the

@@ -38,6 +38,8 @@ local OPTIONS = {
     .. " MB, or 2 GB if there are no other voters).", count },
   { "idle-in-transaction-timeout", "SECONDS", "Roll back a transaction whose client is idle for"
     .. " this long (default: no limit).", tonumber },
+  { "max-wal-size", "BYTES", "Abort idle readers that keep a database's write-ahead log above this"
+    .. " size (default: 128 MB; 0 disables).", count },
   { "slow-statement", "SECONDS", "Log statements that take at least this long (default: 1; 0"
     .. " disables).", tonumber },
   { "log-format", "FORMAT", "text (the default) or json.", log_format },

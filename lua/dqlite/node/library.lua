@@ -25,7 +25,9 @@ local SINCE = {
 }
 
 -- The options that work only on a guarded node, since lua-dqlite's own hooks enforce them.
-local LIMITS = { "statement_timeout", "transaction_size", "idle_in_transaction_timeout" }
+local LIMITS = {
+  "statement_timeout", "transaction_size", "idle_in_transaction_timeout", "max_wal_size",
+}
 
 local oldest, is_tested, max_message_bytes = node_core.identify()
 local setting = os.getenv "DQLITE_GUARD"

@@ -189,6 +189,7 @@ local NEW = {
   statement_timeout = milliseconds(0, 4294967),
   transaction_size = integer(0, INT_MAX),
   idle_in_transaction_timeout = milliseconds(0, 4294967),
+  max_wal_size = integer(0, 1e15),
   tls = tls,
 }
 

@@ -38,6 +38,7 @@ describe("dqlite.node", function()
       { "statement_timeout", -1, "1", 0 / 0 },
       { "transaction_size", -1, 1.5, 2 ^ 31 },
       { "idle_in_transaction_timeout", -1, false },
+      { "max_wal_size", -1, 1.5, "1" },
     }
 
     for _, case in ipairs(WRONG) do
@@ -137,7 +138,7 @@ describe("dqlite.node", function()
 
     it("list what the loaded library supports", function()
       local names = { "ipv6", "snapshot_strategy", "statement_timeout", "transaction_size",
-        "idle_in_transaction_timeout" }
+        "idle_in_transaction_timeout", "max_wal_size" }
       for _, name in ipairs(ALWAYS) do
         names[#names + 1] = name
         assert.is_true(node.features[name])

@@ -10,6 +10,7 @@
 #include "node/raft/reconnect.h"
 #include "node/server/expiry.h"
 #include "node/server/notify.h"
+#include "node/server/reader.h"
 #include "node/server/receive.h"
 #include "node/server/send.h"
 
@@ -84,6 +85,7 @@ static void close_handle(uv_handle_t *handle, uv_close_cb closed)
     uv_timer_stop(&connection->timer);
     dqn_expiry_stop(connection);
     dqn_drain_end(&connection->drain, connection->client->node);
+    dqn_reader_close(&connection->activity);
     dqn_activity_close(&connection->activity);
     dqn_stop_listening(connection->client);
     if (connection->client->rights) connection->client->rights = "";

@@ -23,6 +23,7 @@ struct dqn_activity {
   struct dqn_activity *next, **link; /* in the node's list */
   struct dqn_client *client;
   const struct dqn_writer *writer;
+  struct dqn_reader *reader; /* while it holds a snapshot (reader.h) */
   uint64_t id;
   char address[DQN_ADDRESS_SIZE];
   int is_internal; /* it speaks raft, or has sent a command of admin.h */

@@ -12,6 +12,7 @@
 #include "node/io/stream.h"
 #include "node/os/memory.h"
 #include "node/raft/progress.h"
+#include "node/server/reader.h"
 #include "node/server/response.h"
 #include "node/server/rights.h"
 #include "node/sql/catalog.h"
@@ -187,15 +188,6 @@ static void show_followers(struct result *result, struct dqn_node *node)
   }
 }
 
-static void show_databases(struct result *result, struct dqn_node *node)
-{
-  for (const struct dqn_database *database = dqn_next_database(node, NULL);
-       database; database = dqn_next_database(node, database)) {
-    const struct column row[] = {{"name", text(database->name)}};
-    PUT_ROW(result, row);
-  }
-}
-
 /* ---- clients ---- */
 
 /* Another thread may be using the database unless libdqlite is reading. */
@@ -263,6 +255,27 @@ static void kill_client(struct result *result, struct dqn_node *node,
   dqn_activity_warn(activity, "killed", "an operator terminated a connection");
   dqn_set_flag(&client->is_killed, 1);
   shutdown(client->stream->fd, SHUT_RDWR);
+}
+
+/* ---- databases ---- */
+
+static void show_databases(struct result *result, struct dqn_node *node)
+{
+  for (const struct dqn_database *database = dqn_next_database(node, NULL);
+       database; database = dqn_next_database(node, database)) {
+    const struct dqn_activity *reader = dqn_oldest_reader(node, database);
+    const struct column row[] = {
+        {"name", text(database->name)},
+        {"wal_bytes", integer((uint64_t)database->wal_bytes)},
+        {"max_wal_bytes", integer((uint64_t)node->limits.wal_bytes)},
+        {"reader_id", reader ? integer(reader->id) : null},
+        {"reader_address", reader ? text(reader->address) : null},
+        {"reader_state", reader ? text(state_of(reader)) : null},
+        {"reader_seconds", reader ? seconds(dqn_reader_ms(reader)) : null},
+        {"reader_statement", reader ? text(reader->sql) : null},
+    };
+    PUT_ROW(result, row);
+  }
 }
 
 /* ---- commands ---- */

@@ -30,9 +30,11 @@ static const char IDLE_TOO_LONG[] =
     "the transaction was rolled back because the client was idle for longer "
     "than the node's idle_in_transaction_timeout";
 
+/* An aborted transaction holds nothing that a timeout could release. */
 static int is_in_transaction(const struct dqn_client *client)
 {
-  return client->db && !sqlite3_get_autocommit(client->db);
+  return client->db && !sqlite3_get_autocommit(client->db) &&
+         !client->transaction.is_aborted;
 }
 
 static void on_idle(uv_timer_t *timer)

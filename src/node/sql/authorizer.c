@@ -23,6 +23,17 @@ void dqn_note_rollback(struct dqn_client *client, const char *reason)
   dqn_set_authorizer(client);
 }
 
+/* An empty transaction takes its place, for the client's ROLLBACK to end. */
+int dqn_abort_transaction(struct dqn_client *client, const char *reason)
+{
+  is_trusted++;
+  int rc = sqlite3_exec(client->db, "ROLLBACK; BEGIN", NULL, NULL, NULL);
+  is_trusted--;
+  dqn_note_rollback(client, reason);
+  client->transaction.is_aborted = 1;
+  return rc;
+}
+
 static int is_read(int action)
 {
   return action == SQLITE_SELECT || action == SQLITE_READ ||
@@ -35,13 +46,14 @@ static int check_after_rollback(struct dqn_client *client, int action,
   const char *reason = client->transaction.rollback_reason;
   int is_control = action == SQLITE_TRANSACTION;
   int is_allowed = is_control && strcmp(a, "ROLLBACK") == 0;
-  if (client->transaction.knows_of_rollback) {
+  int needs_rollback = client->transaction.is_aborted;
+  if (client->transaction.knows_of_rollback && !needs_rollback) {
     is_allowed = is_control || is_read(action);
     reason = "the transaction was already rolled back because of an error or "
              "one of the node's limits: end it with ROLLBACK";
   }
   if (client->request.type != DQC_REQUEST_PREPARE && is_control &&
-      (is_allowed || strcmp(a, "COMMIT") == 0))
+      (is_allowed || (!needs_rollback && strcmp(a, "COMMIT") == 0)))
     dqn_reset_transaction(client);
   else
     client->transaction.knows_of_rollback = 1;

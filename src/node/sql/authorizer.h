@@ -22,6 +22,11 @@ void dqn_note_text(struct dqn_client *client, const char *sql);
  * reason yet, its next statement is refused in any case. */
 void dqn_note_rollback(struct dqn_client *client, const char *reason);
 
+/* Rolls back a transaction that does not hold the write lock. Until ROLLBACK,
+ * every statement is refused with this reason, including reads, which would
+ * see newer data. Returns an SQLite result code. */
+int dqn_abort_transaction(struct dqn_client *client, const char *reason);
+
 /* Call this before each statement of a client with DQN_READ_ACCESS is prepared.
  * Returns an SQLite result code. */
 int dqn_enforce_read_access(struct dqn_client *client);

@@ -13,6 +13,9 @@ struct dqn_database {
   /* These belong to the loop thread (server/notify.c). */
   uint64_t commits;
   struct dqn_listener *listeners;
+  /* So do these (server/reader.c). */
+  int64_t wal_bytes; /* as of the latest statement on this node */
+  int64_t reader_stalled_at; /* of dqn_coarse_now */
   char name[];
 };
 

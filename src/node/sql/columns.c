@@ -53,10 +53,13 @@ static int step_early(sqlite3_stmt *stmt)
   return SQLITE_DONE;
 }
 
-static int needs_no_more_rows(sqlite3_stmt *stmt)
+/* Refuses a query that server/reader.c has reset, which would start over. */
+static int begin_frame(struct dqn_client *client, sqlite3_stmt *stmt)
 {
-  const struct dqn_client *client = dqn_client_of(sqlite3_db_handle(stmt));
-  return client && client->request.needs_no_more_rows;
+  const char *reason = client->request.abort_reason;
+  client->request.query = stmt;
+  return reason ? dqn_refuse(client, SQLITE_ABORT_ROLLBACK, reason)
+                : SQLITE_OK;
 }
 
 /* A statement learns of new columns in its first step, but libdqlite sends
@@ -65,14 +68,18 @@ static int needs_no_more_rows(sqlite3_stmt *stmt)
 static int column_count(sqlite3_stmt *stmt)
 {
   int n = sqlite3_column_count(stmt);
+  struct dqn_client *client =
+      n > 0 ? dqn_client_of(sqlite3_db_handle(stmt)) : NULL;
   dqn_note_statement(stmt);
-  if (n > 0 && (!sqlite3_stmt_busy(stmt) || needs_no_more_rows(stmt))) {
+  if (client && begin_frame(client, stmt)) return -1;
+  if (n > 0 && (!sqlite3_stmt_busy(stmt) ||
+                (client && client->request.needs_no_more_rows))) {
     rows.result = step_early(stmt);
     rows.runs = count_runs(stmt);
     rows.begun = stmt;
     n = sqlite3_column_count(stmt);
     if (sqlite3_stmt_status(stmt, SQLITE_STMTSTATUS_REPREPARE, 1) &&
-        dqn_check_column_names(dqn_client_of(sqlite3_db_handle(stmt)), stmt)) {
+        dqn_check_column_names(client, stmt)) {
       rows.begun = NULL; /* nobody asks for its result */
       return -1;
     }

@@ -25,6 +25,9 @@
 #define MAX_INSTALL_TIMEOUT_MS 30000
 #define INSTALL_BYTES_PER_MS 10000
 
+/* How much more log is kept while snapshots are postponed */
+#define MAX_POSTPONED_BYTES (256 << 20)
+
 /* The most that one read() returns, less a margin */
 #define MAX_FILE_BYTES (INT64_C(2147479552) - 2 * DQN_SNAPSHOT_RESERVE_BYTES)
 
@@ -146,6 +149,23 @@ static struct dqn_retention plan_for(const struct dqn_snapshot_policy *policy,
   return dqn_plan_retention(&log);
 }
 
+void dqn_postpone_snapshots(const struct dqn_node *node, int change)
+{
+  __atomic_add_fetch(&node->snapshot_policy->n_postponing, change,
+                     __ATOMIC_RELAXED);
+}
+
+static unsigned threshold_for(const struct dqn_snapshot_policy *policy,
+                              const struct dqn_retention *plan)
+{
+  uint64_t interval = dqn_snapshot_interval((uint64_t)dqn_data_bytes(policy));
+  if (is_urgent(policy)) return 1;
+  if (policy->fixed_threshold) return policy->fixed_threshold;
+  int is_postponed = load(&policy->n_postponing) > 0 &&
+                     plan->new_bytes < interval + MAX_POSTPONED_BYTES;
+  return is_postponed ? UINT_MAX : plan->threshold;
+}
+
 /* After an error the settings stay as they are, until the next file. */
 static void update(struct dqn_snapshot_policy *policy, int has_new_snapshot)
 {
@@ -154,12 +174,10 @@ static void update(struct dqn_snapshot_policy *policy, int has_new_snapshot)
   if (dqn_list_directory(policy->dir, &listing)) {
     struct dqn_retention plan =
         plan_for(policy, listing.log, has_new_snapshot);
-    unsigned threshold =
-        policy->fixed_threshold ? policy->fixed_threshold : plan.threshold;
     store(&policy->data_bytes, listing.log.data_bytes);
     store(&policy->file_bytes, listing.file_bytes);
     if (has_new_snapshot) note_snapshot(policy, &listing, &plan);
-    set(policy->raft.threshold, is_urgent(policy) ? 1 : threshold);
+    set(policy->raft.threshold, threshold_for(policy, &plan));
     if (has_new_snapshot && dqn_thread_node && governs_log(policy))
       dqn_remove_segments(policy->dir, &listing.log, plan.obsolete_index);
   }

@@ -36,6 +36,7 @@ struct dqn_snapshot_policy {
   int64_t data_bytes, file_bytes; /* of the newest snapshot */
   int64_t growth, log_bytes; /* of the databases and the log since then */
   int64_t last_write_bytes;
+  int64_t n_postponing; /* see dqn_postpone_snapshots */
 };
 
 void dqn_snapshot_policy_init(struct dqn_snapshot_policy *policy,
@@ -51,6 +52,11 @@ void dqn_note_log_write(const struct dqn_node *node, size_t bytes);
 
 /* A database has grown by this many bytes, or shrunk if they are negative. */
 void dqn_note_growth(const struct dqn_node *node, int64_t bytes);
+
+/* Adds 1 or -1 to the number of readers that hold a large WAL. With 1.11, a
+ * snapshot needs two more copies of that WAL in memory, so it waits for them
+ * as long as the log stays within a bound. */
+void dqn_postpone_snapshots(const struct dqn_node *node, int change);
 
 /* Return the size of all databases together as of their last checkpoints, and
  * that of their snapshot file if they compress as well as the last time. */

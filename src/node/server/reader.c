@@ -1,0 +1,248 @@
+/* Ends the snapshots of stalled readers (reader.h). Runs in the loop thread. */
+#define _GNU_SOURCE
+
+#include "node/server/reader.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/ioctl.h>
+
+#include "node/io/stream.h"
+#include "node/sql/authorizer.h"
+#include "node/sql/catalog.h"
+#include "node/storage/snapshot_policy.h"
+
+/* Idle time is counted in ticks, so that a reader is not blamed for the time
+ * that a long statement has blocked the loop. */
+#define TICK_MS 100
+
+/* How long a reader may be idle while the WAL is above the limit. The second
+ * applies if the WAL has grown by the whole limit in the meantime. */
+#define MAX_IDLE_MS 5000
+#define FAST_GROWTH_IDLE_MS 500
+
+/* For overlaps_stalled_reader */
+#define OVERLAP_IDLE_MS 300
+#define OVERLAP_WINDOW_MS 1000
+
+#define LARGE_WAL_BYTES (32 << 20) /* for dqn_postpone_snapshots */
+
+#define REASON                                                                \
+  "because the client was idle while its read snapshot kept the WAL above "   \
+  "the node's max_wal_size"
+
+static const char TRANSACTION_ABORTED[] =
+    "the transaction was aborted " REASON ": end it with ROLLBACK";
+static const char QUERY_ABORTED[] =
+    "the query was aborted " REASON ": read results without long pauses";
+
+/* A client that holds a snapshot but not the write lock */
+struct dqn_reader {
+  uv_timer_t timer; /* comes first */
+  struct dqn_activity *activity;
+  int64_t began_at; /* of dqn_coarse_now */
+  int64_t idle_ms; /* since its last progress */
+  int64_t first_wal_bytes, last_wal_bytes; /* at its first and last progress */
+  size_t unsent_bytes; /* at the last tick */
+  int holds_large_wal;
+};
+
+/* ---- the client's state ---- */
+
+static int has_snapshot(const struct dqn_client *client)
+{
+  return client->db &&
+         sqlite3_txn_state(client->db, "main") == SQLITE_TXN_READ;
+}
+
+static void measure_wal(const struct dqn_client *client)
+{
+  sqlite3_file *wal = NULL;
+  sqlite3_int64 bytes;
+  sqlite3_file_control(client->db, NULL, SQLITE_FCNTL_JOURNAL_POINTER, &wal);
+  if (wal && wal->pMethods && !wal->pMethods->xFileSize(wal, &bytes))
+    client->database->wal_bytes = bytes;
+}
+
+/* True if libdqlite waits for the client to send or to read something. No other
+ * thread is then using the client's database. */
+static int is_awaited(const struct dqn_activity *activity)
+{
+  const struct dqn_stream *stream = activity->client->stream;
+  return activity->state != DQN_RUNNING &&
+         (stream->is_reading || stream->is_paused ||
+          stream->handle->write_queue_size > 0);
+}
+
+static void note_progress(struct dqn_reader *reader)
+{
+  reader->idle_ms = 0;
+  reader->last_wal_bytes = reader->activity->client->database->wal_bytes;
+}
+
+/* A full socket accepts the next frame only after the client has read a third
+ * of its buffer, which can be megabytes. The queue shows progress sooner. */
+static void poll_progress(struct dqn_reader *reader)
+{
+  const struct dqn_stream *stream = reader->activity->client->stream;
+  int queued = 0;
+  ioctl(stream->fd, TIOCOUTQ, &queued);
+  size_t unsent = stream->handle->write_queue_size + (size_t)queued;
+  reader->idle_ms += TICK_MS;
+  if (unsent && reader->unsent_bytes && unsent != reader->unsent_bytes)
+    note_progress(reader);
+  reader->unsent_bytes = unsent;
+}
+
+static void set_large_wal(struct dqn_reader *reader, int is_large)
+{
+  dqn_postpone_snapshots(reader->activity->client->node,
+                         is_large - reader->holds_large_wal);
+  reader->holds_large_wal = is_large;
+}
+
+/* ---- ending a snapshot ---- */
+
+static int is_stalled(const struct dqn_reader *reader,
+                      const struct dqn_client *client)
+{
+  int64_t growth = client->database->wal_bytes - reader->last_wal_bytes;
+  int is_fast = growth > client->node->limits.wal_bytes;
+  return reader->idle_ms >= (is_fast ? FAST_GROWTH_IDLE_MS : MAX_IDLE_MS);
+}
+
+/* If forgotten readers were ended one by one, a younger one might always
+ * prevent the checkpoint. So those that have done nothing since the first
+ * commit after their snapshot are ended together with a stalled one. */
+static int overlaps_stalled_reader(const struct dqn_reader *reader,
+                                   const struct dqn_database *database)
+{
+  return dqn_coarse_now() < database->reader_stalled_at + OVERLAP_WINDOW_MS &&
+         reader->last_wal_bytes == reader->first_wal_bytes &&
+         reader->idle_ms >= OVERLAP_IDLE_MS;
+}
+
+static void log_abort(const struct dqn_activity *activity)
+{
+  char message[256];
+  snprintf(message, sizeof message,
+           "ended the read snapshot of idle client %" PRIu64 " after %.1f "
+           "seconds because the WAL has grown to %.1f MB, above max_wal_size",
+           activity->id, (double)dqn_reader_ms(activity) / 1000,
+           (double)activity->client->database->wal_bytes / 1e6);
+  dqn_activity_warn(activity, "limit_exceeded", message);
+}
+
+/* The last resort if there is no memory */
+static void disconnect(struct dqn_client *client)
+{
+  dqn_set_flag(&client->is_killed, 1);
+  shutdown(client->stream->fd, SHUT_RDWR);
+}
+
+/* The connection stays open, so that the client can be told the reason. */
+static void end_snapshot(struct dqn_activity *activity)
+{
+  struct dqn_client *client = activity->client;
+  int is_in_transaction = !sqlite3_get_autocommit(client->db);
+  const char *reason = is_in_transaction ? TRANSACTION_ABORTED : QUERY_ABORTED;
+  log_abort(activity);
+  if (activity->state == DQN_SENDING_ROWS) {
+    sqlite3_reset(client->request.query);
+    client->request.abort_reason = reason;
+  }
+  if (is_in_transaction && dqn_abort_transaction(client, reason))
+    disconnect(client);
+  dqn_reader_close(activity);
+}
+
+/* A reader does no harm if nothing was written since its last progress. */
+static void enforce_limit(const struct dqn_reader *reader)
+{
+  const struct dqn_client *client = reader->activity->client;
+  struct dqn_database *database = client->database;
+  int64_t limit = client->node->limits.wal_bytes, bytes = database->wal_bytes;
+  if (!limit || bytes <= limit || bytes <= reader->last_wal_bytes) return;
+  if (is_stalled(reader, client))
+    database->reader_stalled_at = dqn_coarse_now();
+  else if (!overlaps_stalled_reader(reader, database))
+    return;
+  end_snapshot(reader->activity);
+}
+
+/* The WAL of a former leader grows without statements, so it is measured. */
+static void on_tick(uv_timer_t *timer)
+{
+  struct dqn_reader *reader = (struct dqn_reader *)timer;
+  const struct dqn_client *client = reader->activity->client;
+  if (!is_awaited(reader->activity)) return;
+  if (!has_snapshot(client)) {
+    dqn_reader_close(reader->activity);
+    return;
+  }
+  measure_wal(client);
+  set_large_wal(reader, client->database->wal_bytes > LARGE_WAL_BYTES);
+  poll_progress(reader);
+  enforce_limit(reader);
+}
+
+/* ---- tracking ---- */
+
+/* Returns NULL if there is no memory. */
+static struct dqn_reader *new_reader(struct dqn_activity *activity)
+{
+  struct dqn_reader *reader = calloc(1, sizeof *reader);
+  if (!reader) return NULL;
+  reader->activity = activity;
+  reader->began_at = activity->changed_at - activity->run_ms;
+  reader->first_wal_bytes = activity->client->database->wal_bytes;
+  uv_timer_init(activity->client->stream->handle->loop, &reader->timer);
+  uv_timer_start(&reader->timer, on_tick, TICK_MS, TICK_MS);
+  return reader;
+}
+
+void dqn_reader_update(struct dqn_activity *activity)
+{
+  struct dqn_client *client = activity->client;
+  if (!client->database || client->stream->state != DQN_STREAM_OPEN) return;
+  if (client->db) measure_wal(client);
+  if (!has_snapshot(client))
+    dqn_reader_close(activity);
+  else if (activity->reader || (activity->reader = new_reader(activity)))
+    note_progress(activity->reader);
+  else
+    disconnect(client);
+}
+
+void dqn_reader_close(struct dqn_activity *activity)
+{
+  if (!activity->reader) return;
+  set_large_wal(activity->reader, 0);
+  uv_close((uv_handle_t *)&activity->reader->timer, (uv_close_cb)free);
+  activity->reader = NULL;
+}
+
+/* A query also holds a snapshot while it computes its first rows. */
+int64_t dqn_reader_ms(const struct dqn_activity *activity)
+{
+  if (activity->reader) return dqn_coarse_now() - activity->reader->began_at;
+  int is_reading = activity->state == DQN_RUNNING && activity->client->db &&
+                   !dqn_is_set(&activity->client->is_write) &&
+                   dqn_lock_ms(activity->writer) < 0;
+  return is_reading ? dqn_coarse_now() - activity->changed_at : -1;
+}
+
+const struct dqn_activity *
+dqn_oldest_reader(const struct dqn_node *node,
+                  const struct dqn_database *database)
+{
+  const struct dqn_activity *oldest = NULL;
+  for (const struct dqn_activity *each = node->activities; each;
+       each = each->next) {
+    if (each->client->database == database &&
+        dqn_reader_ms(each) >= (oldest ? dqn_reader_ms(oldest) : 0))
+      oldest = each;
+  }
+  return oldest;
+}

@@ -1,0 +1,28 @@
+/* Enforces max_wal_size. libdqlite keeps each WAL in memory, and checkpoints it
+ * only if no client holds a read snapshot at the moment of a commit. These
+ * functions are for the loop thread. */
+#ifndef DQN_READER_H
+#define DQN_READER_H
+
+#include "node/server/activity.h"
+
+#pragma GCC visibility push(hidden)
+
+/* Call this with each frame of the response to a statement. It records the size
+ * of the WAL, and watches the client for as long as it holds a snapshot. */
+void dqn_reader_update(struct dqn_activity *activity);
+
+/* Call this when the connection is closed. */
+void dqn_reader_close(struct dqn_activity *activity);
+
+/* Returns how long the client has held its snapshot, or -1 if it has none. */
+int64_t dqn_reader_ms(const struct dqn_activity *activity);
+
+/* Returns NULL if no client holds a snapshot of the database. */
+const struct dqn_activity *
+dqn_oldest_reader(const struct dqn_node *node,
+                  const struct dqn_database *database);
+
+#pragma GCC visibility pop
+
+#endif
