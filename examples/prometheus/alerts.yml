@@ -51,6 +51,13 @@ groups:
         annotations:
           summary: A client is blocking all writes to {{ $labels.database }}. `luadqlite status` identifies it.
 
+      - alert: DqliteWalHeld
+        expr: dqlite_wal_held == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: A reader keeps the WAL of {{ $labels.database }} above max_wal_size. `luadqlite status` identifies it.
+
       - alert: DqliteSlowCommits
         expr: histogram_quantile(0.99, rate(dqlite_commit_seconds_bucket[5m])) > 0.5
         for: 10m

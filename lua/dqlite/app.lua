@@ -189,6 +189,7 @@ end
 -- @tfield[opt] table commit_latency a histogram like `latency` of pool:stats
 -- @tfield[opt] int cluster_writes the leader's `writes`
 -- @tfield[opt] number cluster_lock_seconds the age of the oldest write lock on the leader
+-- @tfield[opt] boolean cluster_wal_held whether a reader keeps a WAL above `max_wal_size`
 -- @tfield[opt] int memory_bytes
 -- @tfield[opt] "ok"|"slow"|"full"|"failed" disk
 -- @tfield[opt] int slow_disk_operations file operations that took more than a second
@@ -199,7 +200,8 @@ end
 -- @tfield {table,...} members with `id`, `address` and `role`; `up`, `lag_entries` and
 -- `lag_seconds` if they are known
 -- @tfield {table,...} databases only on the leader: `name`, `bytes` (up to 30 seconds old),
--- `lock_seconds`, and how many writers are `waiting`
+-- `lock_seconds`, how many writers are `waiting`, `wal_bytes`, `reader_seconds` (the age of the
+-- oldest read snapshot), and `wal_held` (whether a reader keeps the WAL above `max_wal_size`)
 
 --- An app, created by @{new}.
 -- @type App

@@ -2,6 +2,7 @@
 -- every few seconds.
 -- @module dqlite.app.cluster_monitor
 
+local core = require "dqlite.core"
 local log = require "dqlite.app.log"
 local probe = require "dqlite.cluster.probe"
 
@@ -104,6 +105,19 @@ local function find_lock_problems(problems, holders)
   end
 end
 
+local function find_wal_problems(problems, databases)
+  for _, each in ipairs(databases) do
+    if probe.is_wal_held(each) then
+      problems["wal " .. each.name] = { name = "wal",
+        message = ("the WAL has grown to %s, above max_wal_size; the oldest reader, client %d (%s),"
+          .. " began %.0f seconds ago"):format(core.format_size(each.wal_bytes), each.reader_id,
+          each.reader_state, each.reader_seconds),
+        resolved = "no reader keeps the WAL above max_wal_size any longer",
+        address = each.reader_address, database = each.name, sql = each.reader_statement }
+    end
+  end
+end
+
 -- Called for a problem that is no longer reported. True if it was really resolved, rather than
 -- having vanished because its member was removed or went down.
 local function is_resolved(self, problem, problems)
@@ -111,15 +125,17 @@ local function is_resolved(self, problem, problems)
   return not member or self.members[member] and not problems["down " .. member]
 end
 
---- Logs members that stop responding or fall behind, stuck write locks, and the end of each such
--- problem. Call this while the node is the leader, after `check_members`.
+--- Logs members that stop responding or fall behind, stuck write locks, held WALs, and the end of
+-- each such problem. Call this while the node is the leader, after `check_members`.
 -- @tparam table nodes from cluster:health()
 function Monitor:check_as_leader(nodes)
-  local followers, holders = probe.show(self.address, self.options, "FOLLOWERS", "LOCKS")
+  local followers, holders, databases =
+    probe.show(self.address, self.options, "FOLLOWERS", "LOCKS", "DATABASES")
   if not followers and holders.kind ~= "unsupported" then return end
   local problems = {}
   find_member_problems(self, problems, nodes, followers or {})
   find_lock_problems(problems, followers and holders or {})
+  find_wal_problems(problems, databases or {})
   for key, problem in pairs(self.problems) do
     if not problems[key] and is_resolved(self, problem, problems) then
       log.event("info", problem.name, problem.resolved, problem.address, problem.database)

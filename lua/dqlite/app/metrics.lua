@@ -40,6 +40,9 @@ local DATABASE_METRICS = {
   { "write_queue_length", "waiting", "Clients waiting for a database's write lock." },
   { "write_lock_seconds", "lock_seconds",
     "How long the current holder has held a database's write lock." },
+  { "wal_size_bytes", "wal_bytes", "The size of a database's write-ahead log." },
+  { "oldest_reader_seconds", "reader_seconds", "The age of a database's oldest read snapshot." },
+  { "wal_held", "wal_held", "Whether a reader keeps a database's WAL above max_wal_size." },
 }
 
 local function add_list(writer, metrics, list, labels_of)

@@ -126,7 +126,8 @@ local function list_databases(self)
     local bytes, lock = size_of(self, row.name, deadline), locks[row.name]
     if row.name ~= probe.STATUS_DATABASE and (bytes ~= 0 or lock) then
       list[#list + 1] = { name = row.name, bytes = bytes, waiting = lock and lock.waiting or 0,
-        lock_seconds = lock and lock.lock_seconds or 0 }
+        lock_seconds = lock and lock.lock_seconds or 0, wal_bytes = row.wal_bytes,
+        reader_seconds = row.reader_seconds or 0, wal_held = probe.is_wal_held(row) }
     end
   end
   table.sort(list, function(a, b) return a.name < b.name end)
@@ -185,12 +186,16 @@ local function add_leader_stats(self, result)
   if not members then return ("the leader, %s, is not responding"):format(result.leader) end
   members = describe_members(members)
   result.members = members
-  local leaders, followers, holders = show(self, result.leader, "NODE", "FOLLOWERS", "LOCKS")
+  local leaders, followers, holders, known =
+    show(self, result.leader, "NODE", "FOLLOWERS", "LOCKS", "DATABASES")
   if leaders then
     add_progress(members, leaders[1], followers)
     result.cluster_writes, result.cluster_lock_seconds = leaders[1].writes, 0
     for _, holder in ipairs(holders) do
       result.cluster_lock_seconds = math.max(result.cluster_lock_seconds, holder.lock_seconds)
+    end
+    for _, database in ipairs(known) do
+      result.cluster_wal_held = result.cluster_wal_held or probe.is_wal_held(database)
     end
   elseif followers.kind == "unsupported" then
     probe_members(self, members)

@@ -20,6 +20,14 @@ local probe = {
 
 local MAX_SKEW_SECONDS = 3
 
+--- Returns true if a reader keeps a database's WAL above the node's `max_wal_size`.
+-- @tparam table database a row of SHOW DATABASES
+-- @treturn boolean
+function probe.is_wal_held(database)
+  return database.reader_id ~= nil and database.max_wal_bytes > 0
+    and database.wal_bytes > database.max_wal_bytes
+end
+
 local function median_of_others(offsets, address)
   local others = {}
   for other, offset in pairs(offsets) do

@@ -72,7 +72,7 @@ local function summary_for_page(self, stats, time)
   return output.json { time = time, address = stats.address, problem = stats.problem,
     leader = stats.leader, term_seconds = stats.term_seconds, members = stats.members,
     version = stats.version, libdqlite = stats.libdqlite, lock_seconds = stats.cluster_lock_seconds,
-    history = self.history }
+    wal_held = stats.cluster_wal_held, history = self.history }
 end
 
 local function publish_all(self, app)

@@ -205,6 +205,18 @@ local function diagnose_lock(holder)
       :format(holder.id)
 end
 
+local function diagnose_wal(database)
+  if not database.wal_held then return nil end
+  local reader = database.reader
+  return ("its WAL has grown to %s, above max_wal_size. The oldest reader is client %d at %s, which"
+    .. " began %s ago and is %s. Its latest statement: %s"):format(
+      core.format_size(database.wal_bytes), reader.id, reader.address or "a local socket",
+      output.duration(reader.seconds), reader.state,
+      errors.visible((reader.statement or "none"):gsub("%s+", " "))),
+    ("wait for the client to finish, or run `luadqlite kill %d`. Until then, every write uses more"
+      .. " memory"):format(reader.id)
+end
+
 local function diagnose_database(database, report)
   local err = database.error
   if database.lock then
@@ -296,6 +308,7 @@ local function diagnose(report, tls_option)
   if not report.works then return list, true end
   for _, each in ipairs(report.databases) do
     add(errors.visible(each.name), diagnose_database(each, report))
+    add(errors.visible(each.name), diagnose_wal(each))
   end
   local has_fault = list[1] ~= nil
   for _, node in ipairs(report.nodes) do
@@ -340,11 +353,14 @@ end
 local function print_databases(report, context)
   local rows = {}
   for i, each in ipairs(report.databases) do
-    rows[i] = { each.name, each.bytes and core.format_size(each.bytes) }
+    local reader = each.reader
+    rows[i] = { each.name, each.bytes and core.format_size(each.bytes),
+      each.wal_bytes and core.format_size(each.wal_bytes),
+      reader and ("%s (client %d)"):format(output.duration(reader.seconds), reader.id) }
   end
   if not rows[1] then return end
   output.write "\n"
-  context:print_table({ "DATABASE", "SIZE" }, rows)
+  context:print_table({ "DATABASE", "SIZE", "WAL", "OLDEST READER" }, rows)
   if report.unlisted_databases > 0 then output.write "`luadqlite databases` lists the others.\n" end
 end
 
@@ -367,6 +383,8 @@ local function print_report(report, context)
   output.write("\n", verdict(report, context), "\n")
   if count(report.databases, "lock") > 0 then
     output.write(context:paint("red", "However, it is degraded: a write lock is stuck."), "\n")
+  elseif count(report.databases, "wal_held") > 0 then
+    output.write(context:paint("red", "However, it is degraded: a reader holds a large WAL."), "\n")
   end
   for _, each in ipairs(report.skipped) do output.write("Skipped ", errors.visible(each), ".\n") end
   for _, each in ipairs(report.problems) do

@@ -73,6 +73,7 @@ function verdictOf(status) {
   if (has("no contact")) return ["Degraded: a member is down", "warn"];
   if (has("lagging")) return ["Degraded: a member is lagging", "warn"];
   if (status.lock_seconds > MAX_LOCK_SECONDS) return ["Degraded: a write lock is stuck", "warn"];
+  if (status.wal_held) return ["Degraded: a reader holds a large WAL", "warn"];
   return status.problem ? ["This node is not ready", "warn"] : ["The cluster is healthy", "good"];
 }
 
@@ -82,6 +83,7 @@ function notesOf(status) {
     status.problem && `Not ready: ${status.problem}.`,
     status.lock_seconds > MAX_LOCK_SECONDS && `A client has held a write lock for ${
       duration(status.lock_seconds)}. Run "luadqlite status" to identify the client.`,
+    status.wal_held && 'Run "luadqlite status" to identify the reader that holds the WAL.',
     status.leader && status.term_seconds && `Leader since ${elected} (${
       duration(status.term_seconds)}), as seen by this node.`,
   ].filter(Boolean).map(text => element("p", text));

@@ -212,6 +212,13 @@ local function find(list, field, value)
   end
 end
 
+local function find_or_add(databases, name)
+  local database = find(databases, "name", name)
+  if database then return database end
+  databases[#databases + 1] = { name = name, exists = true }
+  return databases[#databases]
+end
+
 -- Sets `lock` to the lock holder for each database whose write lock is stuck: it has been held for
 -- over MAX_LOCK_SECONDS, or our own test of that database failed with a busy error.
 local function add_locks(databases, holders)
@@ -219,9 +226,22 @@ local function add_locks(databases, holders)
     local database = find(databases, "name", holder.database)
     local is_busy = database and database.error and database.error.kind == "busy"
     if is_busy or holder.lock_seconds > probe.MAX_LOCK_SECONDS then
-      database = database or { name = holder.database, exists = true, lock = nil }
-      if not find(databases, "name", database.name) then databases[#databases + 1] = database end
-      database.lock = holder
+      find_or_add(databases, holder.database).lock = holder
+    end
+  end
+end
+
+-- Sets `wal_bytes`, `reader` (the oldest) and `wal_held`. A database with a held WAL is always
+-- listed.
+local function add_readers(databases, known)
+  for _, row in ipairs(known) do
+    local is_held = probe.is_wal_held(row)
+    local database = (is_held and find_or_add(databases, row.name))
+      or find(databases, "name", row.name)
+    if database then
+      database.wal_bytes, database.wal_held = row.wal_bytes, is_held
+      database.reader = row.reader_id and { id = row.reader_id, address = row.reader_address,
+        state = row.reader_state, seconds = row.reader_seconds, statement = row.reader_statement }
     end
   end
 end
@@ -246,7 +266,7 @@ local function count_storing(health, nodes)
   return storing
 end
 
--- Adds what only the leader knows: the other databases, the locks and the lag.
+-- Adds what only the leader knows: the other databases, the locks, the readers and the lag.
 local function add_leader_view(report, reader, options)
   local known, holders, followers = reader:show("DATABASES", "LOCKS", "FOLLOWERS")
   if not known then
@@ -256,6 +276,7 @@ local function add_leader_view(report, reader, options)
   end
   report.unlisted_databases = add_unnamed(report.databases, report.leader, options, known)
   add_locks(report.databases, holders)
+  add_readers(report.databases, known)
   add_lags(report.nodes, followers)
 end
 

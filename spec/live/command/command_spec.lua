@@ -299,7 +299,7 @@ describe("luadqlite", function()
       "shop: there is no such database, or it has no tables.\n")
     local conn = leader:connect { database = "shop" }
     assert(conn:execute "CREATE TABLE t (a)")
-    status_shows("luadqlite status shop", "DATABASE  SIZE\nshop      8.2 kB\n")
+    status_shows("luadqlite status shop", "OLDEST READER\nshop      8.2 kB  ")
     assert(conn:begin())
     status_shows("luadqlite status shop", "a write lock is stuck", "shop: it has been locked for ",
       "BEGIN IMMEDIATE", "`luadqlite kill ")
