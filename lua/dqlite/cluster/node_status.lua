@@ -6,7 +6,7 @@ local probe = require "dqlite.cluster.probe"
 local requests = require "dqlite.protocol.requests"
 local session = require "dqlite.session"
 
-local math, setmetatable, tonumber = math, setmetatable, tonumber
+local math, pairs, setmetatable, tonumber = math, pairs, setmetatable, tonumber
 
 local node_status = {}
 
@@ -79,28 +79,32 @@ local function ask(conn, id, min)
   return value and value >= min and value or nil
 end
 
--- Adds the columns that their SHOW NODE lacks. Returns the time at which it asked for the clock.
-local function add_by_ids(status, conn)
+-- Returns the columns that their SHOW NODE lacks, and the time at which it asked for the clock.
+local function read_by_ids(conn)
   local version = ask(conn, VERSION_ID, MIN_VALUE)
-  status.libdqlite_version = version and math.floor(version / 256)
-  status.is_tested = version and version % 2
-  status.disk = DISK_STATES[ask(conn, DISK_ID, 0)]
-  status.data_bytes = ask(conn, DATA_SIZE_ID, MIN_VALUE)
-  status.snapshot_bytes = ask(conn, FILE_SIZE_ID, MIN_VALUE)
   local sent, ms = core.now(), ask(conn, CLOCK_ID, MIN_VALUE)
-  status.clock = ms and ms / 1000
-  return sent
+  return {
+    libdqlite_version = version and math.floor(version / 256),
+    is_tested = version and version % 2,
+    clock = ms and ms / 1000,
+    disk = DISK_STATES[ask(conn, DISK_ID, 0)],
+    data_bytes = ask(conn, DATA_SIZE_ID, MIN_VALUE),
+    snapshot_bytes = ask(conn, FILE_SIZE_ID, MIN_VALUE),
+  }, sent
 end
 
 -- ---- the status ----
 
-local function read_guarded(self)
-  local sent, rows = core.now(), self:show "NODE"
-  local status = rows and rows[1] or {}
-  if not status.clock and connect(self) then sent = add_by_ids(status, self.conn) end
+local function add_columns(status, columns, sent)
+  for name, value in pairs(columns) do status[name] = value end
   local is_timely = core.now() - sent <= MAX_CLOCK_DELAY_SECONDS
   status.clock_offset = is_timely and status.clock and status.clock - sent or nil
-  return status
+end
+
+local function add_guarded(self, status)
+  local sent, rows = core.now(), self:show "NODE"
+  if rows then add_columns(status, rows[1], sent) end
+  if not status.clock and connect(self) then add_columns(status, read_by_ids(self.conn)) end
 end
 
 --- Returns the node's status. Every node has `is_before_1_12`, since only those versions of
@@ -114,9 +118,9 @@ function Reader:status()
   local list, err = conn:request("CLUSTER", { format = 2 })
   if not list and err.name ~= "DQLITE_PARSE" then return nil end
   local features, version_range = conn.channel.core:node_features()
-  local status = features and read_guarded(self) or {}
-  status.features, status.version_range = features, version_range
-  status.is_before_1_12 = list ~= nil
+  local status = { features = features, version_range = version_range, is_before_1_12 = list ~= nil,
+    clock_offset = nil }
+  if features then add_guarded(self, status) end
   return status
 end
 

@@ -58,6 +58,9 @@ local function describe_node(node, status, leader)
     lua_dqlite = status.version or features and is_tested == nil and "1.0.0" or nil,
     lag_entries = nil, -- this and lag_seconds are filled in later, from the leader's report
     lag_seconds = nil,
+    version = nil, -- of libdqlite
+    behind = nil, -- whether its member list differs from the leader's
+    clock_skew = nil, -- seconds, if it is too large
     guarded = node.guarded,
     protection = features and protection.decode(features), -- those that are enabled
     tested = is_tested, -- whether its libdqlite is a tested version
