@@ -99,9 +99,9 @@ end)
 describe("a cluster", function()
   local cluster
 
-  local function collect(node, certificate)
+  local function collect(node)
     local collector = stats.collector(node.address, node.address)
-    local result = collector:collect(node.dir, { state = "ready", restarts = 0 }, certificate)
+    local result = collector:collect(node.dir, { state = "ready", restarts = 0 })
     collector:close()
     return result
   end
@@ -121,7 +121,9 @@ describe("a cluster", function()
   it("has exactly the documented metrics, some of them only on the leader", function()
     local leader, follower = cluster:by_role()
     local text = eventually("the database is measured", function()
-      local text = format_metrics(collect(leader, { expires = 1 }))
+      local values = collect(leader)
+      values.certificate_expires = 1 -- this cluster has no TLS
+      local text = format_metrics(values)
       return text:find "database_size_bytes" and text
     end)
     assert.same(documented "Metric", set_of(text, "# TYPE dqlite_(%S+)"))
