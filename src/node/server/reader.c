@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <sys/ioctl.h>
 
+#include "core/size.h"
 #include "node/io/stream.h"
 #include "node/sql/authorizer.h"
 #include "node/sql/catalog.h"
@@ -126,11 +127,13 @@ static int overlaps_stalled_reader(const struct dqn_reader *reader,
 static void log_abort(const struct dqn_activity *activity)
 {
   char message[256];
-  snprintf(message, sizeof message,
-           "ended the read snapshot of idle client %" PRIu64 " after %.1f "
-           "seconds because the WAL has grown to %.1f MB, above max_wal_size",
-           activity->id, (double)dqn_reader_ms(activity) / 1000,
-           (double)activity->client->database->wal_bytes / 1e6);
+  dqc_size_text size;
+  snprintf(
+      message, sizeof message,
+      "ended the read snapshot of idle client %" PRIu64 " after %.1f "
+      "seconds because the WAL has grown to %s, above max_wal_size",
+      activity->id, (double)dqn_reader_ms(activity) / 1000,
+      dqc_format_size(size, (double)activity->client->database->wal_bytes));
   dqn_activity_warn(activity, "limit_exceeded", message);
 }
 
