@@ -218,8 +218,9 @@ end
 local function find_or_add(databases, name)
   local database = find(databases, "name", name)
   if database then return database end
-  databases[#databases + 1] = { name = name, exists = true, lock = nil, reader = nil,
-    wal_bytes = nil, wal_held = nil }
+  databases[#databases + 1] = {
+    name = name, exists = true, lock = nil, reader = nil, wal_bytes = nil, wal_held = nil,
+  }
   return databases[#databases]
 end
 
