@@ -128,16 +128,15 @@ $(out)/compile: FORCE
 .PHONY: static
 static: $(out)/libluadqlite.a $(out)/luadqlite.h
 tool = $(if $(filter default undefined,$(origin $(1))),$(shell $(CC) -print-prog-name=$(2)),$($(1)))
-embedded_node := $(wildcard $(foreach m,app node,lua/dqlite/$m.lua lua/dqlite/$m/*.lua))
-embedded_client := $(filter-out $(embedded_node) lua/dqlite/command%, \
-  $(sort $(shell find lua/dqlite -name '*.lua')))
+embedded_node := $(node_lua)
+embedded_client := $(filter lua/dqlite/%,$(client_lua))
 exports_client := luadqlite_preload luadqlite_close luaopen_dqlite_core
 exports_node := luadqlite_preload_node luaopen_dqlite_node_core
 exports_tls := luadqlite_preload_tls luaopen_dqlite_tls_core
 host_objects = $(call objects,$(1) src/host/embedded.c src/host/$(2).c) \
   $(if $(embedded_$(2)),$(out)/obj/host/$(2)_text.o)
 
-$(out)/host/luadqlite_client.o: $(call host_objects,src/core/*.c src/lua/*.c src/lua/*/*.c src/host/close.c,client)
+$(out)/host/luadqlite_client.o: $(call host_objects,$(client_sources) src/host/close.c,client)
 $(out)/host/luadqlite_node.o: $(call host_objects,$(node_sources),node)
 $(out)/host/luadqlite_tls.o: $(call host_objects,$(tls_sources),tls)
 $(out)/host/luadqlite_%.o:
