@@ -144,6 +144,18 @@ local FORGOTTEN = {
     assert(conn:rows(HUGE)())
     return function() assert.equal(1, conn:fetchval(READ)) end
   end },
+  { "whose ROLLBACK is prepared but does not run", function()
+    local raw = keep(plain.open(node))
+    plain.execute(raw, "BEGIN")
+    plain.query(raw, READ)
+    return function()
+      for _, sql in ipairs { "EXPLAIN ROLLBACK", "ROLLBACK; SELECT 1" } do
+        plain.query(raw, sql)
+        assert.equal(516, plain.query(raw, READ).code)
+      end
+      assert.is_nil(plain.execute(raw, "ROLLBACK; BEGIN; UPDATE t SET a = 1; COMMIT").code)
+    end
+  end },
   { "that uses another driver", function()
     local raw = keep(plain.open(node))
     plain.execute(raw, "BEGIN")

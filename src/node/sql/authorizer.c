@@ -34,6 +34,18 @@ int dqn_abort_transaction(struct dqn_client *client, const char *reason)
   return rc;
 }
 
+/* The transaction ends only when a ROLLBACK has run. One that is authorized may
+ * never run, as in EXPLAIN ROLLBACK. */
+static int check_after_abort(struct dqn_client *client, int is_rollback)
+{
+  if (sqlite3_get_autocommit(client->db))
+    dqn_reset_transaction(client);
+  else if (!is_rollback)
+    return dqn_refuse(client, SQLITE_ABORT_ROLLBACK,
+                      client->transaction.rollback_reason);
+  return SQLITE_OK;
+}
+
 static int is_read(int action)
 {
   return action == SQLITE_SELECT || action == SQLITE_READ ||
@@ -46,14 +58,15 @@ static int check_after_rollback(struct dqn_client *client, int action,
   const char *reason = client->transaction.rollback_reason;
   int is_control = action == SQLITE_TRANSACTION;
   int is_allowed = is_control && strcmp(a, "ROLLBACK") == 0;
-  int needs_rollback = client->transaction.is_aborted;
-  if (client->transaction.knows_of_rollback && !needs_rollback) {
+  if (client->transaction.is_aborted)
+    return check_after_abort(client, is_allowed);
+  if (client->transaction.knows_of_rollback) {
     is_allowed = is_control || is_read(action);
     reason = "the transaction was already rolled back because of an error or "
              "one of the node's limits: end it with ROLLBACK";
   }
   if (client->request.type != DQC_REQUEST_PREPARE && is_control &&
-      (is_allowed || (!needs_rollback && strcmp(a, "COMMIT") == 0)))
+      (is_allowed || strcmp(a, "COMMIT") == 0))
     dqn_reset_transaction(client);
   else
     client->transaction.knows_of_rollback = 1;
