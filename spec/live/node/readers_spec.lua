@@ -221,6 +221,18 @@ describe("max_wal_size", function()
     end)
   end)
 
+  it("is not evaded by statements that read no data", function()
+    start()
+    local conn = begin()
+    for _ = 1, 100 do
+      assert(writer:execute(WRITE, LIMIT / 10))
+      if not conn:ping() then break end
+      assert.is_nil((conn:execute "DELETE FROM t")) -- its snapshot is out of date
+      dqlite.sleep(0.05)
+    end
+    needs_rollback(conn)
+  end)
+
   it("spares readers that make progress", function()
     attempts.with_growing_timeout(1, function(scale)
       start { max_wal_size = LIMIT * scale }

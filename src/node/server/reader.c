@@ -46,6 +46,7 @@ struct dqn_reader {
   int64_t idle_ms; /* since its last progress */
   int64_t first_wal_bytes, last_wal_bytes; /* at its first and last progress */
   size_t unsent_bytes; /* at the last tick */
+  int is_reading_rows; /* the latest frame was not the last of its result */
   int holds_large_wal;
 };
 
@@ -80,6 +81,24 @@ static void note_progress(struct dqn_reader *reader)
 {
   reader->idle_ms = 0;
   reader->last_wal_bytes = reader->activity->client->database->wal_bytes;
+}
+
+/* True if SQLite has read a page for the client since the previous call. */
+static int has_read_pages(const struct dqn_client *client)
+{
+  int hits = 0, misses = 0, unused;
+  sqlite3_db_status(client->db, SQLITE_DBSTATUS_CACHE_HIT, &hits, &unused, 1);
+  sqlite3_db_status(client->db, SQLITE_DBSTATUS_CACHE_MISS, &misses, &unused,
+                    1);
+  return hits || misses;
+}
+
+/* A keepalive such as SELECT 1 does not count as progress. */
+static void note_frame(struct dqn_reader *reader)
+{
+  if (has_read_pages(reader->activity->client) || reader->is_reading_rows)
+    note_progress(reader);
+  reader->is_reading_rows = reader->activity->state == DQN_SENDING_ROWS;
 }
 
 /* A full socket accepts the next frame only after the client has read a third
@@ -200,6 +219,7 @@ static struct dqn_reader *new_reader(struct dqn_activity *activity)
   reader->activity = activity;
   reader->began_at = activity->changed_at - activity->run_ms;
   reader->first_wal_bytes = activity->client->database->wal_bytes;
+  note_progress(reader);
   uv_timer_init(activity->client->stream->handle->loop, &reader->timer);
   uv_timer_start(&reader->timer, on_tick, TICK_MS, TICK_MS);
   return reader;
@@ -213,7 +233,7 @@ void dqn_reader_update(struct dqn_activity *activity)
   if (!has_snapshot(client))
     dqn_reader_close(activity);
   else if (activity->reader || (activity->reader = new_reader(activity)))
-    note_progress(activity->reader);
+    note_frame(activity->reader);
   else
     disconnect(client);
 }
