@@ -233,6 +233,16 @@ describe("max_wal_size", function()
     needs_rollback(conn)
   end)
 
+  it("applies to a snapshot that began while a statement was prepared", function()
+    start()
+    assert(writer:execute "CREATE VIRTUAL TABLE f USING fts5 (a)")
+    local conn = connect()
+    assert(conn:execute "BEGIN")
+    assert(conn:prepare "SELECT a FROM f") -- FTS5 reads its configuration
+    outlast_readers()
+    needs_rollback(conn)
+  end)
+
   it("spares readers that make progress", function()
     attempts.with_growing_timeout(1, function(scale)
       start { max_wal_size = LIMIT * scale }

@@ -8,8 +8,9 @@
 
 #pragma GCC visibility push(hidden)
 
-/* Call this with each frame of the response to a statement. It records the size
- * of the WAL, and watches the client for as long as it holds a snapshot. */
+/* Call this with each frame of the response to a statement, and to PREPARE,
+ * during which a virtual table may read. It records the size of the WAL, and
+ * watches the client for as long as it holds a snapshot. */
 void dqn_reader_update(struct dqn_activity *activity);
 
 /* Call this when the connection is closed. */

@@ -175,7 +175,8 @@ int dqn_write_response(uv_write_t *request, uv_stream_t *handle,
   int is_held = prepare_response(connection, *bufs);
   dqn_activity_respond(&connection->activity, bufs->base[4],
                        connection->has_more_rows);
-  if (dqn_runs_statement(connection->frame.type))
+  if (dqn_runs_statement(connection->frame.type) ||
+      connection->frame.type == DQC_REQUEST_PREPARE)
     dqn_reader_update(&connection->activity);
   if (!is_held) return send_response(connection);
   if (!connection->has_more_rows) dqn_writer_update_lock(&connection->writer);
