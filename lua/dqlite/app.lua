@@ -74,13 +74,10 @@ local OPTIONS = {
 -- ---- the child process ----
 
 local function read_members(given, own)
-  if type(given) == "string" then
-    local list, err = connection_string.parse(given)
-    if not list then return nil, err end
-    given = list
-  end
+  local list, invalid = connection_string.expand(given)
+  if not list then return nil, invalid end
   local members, seen = {}, {}
-  for i, text in ipairs(given) do
+  for i, text in ipairs(list) do
     if type(text) ~= "string" then errors.misuse "members must be a list of addresses" end
     local address, err = addresses.of_member(text)
     if not address then return nil, err end

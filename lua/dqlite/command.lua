@@ -127,10 +127,14 @@ local function database_of(args)
   return type(args.database) == "string" and args.database or nil
 end
 
+local function cluster_text(args)
+  return args.cluster or os.getenv "DQLITE_CLUSTER" or ""
+end
+
 --- Returns the cluster in --cluster or DQLITE_CLUSTER.
 function Context:cluster()
   if self.cached_cluster then return self.cached_cluster end
-  local text = self.args.cluster or os.getenv "DQLITE_CLUSTER" or ""
+  local text = cluster_text(self.args)
   if not text:find "%S" then self:misuse(no_cluster_message()) end
   local list, database = connection_string.parse(text)
   if not list then self:misuse(database.message) end
@@ -254,11 +258,32 @@ local function explain(err, args)
   return errors.with(err, { message = ("%s. See `luadqlite status%s`"):format(err.message, about) })
 end
 
+local function is_statement(text)
+  return text:find "[%s(;]" and core.scan(text, 1).kind ~= "unknown"
+end
+
+-- Takes the database from a URL: one that is given in its place or, if `sql` has no database
+-- argument, that of the cluster.
+local function apply_url(parser, args)
+  local given = database_of(args)
+  if given and given:lower():find "^dqlite://" then
+    if args.cluster then misuse(parser, "specify a URL or --cluster, not both") end
+    local list, database = connection_string.parse(given)
+    if not list then misuse(parser, database.message) end
+    if not database then misuse(parser, "missing database name: append /NAME to the URL") end
+    args.cluster, args.database = given, database
+  elseif args.command == "sql" and not args.sql and (not given or is_statement(given)) then
+    local list, database = connection_string.parse(cluster_text(args))
+    if list and database then args.database, args.sql = database, given end
+    if not args.database then misuse(parser, "missing argument 'database'") end
+  end
+end
+
 -- Rejects a statement given in place of the database name. The SQL argument is optional, so the
 -- statement would otherwise be silently ignored.
 local function check_database(parser, given)
   for _, name in ipairs(type(given) == "table" and given or { given }) do
-    if name:find "[%s(;]" and core.scan(name, 1).kind ~= "unknown" then
+    if is_statement(name) then
       misuse(parser, ("missing database name: it must come first, but '%s' is an SQL statement")
         :format(errors.visible(name)))
     end
@@ -281,6 +306,7 @@ local function run(arguments)
   local parser, known = define()
   local args = parser:parse(read_arguments(arguments))
   local subcommand = known[args.command]
+  apply_url(subcommand.parser, args)
   if not args.all then check_database(subcommand.parser, args.database) end
   local context = setmetatable({
     args = args,

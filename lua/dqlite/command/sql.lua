@@ -113,7 +113,8 @@ end
 local sql = { summary = "Run SQL statements from an argument, a file or a prompt." }
 
 function sql.define(command)
-  command:argument("database", "The database name. It is created if it does not exist.")
+  command:argument("database", "The database name or URL. It is created if it does not exist."
+    .. " Default: the database in the cluster's URL."):args "?"
   command:argument("sql", "The statements to run. Default: standard input, or a prompt."):args "?"
   command:option("--param", "The value of the next parameter, or NAME=VALUE for a named one.")
     :argname "VALUE":count "*"

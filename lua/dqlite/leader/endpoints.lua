@@ -59,6 +59,16 @@ end
 
 local last = {} -- the last string and its parts, since a program usually repeats the same one
 
+local function expand(where)
+  if type(where) ~= "string" then return connection_string.expand(where) end
+  if where ~= last.text then
+    local list, database = connection_string.parse(where)
+    if not list then return nil, database end
+    last = { text = where, nodes = list[2] and list or list[1], database = database }
+  end
+  return last.nodes, last.database
+end
+
 -- Returns a copy of the options with the database of a URL, or nil and an error. Invalid options
 -- are left to their own check.
 local function with_database(opts, database)
@@ -70,22 +80,18 @@ local function with_database(opts, database)
   return agrees and all, err
 end
 
---- Wraps `fn(where, opts)` so that `where` can be a connection string. `fn` then receives one
--- address or a list, and the database among the options.
+--- Wraps `fn(where, opts)` so that `where` can be or contain connection strings. `fn` then receives
+-- one address or a list, and the database among the options.
 -- @tparam function fn
 -- @treturn function returns the results of `fn`, or nil and an error of kind "value"
 function endpoints.accept_strings(fn)
   return function(where, opts)
-    if type(where) ~= "string" then return fn(where, opts) end
-    if where ~= last.text then
-      local list, database = connection_string.parse(where)
-      if not list then return nil, database end
-      last = { text = where, nodes = list[2] and list or list[1], database = database }
-    end
-    if not last.database then return fn(last.nodes, opts) end
-    local all, err = with_database(opts, last.database)
+    local nodes, database = expand(where)
+    if not database then return fn(nodes, opts) end
+    if not nodes then return nil, database end
+    local all, err = with_database(opts, database)
     if not all then return nil, err end
-    return fn(last.nodes, all)
+    return fn(nodes, all)
   end
 end
 

@@ -5,7 +5,8 @@
 local addresses = require "dqlite.util.address"
 local errors = require "dqlite.error"
 
-local char, refuse, tonumber = string.char, errors.refuse, tonumber
+local char, refuse = string.char, errors.refuse
+local ipairs, next, rawget, tonumber, type = ipairs, next, rawget, tonumber, type
 
 local connection_string = {}
 
@@ -65,17 +66,21 @@ local function parse_url(text)
   return list, database and decode(database)
 end
 
+local function parse(text)
+  if text:find("://", 1, true) then return parse_url(text) end
+  if ("," .. text):find "[,%s][^/@,%s][^@,%s]*@" then return refuse(NO_USERS) end
+  return split(text, without_slash)
+end
+
 --- Parses one address, several, or a URL.
 -- @tparam string text
 -- @treturn {string,...}|nil at least one valid address
 -- @treturn string|dqlite.error|nil the database, if a URL names one; or an error of kind "value"
 function connection_string.parse(text)
-  if text:find("://", 1, true) then return parse_url(text) end
-  if ("," .. text):find "[,%s][^/@,%s][^@,%s]*@" then return refuse(NO_USERS) end
-  local list, err = split(text, without_slash)
-  -- The name of a socket may itself contain a comma.
+  local list, database = parse(text)
+  -- The name of a socket may itself contain a comma or "://".
   if not list and text:find "^[/@]" and addresses.check(text) then return { text } end
-  return list, err
+  return list, database
 end
 
 --- Checks that a URL and an option or argument do not name different databases.
@@ -87,6 +92,43 @@ function connection_string.check_database(in_url, requested)
   if not (in_url and requested) or in_url == requested then return true end
   return refuse("the URL names the database '%s', but '%s' was requested: make them agree, or omit"
     .. " the name from the URL", errors.visible(in_url), errors.visible(requested))
+end
+
+-- In a list, the name of a socket is always taken literally.
+local function is_compound(entry)
+  return type(entry) == "string" and (entry:find(",", 1, true) or entry:find("://", 1, true))
+    and not entry:find "^[/@]"
+end
+
+local function needs_expansion(list)
+  local count, found = 0, false
+  for _ in next, list do
+    count = count + 1
+    if rawget(list, count) == nil then return false end
+    found = found or is_compound(list[count])
+  end
+  return found
+end
+
+--- Like `parse`, but also takes a list, and replaces any connection strings in it by their
+-- addresses. Other entries and other values are returned unchecked.
+-- @param where
+-- @return the list, or nil
+-- @treturn string|dqlite.error|nil as for `parse`
+function connection_string.expand(where)
+  if type(where) == "string" then return connection_string.parse(where) end
+  if type(where) ~= "table" or not needs_expansion(where) then return where end
+  local all, database = {}, nil
+  for _, entry in ipairs(where) do
+    local list, name = { entry }, nil
+    if is_compound(entry) then list, name = parse(entry) end
+    if not list then return nil, name end
+    local agrees, err = connection_string.check_database(database, name)
+    if not agrees then return nil, err end
+    database = database or name
+    for _, address in ipairs(list) do all[#all + 1] = address end
+  end
+  return all, database
 end
 
 return connection_string

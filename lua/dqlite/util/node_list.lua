@@ -38,19 +38,14 @@ local function entry_error(i, value, reason)
   return ("entry %d%s: %s"):format(i, text or "", reason)
 end
 
-local function read_string(text)
-  local list, database = connection_string.parse(text)
-  if not list then return nil, database.message end
-  if database then return nil, "a store holds only addresses: use the option 'database'" end
-  return node_list.read(list)
-end
-
 --- Validates a list of nodes. Of entries with the same address, only the first is kept.
--- @param list entries in a form that `read` of dqlite.util.address accepts, or a connection string
+-- @param given entries in a form that `read` of dqlite.util.address accepts, or a connection string
 -- @treturn table|nil a new list of new tables: id (or nil), address, role
 -- @treturn string|nil the error message
-function node_list.read(list)
-  if type(list) == "string" then return read_string(list) end
+function node_list.read(given)
+  local list, database = connection_string.expand(given)
+  if errors.is_error(database) then return nil, database.message end
+  if database then return nil, "a store holds only addresses: use the option 'database'" end
   if type(list) ~= "table" then return nil, "it is a " .. type(list) .. ", not a list" end
   local count, problem = node_list.count(list)
   if not count then return nil, problem end

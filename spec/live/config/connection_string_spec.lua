@@ -32,6 +32,15 @@ live.each("a connection string", function(server)
     verify(dqlite.connect("dqlite://" .. server.address, server:options { direct = true }))
   end)
 
+  it("can be an element of a list", function()
+    verify(dqlite.create_pool({ nodes }, server:options()))
+    verify(dqlite.create_pool({ url }, patient {}))
+    verify(dqlite.connect({ "dqlite://127.0.0.1:2", url, "127.0.0.1:3" }, patient {}))
+    assert.matches("but 'b'", live.fails("value", dqlite.connect { url, "dqlite://a:1/b" }).message)
+    assert.same({ { address = "a:1" }, { address = "b:2" }, { address = "/c,/d" } },
+      dqlite.store.memory { "a:1,b:2", "/c,/d" }:get())
+  end)
+
   it("must agree with the option `database`", function()
     for _, open in ipairs { dqlite.connect, dqlite.create_pool, dqlite.cluster } do
       assert.matches("but 'b' was", live.fails("value", open(url, { database = "b" })).message)
@@ -68,6 +77,12 @@ live.each("a connection string", function(server)
         :format(where, subprocess.luadqlite(), database, READ))
     end
     assert.matches("42.*\n0\n$", sql(url, server.database))
+    assert.matches("42.*\n0\n$", sql(url, ""))
+    assert.matches("42.*\n0\n$", sql("127.0.0.1:1", subprocess.quote(url)))
+    assert.matches("42", subprocess.output_of(
+      ("echo '%s' | %s --cluster '%s' sql"):format(READ, subprocess.luadqlite(), url)))
+    assert.matches("missing database name.*\n2\n$", sql(nodes, "dqlite://a:1"))
+    assert.matches("not both.*\n2\n$", sql("", "--cluster a:1 dqlite://b:2/c"))
     assert.matches("but 'b' was.*\n2\n$", sql(url, "b"))
     assert.matches("scheme 'http'.*\n2\n$", sql("http://a:1", "b"))
   end)

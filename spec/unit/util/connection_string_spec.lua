@@ -7,6 +7,8 @@ describe("a connection string", function()
     ["a:1/,[fe80::1%10]:2/"] = { { "a:1", "[fe80::1%10]:2" } },
     ["/run/a@b,@c,d:1"] = { { "/run/a@b", "@c", "d:1" } },
     ["/run/a,b.sock"] = { { "/run/a,b.sock" } },
+    ["/run/a,b@c"] = { { "/run/a,b@c" } },
+    ["@app://a"] = { { "@app://a" } },
     ["dqlite://a:1"] = { { "a:1" } },
     ["dqlite://a:1,/"] = { { "a:1" } },
     [" DQLITE://a:1, [::1]:2/Shop/\n"] = { { "a:1", "[::1]:2" }, "Shop" },
