@@ -154,9 +154,6 @@ function Error:__tostring()
   if self.name then
     parts[#parts + 1] = (" (%s, %s)"):format(self.name, tostring(self.code))
   end
-  if self.database then
-    parts[#parts + 1] = (" in database '%s'"):format(errors.visible(self.database))
-  end
   if self.address then parts[#parts + 1] = " at " .. errors.visible(self.address) end
   if self.ambiguous then parts[#parts + 1] = "; the write may have been applied" end
   return table.concat(parts)
@@ -249,6 +246,10 @@ end
 function errors.from_failure(code, text, about)
   local entry, message = codes.explain(code, text, about)
   local unknown = entry.effect == "unknown"
+  local database = not message and text:find "^no such table: " and about.database or nil
+  if database then
+    message = ("%s in database '%s'"):format(errors.visible(text), errors.visible(database))
+  end
   return errors.new {
     kind = entry.kind,
     message = message or errors.visible(text),
@@ -256,12 +257,20 @@ function errors.from_failure(code, text, about)
     name = entry.name,
     raw = text:sub(1, MAX_RAW_BYTES),
     address = about.address,
-    database = text:find("no such table", 1, true) and about.database,
+    database = database,
     sql = about.sql,
     fatal = entry.fatal,
     retryable = entry.effect == "refused" or unknown and not about.write,
     ambiguous = unknown and about.write,
   }
+end
+
+--- Returns the message without the name of the database, as SQLite's own drivers report it.
+-- @tparam table err
+-- @treturn string
+-- @local
+function errors.sqlite_message(err)
+  return err.database and errors.visible(err.raw) or err.message
 end
 
 -- Appended to the message when a read is not retried, because it may have crashed the node and

@@ -59,7 +59,7 @@ end
 -- sqlite_stat2/3/4 table are skipped, as those statistics are optional. An INSERT with the value
 -- Inf is retried with 9e999. Returns true if the error has been handled.
 local function adapt_dump(self, text, message)
-  if message:find "^no such table: sqlite_stat[234]$" then
+  if message:find "^no such table: sqlite_stat[234] in database" then
     return statement_info.examine(text).yields_rows ~= true
   end
   if message ~= "no such column: Inf" or core.scan(text).verb ~= "INSERT" then return false end

@@ -180,7 +180,7 @@ end
 --- Returns SQLite's message for the last call.
 -- @treturn string
 function State:message()
-  return MESSAGES[self.status] or self.status.message
+  return MESSAGES[self.status] or errors.sqlite_message(self.status)
 end
 
 return connection_state

@@ -74,7 +74,7 @@ end
 -- @treturn string "LuaSQL: " and the message of the error; for SQL errors, the text of SQLite
 -- @treturn table the error
 function object.failed(err)
-  local text = "LuaSQL: " .. err.message
+  local text = "LuaSQL: " .. errors.sqlite_message(err)
   if err.address and not err.code then text = text .. " at " .. errors.visible(err.address) end
   return nil, text, err
 end

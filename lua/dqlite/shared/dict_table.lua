@@ -64,7 +64,7 @@ end
 
 --- True if the error means that the table does not exist yet.
 function entries.is_missing(err)
-  return type(err) == "table" and err.message == "no such table: dqlite_dict"
+  return type(err) == "table" and err.raw == "no such table: dqlite_dict"
 end
 
 --- Creates the table.

@@ -76,7 +76,7 @@ end
 
 -- True if the error means that dqlite_once does not exist yet. The retry then creates it.
 local function is_missing(err)
-  return err.code == 1 and err.message == "no such table: dqlite_once"
+  return err.code == 1 and err.raw == "no such table: dqlite_once"
 end
 
 local function as_ambiguous(err)

@@ -69,10 +69,10 @@ live.each("a failing statement", function(server)
       .. "(SQLITE_CONSTRAINT_PRIMARYKEY, 1555) at " .. server.address, tostring(err))
   end)
 
-  it("names the database if a table is missing, and keeps SQLite's message", function()
+  it("names the database if a table is missing", function()
     local function verify(_, err)
-      assert.same({ "no such table: t", server.database }, { err.message, err.database })
-      assert.matches(("in database '%s'"):format(server.database), tostring(err), 1, true)
+      assert.same({ "no such table: t", server.database }, { err.raw, err.database })
+      assert.equal(("no such table: t in database '%s'"):format(server.database), err.message)
     end
     local READ, WRITE = "SELECT id FROM t", "INSERT INTO t (id) VALUES (?)"
     local pool = assert(dqlite.create_pool(server.address, server:options()))
@@ -95,7 +95,8 @@ live.each("a failing statement", function(server)
   it("cannot forge lines of a log", function()
     local name = "no\27[31m\nsuch\226\128\174\194\155"
     local err = live.fails("sql", conn:fetch(('SELECT * FROM "%s"'):format(name)))
-    assert.equal("no such table: no\\x1b[31m\\x0asuch\\xe2\\x80\\xae\\xc2\\x9b", err.message)
+    assert.equal("no such table: no\\x1b[31m\\x0asuch\\xe2\\x80\\xae\\xc2\\x9b",
+      err.message:match "^(.*) in database")
     assert.equal("no such table: " .. name, err.raw)
     live.usable(conn)
   end)

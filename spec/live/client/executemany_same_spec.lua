@@ -137,7 +137,8 @@ local CASES = {
 -- Returns a result, or the fields of an error that must be the same.
 local function told(answer, err)
   if answer then return { rows = answer.rows_affected } end
-  return { kind = err.kind, code = err.code, message = err.message, index = err.index }
+  local message = require "dqlite.error".sqlite_message(err) -- the databases differ
+  return { kind = err.kind, code = err.code, message = message, index = err.index }
 end
 
 local function set_by_set(conn, text, list)

@@ -14,6 +14,7 @@ local random = require "spec.support.random"
 local scratch = require "spec.support.scratch"
 local selection = require "spec.support.selection"
 local statements = require "spec.support.serial.statements"
+local sqlite_message = require "dqlite.error".sqlite_message
 
 if not selection.waits then
   return pending "concurrent statements: in Lua 5.1 coroutines cannot wait"
@@ -30,7 +31,7 @@ local gate, clients, model, choices, generator, transcript -- for one test
 -- ---- running statements on the node ----
 
 local function outcome_of(entry, result, err)
-  if not result then return outcome.of_error(err.code, err.message) end
+  if not result then return outcome.of_error(err.code, sqlite_message(err)) end
   if outcome.has_rows(entry[1]) then return outcome.of_rows(result) end
   return outcome.of_count(entry[1], result.rows_affected, result.last_insert_id)
 end

@@ -28,7 +28,7 @@ live.each("a connection", function(server)
     assert(one:execute "INSERT INTO t VALUES (1)")
     assert.equal(1, same:fetchval "SELECT a FROM t")
     assert.equal("no such table: t",
-      live.fails("sql", other:fetchval "SELECT a FROM t").message)
+      live.fails("sql", other:fetchval "SELECT a FROM t").raw)
   end)
 
   it("leaves its data behind when all connections are closed", function()

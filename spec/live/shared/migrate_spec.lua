@@ -124,7 +124,7 @@ describe("dqlite.migrate", function()
     local list = { "CREATE TABLE a (n)", "CREATE TABLE b (n); INSERT INTO c VALUES (1)" }
     local version, err = dqlite.migrate(pool, list)
     assert.is_nil(version)
-    assert.equal("migration 2: no such table: c", err.message)
+    assert.matches("^migration 2: no such table: c in database '.+'$", err.message)
     list[2] = function(conn)
       conn:execute "CREATE TABLE b (n)"
       return nil, "not today"

@@ -159,7 +159,8 @@ local function send(route, target, step)
     result = merged(result) -- it may be cached
     result.types, result.row_types = nil, nil
   end
-  return { result = result, err = type(err) == "table" and err.message or err }
+  if type(err) == "table" then err = require "dqlite.error".sqlite_message(err) end
+  return { result = result, err = err }
 end
 
 local function is_refused(cell, step, message)

@@ -103,7 +103,7 @@ describe("prepare", function()
       for _ = 1, 2 do
         local statement, err = conn:prepare(READ)
         assert.is_nil(statement)
-        assert.same({ "sql", "no such table: t", false }, { err.kind, err.message, err.ambiguous })
+        assert.same({ "sql", "no such table: t", false }, { err.kind, err.raw, err.ambiguous })
       end
       server:on_prepare(READ, nil)
       assert.equal(1, assert(conn:prepare(READ)):fetchval(1))

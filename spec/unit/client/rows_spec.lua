@@ -126,7 +126,7 @@ describe("rows that fail", function()
   it("raise the error at the start", function()
     local conn = open { fake.failure(1, "no such table: t") }
     local err = raised(conn.rows, conn, ALL)
-    assert.same({ "sql", "no such table: t", ALL }, { err.kind, err.message, err.sql })
+    assert.same({ "sql", "no such table: t", ALL }, { err.kind, err.raw, err.sql })
     assert.equal(1, conn:fetchval "SELECT 1")
   end)
 
