@@ -81,6 +81,9 @@ $(BUILD)/sanitize/spec/core/large_messages_test: \
 $(BUILD)/sanitize/spec/core/plt_hook_test: $(BUILD)/sanitize/src/node/os/plt_hook.o
 $(BUILD)/sanitize/spec/core/plt_hook_test: LDLIBS += -lsqlite3 -ldl
 $(BUILD)/sanitize/spec/core/abi_test: LDLIBS += -lmicrohttpd -llz4 -ldl
+$(BUILD)/sanitize/spec/core/luv_abi_test: LDLIBS += -luv
+$(BUILD)/sanitize/spec/core/luv_abi_test.o: private sanitize += \
+  $(patsubst -I%,-isystem %,$(shell pkg-config --cflags lua5.4))
 
 # Fuzzing -----------------------------------------------------------------------
 

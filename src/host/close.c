@@ -9,23 +9,18 @@
 #include "lua/os/luv.h"
 
 #define CHECK_INTERVAL_MS 2
-#define UV_TIMER 13
 
 /* These references are weak, so that a program without libuv still links.
  * They are used only if the program has passed a loop to luv. */
 #define WEAK __attribute__((weak))
 typedef void timer_cb(struct dql_uv_handle *timer);
+WEAK unsigned uv_version(void);
 WEAK size_t uv_handle_size(int type);
 WEAK int uv_timer_init(struct dql_uv_loop *loop, struct dql_uv_handle *timer);
 WEAK int uv_timer_start(struct dql_uv_handle *timer, timer_cb *callback,
                         uint64_t timeout_ms, uint64_t repeat_ms);
 WEAK void uv_close(struct dql_uv_handle *timer, timer_cb *callback);
 WEAK void uv_stop(struct dql_uv_loop *loop);
-
-/* The leading members of luv_req_t, which is the `data` of a request. */
-struct luv_request {
-  int request_ref, callback_ref;
-};
 
 struct closing {
   lua_State *L;
@@ -50,7 +45,7 @@ static int is_async_request(lua_State *L)
 {
   if (has_class(L, "luv_work_ctx")) return 1;
   if (!has_class(L, "uv_req") && !has_class(L, "uv_fs")) return 0;
-  struct luv_request **request = lua_touserdata(L, -1);
+  struct dql_luv_request **request = lua_touserdata(L, -1);
   return *request && (*request)->callback_ref != LUA_NOREF;
 }
 
@@ -121,14 +116,16 @@ static void on_timer(struct dql_uv_handle *timer)
 DQL_EXPORT int luadqlite_close(lua_State *L, void (*on_closed)(void *),
                                void *data)
 {
-  if (!lua_checkstack(L, 2)) return -ENOMEM;
-  struct dql_luv_context *luv = dql_external_luv(L);
-  if (!luv) {
+  if (!lua_checkstack(L, 3)) return -ENOMEM;
+  struct dql_luv_context *luv;
+  if (!dql_external_luv(L, &luv)) {
     close_now(L, on_closed, data);
     return 0;
   }
+  if (!luv || !uv_version || uv_version() >> 16 != 1) return -ENOTSUP;
   if (luv->pcall == dql_skip_luv_callback) return -EALREADY;
-  struct closing *closing = malloc(sizeof *closing + uv_handle_size(UV_TIMER));
+  struct closing *closing =
+      malloc(sizeof *closing + uv_handle_size(DQL_UV_TIMER));
   if (!closing) return -ENOMEM;
   *closing = (struct closing){luv->L, on_closed, data, {.data = closing}};
   luv->pcall = dql_skip_luv_callback;

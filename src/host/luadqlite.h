@@ -104,7 +104,8 @@ int luadqlite_preload_tls(struct lua_State *L);
  * the state must not be running Lua code. Such a program does not need libuv.
  *
  * Returns 0 on success. Otherwise it does nothing, and returns -EALREADY if the
- * state is waiting to be closed, or -ENOMEM. */
+ * state is waiting to be closed, -ENOMEM, or -ENOTSUP if libuv is not version 1
+ * or luv's structures are not recognized. */
 int luadqlite_close(struct lua_State *L, void (*on_closed)(void *data),
                     void *data);
 

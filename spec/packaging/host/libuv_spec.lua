@@ -65,6 +65,12 @@ local PHASES = {
       last = require "dqlite.util.cleanup".on_collect(use)
       finish()
     end)]],
+  ["the life of a temporary database"] = [[go(function()
+    assert(require "dqlite".temporary { timeout = 600, connect_timeout = 600 }):with(function(conn)
+      finish()
+      while true do assert(conn:fetchval "SELECT 1") end
+    end)
+  end)]],
   ["the life of an embedded node"] = [[
     node = assert(require "dqlite.node".new { dir = DIR .. "/" .. NAME, address = "127.0.0.1:0" })
     assert(node:start())
@@ -175,6 +181,21 @@ describe("a C program with its own libuv loop", function()
       uv.fs_stat("/", print)
       uv.fs_scandir "/"
       uv.fs_scandir("/", print)
+      shutdown()]])
+  end)
+
+  it("leaves the structures of an unknown luv alone", function()
+    assert.equal("true\ntrue\n0", host [[local timer = require "luv".new_timer()
+      local core, registry = require "dqlite.core", debug.getregistry()
+      local context = registry.luv_context
+      timer:close()
+      for _, other in ipairs { io.stdin, require "luv".fs_stat("/", print) } do
+        registry.luv_context = other
+        core.track_luv_callbacks()
+        core.detach_luv_handle(timer, {})
+        print(shutdown() < 0 and timer:is_closing())
+      end
+      registry.luv_context = context
       shutdown()]])
   end)
 

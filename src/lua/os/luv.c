@@ -6,26 +6,42 @@
 
 #include "lua/module.h"
 
+/* Returns the userdata on top of the stack if it has the expected layout of
+ * luv's context, else NULL. In Lua 5.1, a coroutine cannot identify the main
+ * thread, so that member is checked only when the main thread is running. */
+static struct dql_luv_context *to_context(lua_State *L)
+{
+  struct dql_luv_context *luv = lua_touserdata(L, -1);
+  if (!luv || lua_rawlen(L, -1) < sizeof *luv || !luv->loop) return NULL;
+#ifdef LUA_RIDX_MAINTHREAD
+  lua_rawgeti(L, LUA_REGISTRYINDEX, LUA_RIDX_MAINTHREAD);
+  int matches = luv->L == lua_tothread(L, -1);
+#else
+  int matches = !lua_pushthread(L) || luv->L == L;
+#endif
+  lua_pop(L, 1);
+  return matches ? luv : NULL;
+}
+
+/* Returns the handle that the userdata in argument 1 points to, or NULL if the
+ * userdata is not just a pointer. */
+static void *to_handle(lua_State *L)
+{
+  void **block = lua_touserdata(L, 1);
+  return lua_rawlen(L, 1) == sizeof *block ? *block : NULL;
+}
+
 /* ---- socket errors ----
  * libuv passes EBADF to a poll handle for any socket error, such as a
  * connection reset, and luv prints it to standard error before calling Lua. */
 
-struct poll_handle;
-typedef void poll_cb(struct poll_handle *handle, int status, int events);
-
-/* The leading members of uv_poll_t. */
-struct poll_handle {
-  struct dql_uv_handle handle;
-  poll_cb *callback;
-};
-
-static poll_cb *luv_callback;
+static dql_uv_poll_cb *luv_callback;
 
 /* Calls luv's callback with status 0, so that luv prints nothing. An error is
  * passed as an empty event mask instead, which libuv itself never reports. */
-static void without_error(struct poll_handle *handle, int status, int events)
+static void without_error(struct dql_uv_poll *handle, int status, int events)
 {
-  poll_cb *callback = __atomic_load_n(&luv_callback, __ATOMIC_RELAXED);
+  dql_uv_poll_cb *callback = __atomic_load_n(&luv_callback, __ATOMIC_RELAXED);
   callback(handle, 0, status < 0 ? 0 : events);
 }
 
@@ -34,31 +50,45 @@ static void without_error(struct poll_handle *handle, int status, int events)
  * start(), and only with libuv 1.x. */
 static int silence_poll_errors(lua_State *L)
 {
-  struct poll_handle **block = luaL_checkudata(L, 1, "uv_poll");
-  poll_cb *known = NULL, *callback = *block ? (*block)->callback : NULL;
+  luaL_checkudata(L, 1, "uv_poll");
+  struct dql_uv_poll *poll = to_handle(L);
+  if (!poll || poll->handle.type != DQL_UV_POLL) return 0;
+  dql_uv_poll_cb *known = NULL, *callback = poll->callback;
   if (!callback || callback == without_error) return 0;
   /* luv_callback can hold only one original callback. If a second copy of luv
    * is loaded, its handles are left unwrapped and still print errors. */
   if (__atomic_compare_exchange_n(&luv_callback, &known, callback, 0,
                                   __ATOMIC_RELAXED, __ATOMIC_RELAXED) ||
       known == callback)
-    (*block)->callback = without_error;
+    poll->callback = without_error;
   return 0;
 }
 
 /* ---- lua_close ---- */
 
+/* Returns 1 if the handle and its data have the layout in luv.h. */
+static int has_known_layout(lua_State *L, const struct dql_uv_handle *handle)
+{
+  const struct dql_luv_handle *data = handle->data;
+  lua_getfield(L, LUA_REGISTRYINDEX, "luv_context");
+  const void *context = lua_touserdata(L, -1);
+  lua_pop(L, 1);
+  return context && data && data->context == context;
+}
+
 /* detach_luv_handle(handle, metatable): makes the loop free a closing handle
  * without using luv, the Lua state or this library, which lua_close may
  * unload. A closed handle is freed at once. The new metatable replaces luv's
- * finalizer, and its methods, which crash after that finalizer (1.48). */
+ * finalizer, and its methods, which crash after that finalizer (1.48). Only
+ * for libuv 1.x. A handle with an unknown layout is left to luv. */
 static int detach_luv_handle(lua_State *L)
 {
   luaL_checktype(L, 2, LUA_TTABLE);
   lua_settop(L, 2);
   luaL_argcheck(L, dql_is_luv_handle(L, 1), 1, "luv handle expected");
-  struct dql_uv_handle **block = lua_touserdata(L, 1), *handle = *block;
-  if (!handle || !(handle->flags & DQL_UV_CLOSING)) return 0;
+  struct dql_uv_handle *handle = to_handle(L);
+  if (!handle || !has_known_layout(L, handle)) return 0;
+  if (!(handle->flags & DQL_UV_CLOSING)) return 0;
   free(handle->data);
   handle->data = NULL;
   handle->close_cb = free;
@@ -93,23 +123,26 @@ int dql_skip_luv_callback(lua_State *L, int nargs, int nresults, int flags)
 
 /* Scans the registry, since lua_getfield could run out of memory. luv creates
  * "uv_loop.meta" only along with a loop of its own. */
-struct dql_luv_context *dql_external_luv(lua_State *L)
+int dql_external_luv(lua_State *L, struct dql_luv_context **luv)
 {
-  struct dql_luv_context *luv = NULL;
-  int has_own_loop = 0;
+  int has_context = 0, has_own_loop = 0;
+  *luv = NULL;
   for (lua_pushnil(L); lua_next(L, LUA_REGISTRYINDEX); lua_pop(L, 1)) {
     if (lua_type(L, -2) != LUA_TSTRING) continue;
     const char *key = lua_tostring(L, -2);
-    if (strcmp(key, "luv_context") == 0) luv = lua_touserdata(L, -1);
     if (strcmp(key, "uv_loop.meta") == 0) has_own_loop = 1;
+    if (strcmp(key, "luv_context") != 0) continue;
+    has_context = 1;
+    *luv = to_context(L);
   }
-  return luv && luv->loop && !has_own_loop ? luv : NULL;
+  return has_context && !has_own_loop;
 }
 
 /* has_external_luv_loop() -> true if the program has called luv_set_loop */
 static int has_external_luv_loop(lua_State *L)
 {
-  lua_pushboolean(L, dql_external_luv(L) != NULL);
+  struct dql_luv_context *luv;
+  lua_pushboolean(L, dql_external_luv(L, &luv));
   return 1;
 }
 
@@ -149,8 +182,9 @@ static int stop_tracking(lua_State *L)
 
 static void start_tracking(lua_State *L)
 {
-  struct dql_luv_context *luv = dql_external_luv(L);
-  if (!luv || !luv->pcall || luv->pcall == dql_skip_luv_callback) return;
+  struct dql_luv_context *luv;
+  if (!dql_external_luv(L, &luv) || !luv) return;
+  if (!luv->pcall || luv->pcall == dql_skip_luv_callback) return;
   struct tracker *tracker = dql_newuserdata(L, sizeof *tracker, 0);
   *tracker = (struct tracker){luv, luv->pcall, 0};
   lua_newtable(L);

@@ -1,6 +1,7 @@
 /* The leading members of some structures of libuv 1.x and of luv 1.30 and
  * later. They are repeated here because the client is built without the
- * headers of either library. */
+ * headers of either library. spec/core/luv_abi_test.c compares them with
+ * those headers. */
 #ifndef DQL_LUV_H
 #define DQL_LUV_H
 
@@ -26,6 +27,17 @@ struct dql_uv_handle {
   unsigned flags;
 };
 
+/* uv_poll_t */
+struct dql_uv_poll;
+typedef void dql_uv_poll_cb(struct dql_uv_poll *poll, int status, int events);
+struct dql_uv_poll {
+  struct dql_uv_handle handle;
+  dql_uv_poll_cb *callback;
+};
+
+/* uv_handle_type */
+enum { DQL_UV_POLL = 8, DQL_UV_TIMER = 13 };
+
 /* Flags of a handle: uv_close was called; the loop has finished closing it. */
 enum { DQL_UV_CLOSING = 1, DQL_UV_CLOSED = 2 };
 
@@ -39,9 +51,21 @@ struct dql_luv_context {
   dql_luv_pcall *pcall;
 };
 
-/* Returns luv's context if the program has called luv_set_loop, else NULL.
- * Needs two stack slots, and never raises an error. */
-struct dql_luv_context *dql_external_luv(lua_State *L);
+/* luv_handle_t, the `data` of a handle */
+struct dql_luv_handle {
+  int ref, callbacks[2];
+  struct dql_luv_context *context;
+};
+
+/* luv_req_t, the `data` of a request */
+struct dql_luv_request {
+  int request_ref, callback_ref;
+};
+
+/* Returns 1 if the program has called luv_set_loop. Stores luv's context, or
+ * NULL if there is none or its layout is not the one above. Needs three stack
+ * slots, and never raises an error. */
+int dql_external_luv(lua_State *L, struct dql_luv_context **luv);
 
 /* Returns 1 if the value at this positive index is a luv handle. */
 int dql_is_luv_handle(lua_State *L, int index);

@@ -170,7 +170,7 @@ end
 
 -- `silence(poll)` stops luv from printing "EBADF" to standard error on every socket error. It
 -- patches libuv's poll handle (src/lua/os/luv.c), whose layout is known only for libuv 1.x.
-local silence = uv.version_string():find "^1%." and core.silence_poll_errors or function() end
+local silence = handles.is_libuv_1 and core.silence_poll_errors or function() end
 
 -- libuv stops the poll handle after any socket error. The woken coroutine learns the actual error
 -- from the socket.

@@ -7,10 +7,14 @@
 
 local cleanup = require "dqlite.util.cleanup"
 local core = require "dqlite.core"
+local uv = require "luv"
 
 local pairs = pairs
 
 local handles = {}
+
+--- True if the layout of libuv's handles is known (src/lua/os/luv.h).
+handles.is_libuv_1 = uv.version_string():find "^1%." ~= nil
 
 local finalizers = {} -- by handle, until the loop has finished closing the handle
 local is_state_closing = false
@@ -25,7 +29,7 @@ local function detach_all()
   for handle in pairs(finalizers) do
     finalizers[handle] = nil
     if not handle:is_closing() then handle:close() end
-    core.detach_luv_handle(handle, Detached)
+    if handles.is_libuv_1 then core.detach_luv_handle(handle, Detached) end
   end
 end
 
