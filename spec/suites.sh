@@ -247,7 +247,7 @@ c_hosts() {
   done
   quietly $gcc all
   quietly $clang all
-  suite cpu 'C hosts, valgrind' "$gcc valgrind"
+  suite cpu 'C hosts, valgrind' "$gcc valgrind STATES=5"
   # The program `notes` has fixed ports and directories, and these two run at the same time.
   local isolated="$support/with_network.sh env TMPDIR=/run"
   suite live 'C hosts' "$isolated $gcc check"
@@ -554,6 +554,7 @@ long() {
   coverage
   schedules
   suite cpu 'core in C, clang' "make run-c-tests CC=clang BUILD=$build/clang"
+  suite cpu '100 states, valgrind' "make -C examples/c_host LUA=lua5.4 BUILD=$build programs=uv_host valgrind"
   suite cpu 'two states, tsan' "make -C examples/c_host LUA=lua5.4 BUILD=$build tsan"
 }
 

@@ -6,6 +6,8 @@ programs := uv_host script_host two_states poll_host notes
 LUA := lua5.4
 CFLAGS ?= -O2 -g
 PKG_CONFIG ?= pkg-config
+# How many Lua states uv_host creates. Each takes two seconds under valgrind.
+export STATES ?= 100
 # The library and the programs are built here.
 top := ../..
 BUILD ?= $(abspath $(top))/build
@@ -18,7 +20,7 @@ debian_packages := $(LUA):lib$(LUA)-dev $(LUA)-luv:lua-luv-dev libuv:libuv1-dev 
   openssl:libssl-dev dqlite:libdqlite-dev sqlite3:libsqlite3-dev
 # The arguments of each program.
 scripts = $(addprefix scripts/,$(1:=.lua))
-uv_host_arguments := $(call scripts,reloads) 100
+uv_host_arguments := $(call scripts,reloads) $(STATES)
 uv_host_wrapper = ./with_tls_node.sh $(LUA) $(BUILD)
 script_host_arguments := --memory 6000000 --instructions 2000000 --seconds 60 \
   $(call scripts,sells raises hoards spins clings) \

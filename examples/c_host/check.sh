@@ -11,7 +11,7 @@ for check in "$@"; do
   name=${check%%=*}
   found=$(timeout $((${TEST_TIMEOUT_SCALE:-1} * ${CHECK_SECONDS:-120})) bash -c "${check#*=}" </dev/null)
   status=$?
-  if [ $status -eq 0 ] && diff "expected/${name%%,*}.txt" - <<<"$found"; then
+  if [ $status -eq 0 ] && diff <(sed "s/[$]STATES/$STATES/" "expected/${name%%,*}.txt") - <<<"$found"; then
     passed=$((passed + 1))
     echo "ok    $name"
   else
