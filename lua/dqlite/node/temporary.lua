@@ -8,11 +8,15 @@ local nodes = require "dqlite.node"
 
 local temporary = {}
 
+local running = setmetatable({}, { __mode = "k" }) -- the set of nodes that have not been stopped
+
 --- Starts a node in a new directory.
 -- @treturn string|nil its address
 -- @treturn function|dqlite.error a function that stops the node and removes its files, which also
 -- happens when the function is garbage-collected; or the error
 function temporary.start()
+  -- The collector does not know that an unreachable node holds descriptors and disk space.
+  if next(running) then collectgarbage() end
   -- The directory is created first, so that it is finalized after the node.
   local directory, path = node_core.transient_directory()
   if not directory then
@@ -25,7 +29,9 @@ function temporary.start()
     directory:close()
     return nil, err
   end
+  running[node] = true
   return node.address, function()
+    running[node] = nil
     node:stop()
     directory:close()
   end

@@ -59,6 +59,11 @@ describe("a temporary database", function()
       print(count(), count "/proc/self/fd" - descriptors)]])
   end
 
+  prints("does not accumulate if it is never closed", "true\n", [[
+    collectgarbage "stop"
+    for _ = 1, 6 do open() end
+    print(count() < 6)]])
+
   prints("lasts as long as one of its connections", "1\t0\n", [[
     local conn = open():acquire()
     collect()
