@@ -13,8 +13,6 @@ local concat, loaded, unpack = table.concat, package.loaded, table.unpack or raw
 
 local resty_options = {}
 
-local pool_for = accept_strings(clusters.resty_pool)
-
 local DAY_SECONDS = 86400
 
 local TRANSLATED = {
@@ -137,7 +135,7 @@ function resty_options.pool(opts, seconds)
   if not valid then return nil, invalid end
   local where, missing = where_of(valid)
   if not where then return nil, missing end
-  local pool, err = pool_for(where, translate(valid, seconds))
+  local pool, err = accept_strings(clusters.resty_pool)(where, translate(valid, seconds))
   if not pool or pool.manager.only_user or pool.manager.is_private then return pool, err end
   local copied, count = copy(opts)
   anchor[1] = { opts = copied, count = count, seconds = seconds, cjson = loaded.cjson, pool = pool }
