@@ -336,7 +336,8 @@ describe("certificates with rights", function()
     assert.matches('"search" requires a certificate with %-%-admin\nstatus 1\n$',
       run_as("web", "restore", "--replace", "a b%/ü", copy))
     assert.equal(7, conn:fetchval "SELECT * FROM last")
-    assert.matches("status 0\n$", run_as("ops", "restore", "--replace", "a b%/ü", copy))
+    assert.matches("status 0\n$",
+      run_as("ops", "restore", "--replace", "--no-save", "a b%/ü", copy))
     assert.matches("dropped.*status 0\n$", run_as("web", "drop", "a b%/ü"))
   end)
 
