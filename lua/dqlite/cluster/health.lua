@@ -41,8 +41,7 @@ local function visit(self, report)
   local began = loop.now()
   local timeout = math.min(settings.connect_timeout, (self.deadline - began) / 2)
   local _
-  _, report.error =
-    views.ask(settings, loop, report.address, timeout, examine, report, settings)
+  _, report.error = self.ask(report.address, timeout, examine, report, settings)
   report.seconds = report.answers and loop.now() - began or nil
 end
 
@@ -153,9 +152,12 @@ end
 -- @tparam table loop
 -- @tparam number deadline on the loop's clock
 -- @tparam table nodes the known nodes, each with address, id and role
+-- @tparam[opt] function ask `ask(address, timeout, request, ...)` sends a request to a node; by
+-- default, on a new connection
 -- @treturn table the report that cluster:health returns
-return function(settings, loop, deadline, nodes)
+return function(settings, loop, deadline, nodes, ask)
   local self = {
+    ask = ask or function(...) return views.ask(settings, loop, ...) end,
     settings = settings,
     loop = loop,
     deadline = deadline,

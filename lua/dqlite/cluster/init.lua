@@ -354,11 +354,17 @@ end
 -- @treturn Health|nil
 -- @treturn dqlite.error|nil the error if the store is unreadable or empty
 function Cluster:health()
-  self:bind(self.settings)
-  local deadline = self.loop.now() + self.settings.timeout
-  local list, err = state.members(self)
+  return clusters.health(self)
+end
+
+--- Like `Cluster:health`, on the connections that `ask` chooses (see dqlite.cluster.health).
+-- @local
+function clusters.health(cluster, ask)
+  cluster:bind(cluster.settings)
+  local deadline = cluster.loop.now() + cluster.settings.timeout
+  local list, err = state.members(cluster)
   if not list then return nil, err end
-  return health(self.settings, self.loop, deadline, list)
+  return health(cluster.settings, cluster.loop, deadline, list, ask)
 end
 
 --- Closes the cluster: later calls raise an error. Its connections stay open.

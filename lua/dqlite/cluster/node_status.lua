@@ -1,6 +1,7 @@
 --- Asks a node about itself. All questions share one connection, which has no database.
 -- @module dqlite.cluster.node_status
 
+local config = require "dqlite.config.options"
 local core = require "dqlite.core"
 local probe = require "dqlite.cluster.probe"
 local requests = require "dqlite.protocol.requests"
@@ -20,7 +21,9 @@ Reader.__index = Reader
 -- @tparam table options connection options
 -- @treturn table the reader, which must be closed
 function node_status.reader(address, options)
-  return setmetatable({ address = address, options = options, conn = nil }, Reader)
+  local timeout = config.connect(options).timeout
+  return setmetatable({ address = address, options = options, timeout = timeout, conn = nil },
+    Reader)
 end
 
 --- Closes the connection, if there is one.
@@ -29,32 +32,39 @@ function Reader:close()
   self.conn = nil
 end
 
-local function connect(self)
+local function connect(self, timeout)
   if self.conn and self.conn.channel:is_open() then return self.conn end
-  local err
-  self.conn, err = session.connect(self.address, self.options)
-  return self.conn, err
+  local options = {}
+  for name, value in pairs(self.options) do options[name] = value end
+  options.timeout = timeout or self.timeout
+  local conn, err = session.connect(self.address, options)
+  if conn then conn.timeout = self.timeout end
+  self.conn = conn
+  return conn, err
 end
 
--- `request` is a function of dqlite.protocol.requests.
-local function call(self, request, ...)
-  local conn, err = connect(self)
+--- Sends a request, and returns its response, or nil and the error.
+-- @tparam number timeout seconds, including the time to connect
+-- @tparam function request `request(channel, deadline, ...)`, as in dqlite.protocol.requests
+function Reader:ask(timeout, request, ...)
+  local began = core.now()
+  local conn, err = connect(self, timeout)
   if not conn then return nil, err end
-  local channel = conn.channel
+  local channel, remaining = conn.channel, began + timeout - core.now()
   channel:enter()
-  local response, failure = request(channel, channel.loop.now() + conn.timeout, ...)
+  local response, failure = request(channel, channel.loop.now() + remaining, ...)
   channel:leave()
   return response, failure
 end
 
 --- Returns the members as this node lists them, or nil and the error.
 function Reader:nodes()
-  return call(self, requests.nodes)
+  return self:ask(self.timeout, requests.nodes)
 end
 
 --- Returns the files of a small database by name, or nil and the error.
 function Reader:dump(database)
-  return call(self, requests.dump, database, math.huge)
+  return self:ask(self.timeout, requests.dump, database, math.huge)
 end
 
 --- Runs SHOW commands. See `probe.show_on`.

@@ -13,7 +13,7 @@ local protection = require "dqlite.util.protection"
 local write_probe = require "dqlite.command.write_probe"
 local server_version = require "dqlite.command.server_version"
 
-local math, table, ipairs, pairs = math, table, ipairs, pairs
+local math, table, ipairs, pairs, setmetatable = math, table, ipairs, pairs, setmetatable
 
 local status_report = {}
 
@@ -297,12 +297,21 @@ local function check_leader(report, readers, options, names)
   add_leader_view(report, readers[leader], options)
 end
 
-local function create_readers(health, options)
-  local readers = {}
-  local function add(address) readers[address] = node_status.reader(address, options) end
-  for _, node in ipairs(health.nodes) do add(node.address) end
-  if health.leader then add(health.leader) end -- it may have just removed itself
-  return readers
+-- Returns a table of readers by address, each created on first use.
+local function create_readers(options)
+  return setmetatable({}, { __index = function(readers, address)
+    readers[address] = node_status.reader(address, options)
+    return readers[address]
+  end })
+end
+
+-- Finds the nodes, and leaves the connection to each of them open for the other questions.
+local function read_health(cluster, readers)
+  return clusters.health(cluster, function(address, ...)
+    local response, err = readers[address]:ask(...)
+    if not response then readers[address]:close() end -- pipelined responses may be outstanding
+    return response, err
+  end)
 end
 
 --- Queries the nodes, and returns the report.
@@ -314,9 +323,10 @@ end
 -- capacity (warnings), skipped (checks, each with the reason)
 -- @treturn table|nil the error
 function status_report.read(cluster, options, names)
-  local health, err = cluster:health()
+  local readers = create_readers(options)
+  local health, err = read_health(cluster, readers)
   if not health then return nil, err end
-  local leader, readers = health.quorum and health.leader or nil, create_readers(health, options)
+  local leader = health.quorum and health.leader or nil
   local nodes, statuses = read_nodes(cluster, health, leader, readers)
   local report = { works = false, leader = health.leader, refusal = nil, voters = health.voters,
     answering = health.answering, needed = math.floor(health.voters / 2) + 1, spare = nil,

@@ -271,7 +271,7 @@ describe("three nodes", function()
       .. ".*\nDATABASE +SIZE +WAL.*\nshop ", "--strict")
   end)
 
-  it("are each asked for their status on one connection, after the one that finds them", function()
+  it("are each asked for their status on one connection", function()
     local new, counts = channels.new, {}
     finally(function() channels.new = new end)
     function channels.new(loop, address, ...)
@@ -283,7 +283,7 @@ describe("three nodes", function()
     for _, node in ipairs(report.nodes) do
       assert.same({ dqlite._VERSION, library.release }, { node.lua_dqlite, node.version })
       -- The leader also has one for each database.
-      if not node.leads then assert.equal(2, counts[node.address]) end
+      if not node.leads then assert.equal(1, counts[node.address]) end
     end
   end)
 
