@@ -3,6 +3,7 @@ local apps = require "dqlite.app"
 local attempts = require "spec.support.attempts"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
+local node_core = require "dqlite.node_core"
 local patient = require "spec.support.patient"
 local ports = require "spec.support.ports"
 local scratch = require "spec.support.scratch"
@@ -39,5 +40,14 @@ describe("dqlite.app", function()
         { stats.ready, stats.is_leader, stats.role, stats.writes, stats.databases[1].name })
       assert.matches('\ndqlite_ready{site="a"} 1\n', app:metrics { site = "a" }, 1, true)
     end)
+  end)
+
+  it("keeps the latest 256 pending events", function()
+    local child = assert(node_core.child { "/bin/sh", "-c",
+      "printf 'event\\t%s\\n' $(seq 300); echo ready; read line" })
+    finally(function() child:stop(0) end)
+    eventually("all have arrived", function() return child:state() == "ready" end)
+    for i = 300 - 255, 300 do assert.equal("event\t" .. i, child:event()) end
+    assert.is_nil(child:event())
   end)
 end)

@@ -61,6 +61,22 @@ describe("the log", function()
       table.concat(alert.calls[1].vals, " "))
   end)
 
+  it("says how many events were dropped once it is read again", function()
+    local cluster = services.plan(1)
+    finally(function() cluster:stop() end)
+    local node, pipe = cluster[1], cluster.place:fresh "pipe"
+    assert.matches("warning log: %d+ events were dropped", subprocess.output_of(([[
+      mkfifo PIPE; exec 3<>PIPE
+      dd if=/dev/zero of=PIPE oflag=nonblock bs=4096 2>/dev/null
+      %s >PIPE & node=$!
+      until curl -sf http://%s/readyz >/dev/null; do sleep 0.1; done
+      dd if=PIPE of=/dev/null iflag=nonblock 2>/dev/null
+      kill $node; wait $node
+      dd if=PIPE iflag=nonblock 2>/dev/null]]):gsub("PIPE", pipe):format(
+      subprocess.lua_command("bin/luadqlite", "node", "--dir", node.dir, "--address", node.address,
+        "--http", node.http), node.http)))
+  end)
+
   it("has the client, the database and 511 bytes of a statement in a line of text", function()
     local cluster = services.start(1,
       "DQLITE_LOG_FORMAT=text DQLITE_IDLE_IN_TRANSACTION_TIMEOUT=0.1")
@@ -131,6 +147,22 @@ describe("a cluster", function()
     assert.same({}, set_of(text, "dqlite_member_", "dqlite_database_", "dqlite_write_"))
   end)
 
+  it("has a leader that measures a database at most every 30 seconds", function()
+    local leader, began = cluster:by_role(), core.now()
+    local collector = stats.collector(leader.address, leader.address)
+    finally(function() collector:close() end)
+    local function size()
+      return eventually("the database is measured", function()
+        return (collector:collect(leader.dir, { state = "ready" }).databases[1] or {}).bytes
+      end)
+    end
+    local before = size()
+    execute "CREATE TABLE larger (a)"
+    assert.is_true(size() == before or core.now() > began + 30)
+    collector.sizes.shop.measured = began - 30
+    assert.is_true(size() > before)
+  end)
+
   it("shows the duration of a lock over HTTP, but no data or SQL", function()
     local leader, conn = cluster:by_role(), cluster:connect()
     finally(function() conn:close() end)
@@ -191,6 +223,9 @@ describe("a cluster", function()
     leader:await_event("transfer", "hand over leadership")
     assert.not_matches("statements_total", node:await("/metrics", 200, "\ndqlite_is_leader 1"))
     assert.same({}, node:events "election")
+    for _, each in ipairs { node, leader } do each:await("/readyz", 200) end
+    assert.is_nil(collect(node).disk)
+    assert.is_nil(collect(leader).lag_seconds)
   end)
 
   it("logs members that join, change roles and are removed", function()
