@@ -17,6 +17,10 @@ end
 
 coroutine.wrap(function()
   local pool = assert(dqlite.create_pool(os.getenv "DQLITE_CLUSTER", options))
+  -- Under valgrind, the first TLS handshakes can take longer than the 5 seconds that a node allows.
+  for _ = 1, 5 do
+    if pool:fetchval "SELECT 1" then break end
+  end
   assert(pool:execute "CREATE TABLE IF NOT EXISTS runs (id INTEGER PRIMARY KEY)")
   assert(pool:transaction(function(tx)
     -- This would violate the primary key if the previous run had not been rolled back.
