@@ -262,8 +262,8 @@ local function is_statement(text)
   return text:find "[%s(;]" and core.scan(text, 1).kind ~= "unknown"
 end
 
--- Takes the database from a URL: one that is given in its place or, if `sql` has no database
--- argument, that of the cluster.
+-- Returns the arguments with the database of a URL: one that is given in its place or, if `sql` has
+-- no database argument, that of the cluster.
 local function apply_url(parser, args)
   local given = database_of(args)
   if given and given:lower():find "^dqlite://" then
@@ -271,12 +271,15 @@ local function apply_url(parser, args)
     local list, database = connection_string.parse(given)
     if not list then misuse(parser, database.message) end
     if not database then misuse(parser, "missing database name: append /NAME to the URL") end
-    args.cluster, args.database = given, database
+    return setmetatable({ cluster = given, database = database }, { __index = args })
   elseif args.command == "sql" and not args.sql and (not given or is_statement(given)) then
     local list, database = connection_string.parse(cluster_text(args))
-    if list and database then args.database, args.sql = database, given end
-    if not args.database then misuse(parser, "missing argument 'database'") end
+    if list and database then
+      return setmetatable({ database = database, sql = given }, { __index = args })
+    end
+    if not given then misuse(parser, "missing argument 'database'") end
   end
+  return args
 end
 
 -- Rejects a statement given in place of the database name. The SQL argument is optional, so the
@@ -306,7 +309,7 @@ local function run(arguments)
   local parser, known = define()
   local args = parser:parse(read_arguments(arguments))
   local subcommand = known[args.command]
-  apply_url(subcommand.parser, args)
+  args = apply_url(subcommand.parser, args)
   if not args.all then check_database(subcommand.parser, args.database) end
   local context = setmetatable({
     args = args,

@@ -6,6 +6,8 @@ local errors = require "dqlite.error"
 local node_core = require "dqlite.node_core"
 local nodes = require "dqlite.node"
 
+local collectgarbage, next = collectgarbage, next
+
 local temporary = {}
 
 local running = setmetatable({}, { __mode = "k" }) -- the set of nodes that have not been stopped
