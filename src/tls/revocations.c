@@ -56,46 +56,65 @@ static const char *read_serial(const char *at, dqt_serial serial)
   return at;
 }
 
+static int begins_with_serial(const char *text)
+{
+  skip(&text, "0X");
+  return strspn(text, HEX) >= MIN_BARE_DIGITS;
+}
+
 /* False if what follows a serial is more of it ("1A 2B 3C"), or another. */
 static int is_comment(const char *rest)
 {
   int is_spaced = strspn(rest, HEX " ") >= strlen(" 2B 3C") &&
                   rest[3] == ' ' && strspn(rest + 1, HEX) == 2;
-  return strchr(BLANKS "#", *rest) && !is_spaced && !strstr(rest, "SERIAL=");
+  return strchr(BLANKS "#", *rest) && !is_spaced &&
+         !begins_with_serial(rest) && !strstr(rest, "SERIAL=");
 }
 
-/* PEM files may contain any other text, such as the output of `openssl x509
- * -text`, so only a line that resembles a revocation is a mistake. */
+/* False for the output of `openssl x509 -text`, which indents its numbers. */
 static int resembles_revocation(const char *line)
 {
-  if (strspn(line, HEX ":") >= MIN_BARE_DIGITS) return 1;
-  return !skip(&line, "#") &&
-         (strstr(line, "REVOK") || strstr(line, "SERIAL=") ||
-          strstr(line, "BEGIN X509 CRL"));
+  if (strstr(line, "REVOK") || strstr(line, "SERIAL=") ||
+      strstr(line, "BEGIN X509 CRL") || begins_with_serial(line))
+    return 1;
+  return !strchr(BLANKS, *line) &&
+         (strstr(line, "REVOC") || strstr(line, "SERIAL ") ||
+          strspn(line, HEX ":") >= MIN_BARE_DIGITS ||
+          begins_with_serial(line + strcspn(line, BLANKS)));
 }
 
-/* Returns 0 if the line is a mistake. Whatever can be read of it still
- * counts. */
-static int read_line(struct dqt_revocations *list, const char *line)
+enum line_kind { UNDERSTOOD, OTHER_TEXT, MISTAKE };
+
+/* Whatever can be read of a mistake still counts. */
+static enum line_kind read_line(struct dqt_revocations *list, const char *line)
 {
   char *serial = list->serials[list->summary.count];
   if (*line == *BYTE_ORDER_MARK) skip(&line, BYTE_ORDER_MARK);
+  char first = line[strspn(line, BLANKS)];
+  if (first == '#' || first == '\0') return UNDERSTOOD;
   const char *rest = read_serial(line, serial);
-  if (!rest) return !resembles_revocation(line);
+  if (!rest) return resembles_revocation(line) ? MISTAKE : OTHER_TEXT;
   list->summary.count++;
-  return is_comment(rest) && strlen(serial) <= MAX_DIGITS;
+  return is_comment(rest) && strlen(serial) <= MAX_DIGITS ? UNDERSTOOD
+                                                          : MISTAKE;
 }
 
+/* Many programs describe a certificate in the lines above it. After the last
+ * certificate, other text is a mistake too. */
 static void read_lines(struct dqt_revocations *list, char *text)
 {
+  size_t mistake = 0, trailing = 0; /* the first line of each kind */
   int is_in_pem = 0;
   for (size_t number = 1; text; number++) {
     const char *line = strsep(&text, "\n");
     if (is_in_pem && consists_of(line, BASE64 BLANKS)) continue;
     is_in_pem = strstr(line, "-----BEGIN") != NULL;
-    if (!read_line(list, line) && !list->summary.bad_line)
-      list->summary.bad_line = number;
+    enum line_kind kind = read_line(list, line);
+    if (kind == MISTAKE && !mistake) mistake = number;
+    if (kind == OTHER_TEXT && !mistake && !trailing) trailing = number;
+    if (strstr(line, "-----END")) trailing = 0;
   }
+  list->summary.bad_line = trailing ? trailing : mistake;
 }
 
 /* Returns an upper-case copy without NULs, whatever the locale, or NULL. */

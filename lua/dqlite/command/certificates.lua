@@ -102,7 +102,7 @@ serials= current=
 [ ! -e $name.pem ] || current=$(serial_of $name.pem)
 [ -n "$serials$current" ] || fail "$dir has neither $name.pem nor a record of $name in issued.txt"
 for serial in $(printf '%s\n' $serials $current | sort -u); do
-  append ca.pem "revoked $serial $name"
+  append ca.pem "revoked $serial # $name"
   echo $serial
 done
 for word in $(checksum_of ca.pem) $current; do grep -qsw $word issued.txt || echo incomplete; done

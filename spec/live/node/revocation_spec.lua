@@ -23,6 +23,14 @@ local function is_admitted()
   return conn ~= nil
 end
 
+local function bad_line(text)
+  ca:write("ca.pem", text)
+  local raw = assert(session.connect(cluster[1].address, options()))
+  local rows = probe.show_on(raw, nil, "NODE")
+  raw:close()
+  return rows[1].revoked_bad_line
+end
+
 describe("the list of revoked certificates", function()
   setup(function()
     place = scratch.new()
@@ -65,15 +73,23 @@ describe("the list of revoked certificates", function()
     for _, line in ipairs { "revoked web", "revoked serial=", "revoke serial=1A", "serial=1A",
       serial, "revoked 1A", "revoked serial=1G", "revoked serial=1A,2B", "revoked serial=1A 2B 3C",
       "revoked serial=1A webrevoked serial=2B", "revoked serial=" .. ("9"):rep(5000),
+      "revoked serial=1A " .. serial, "revoked serial=1A, 2B", "  " .. serial, "0x" .. serial,
+      "deny " .. serial, "rvoked serial 1A", "Serial Number: 1A", "revocation: web",
       "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----" } do
-      ca:write("ca.pem", pem .. line)
-      local raw = assert(session.connect(cluster[1].address, options()))
-      local rows = probe.show_on(raw, nil, "NODE")
-      raw:close()
-      assert.equal(number, rows[1].revoked_bad_line, line)
+      assert.equal(1, bad_line(line .. "\n" .. pem), line)
+      assert.equal(number, bad_line(pem .. line), line)
     end
     assert.matches(("cannot understand line %d of its CA file.*status 3"):format(number),
       ca:run_as("web", cluster.addresses, "status", "--strict"))
+  end)
+
+  it("reports any text that does not introduce a certificate #quick", function()
+    local number = select(2, pem:gsub("\n", "")) + 1
+    for _, line in ipairs { "web", "rvoked web", "1A", "  1a:2b\nrevoked serial=1A\nrevoked" } do
+      assert.equal(number, bad_line(pem .. line), line)
+    end
+    assert.is_nil(bad_line(pem .. "Our CA\n======\n    Serial Number: 6828503384748696800"
+      .. " (0x5ec3b7a6437fa4e0)\n" .. pem .. " \r\n # web\nrevoked serial=1A # " .. serial))
   end)
 
   it("is compared between the nodes by status", function()
