@@ -117,7 +117,8 @@ static int context_date_problem(lua_State *L)
   return 1;
 }
 
-/* count_revoked(ca) -> the number of certificates that this PEM text revokes */
+/* count_revoked(ca) -> the number of certificates that this PEM text revokes,
+ * and their checksum */
 static int count_revoked(lua_State *L)
 {
   struct dqt_revocations list = {0};
@@ -127,7 +128,8 @@ static int count_revoked(lua_State *L)
     return luaL_error(L, "not enough memory");
   free(list.serials);
   lua_pushinteger(L, (lua_Integer)list.summary.count);
-  return 1;
+  lua_pushnumber(L, list.summary.checksum);
+  return 2;
 }
 
 /* ---- the BIO through which OpenSSL reads and writes ciphertext ---- */

@@ -16,15 +16,17 @@ local revocations = {}
 -- Returns the longest list and its owner. The command's own CA file counts too, in case it has not
 -- been copied to any node.
 local function find_longest(nodes, tls_option)
-  local text = tls_option and tls.text(tls_option, "ca")
-  local longest = { count = text and native.load "dqlite.tls_core".count_revoked(text) or 0 }
-  local owner = "this command"
+  local longest, owner = { count = 0, checksum = 0 }, nil
   for _, node in ipairs(nodes) do
     if node.revoked and node.revoked.count >= longest.count then
       longest, owner = node.revoked, node.address
     end
   end
-  return longest, owner
+  local text = tls_option and tls.text(tls_option, "ca")
+  if not text then return longest, owner end
+  local count, checksum = native.load "dqlite.tls_core".count_revoked(text)
+  if count < longest.count or checksum == longest.checksum then return longest, owner end
+  return { count = count, checksum = checksum }, "this command"
 end
 
 --- Reports each node whose list differs from the longest one, or has a mistake.
@@ -47,8 +49,8 @@ function revocations.check(nodes, tls_option, add)
     end
   end
   if longest.count == 0 or not unknown[1] then return nil end
-  return ("the revoked certificates of %s: only guarded nodes newer than 1.1.0 report them")
-    :format(table.concat(unknown, ", "))
+  return ("the revoked certificates of %s, which did not report them (that requires a guarded"
+    .. " node newer than 1.1.0)"):format(table.concat(unknown, ", "))
 end
 
 return revocations

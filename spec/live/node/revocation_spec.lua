@@ -115,6 +115,8 @@ describe("the list of revoked certificates", function()
     expect({ "2B", "1A", "1A" }, "\n" .. three[1].address .. ": its list of revoked.*status 3")
     ca:run("--revoke", "web")
     expect({ "", "", "" }, "differs from that of this command.*status 3")
+    expect({ "1A", "1A", "1A" }, "differs from that of this command.*status 3")
+    expect({ serial, serial, serial }, "healthy.*status 0")
     three[3]:crash()
     three[3].checkout = os.getenv "MIXED"
     if not three[3].checkout then three[3].variables = three[3].variables .. " DQLITE_GUARD=0" end
