@@ -56,6 +56,7 @@ local TLS = {
 local LUA = _VERSION:match "%d%.%d"
 
 local DONE, FAILED, MISUSED, INTERRUPTED = 0, 1, 2, 130
+local DIAGNOSIS_SECONDS = 3
 
 local EXAMPLES = [[
 Examples:
@@ -142,6 +143,30 @@ function Context:cluster()
   if not agrees then self:misuse(err.message) end
   self.cached_cluster = clusters.new(list, self:options())
   return self.cached_cluster
+end
+
+local function is_revoked(err)
+  return err and err.kind == "value" and err.message:find "certificate revoked"
+end
+
+--- Like `cluster:health()`, but fails if a node has revoked the command's certificate.
+function Context:health()
+  local health, err = self:cluster():health()
+  for _, node in ipairs(health and health.nodes or {}) do
+    if is_revoked(node.error) then return nil, node.error end
+  end
+  return health, err
+end
+
+--- Adds the reason to the error of a connection that a node has closed because of a revocation.
+-- The node gives it only in a new handshake. Other errors are returned unchanged.
+function Context:diagnose(err)
+  local address = errors.is_error(err) and err.kind == "closed" and self:tls() and err.address
+  local cluster = address and clusters.new(address, self:options(DIAGNOSIS_SECONDS))
+  if not cluster then return err end
+  local _, refusal = cluster:node(address):leader()
+  if not is_revoked(refusal) then return err end
+  return errors.with(err, { message = err.message .. " (client certificate revoked)" })
 end
 
 --- Makes a pool of connections to a database.
@@ -322,9 +347,9 @@ local function run(arguments)
   }, Context)
   local ok, done, err = pcall(subcommand.run, args, context)
   context:progress()
-  if not ok then error(explain(done, args), 0) end
+  if not ok then error(explain(context:diagnose(done), args), 0) end
   if done then return context.exit_status end
-  if err then complain("luadqlite: ", output.describe(explain(err, args))) end
+  if err then complain("luadqlite: ", output.describe(explain(context:diagnose(err), args))) end
   return FAILED
 end
 

@@ -133,7 +133,7 @@ end
 
 local function check_copies(context, database)
   context:progress "querying the nodes"
-  local health, err = context:cluster():health()
+  local health, err = context:health()
   if not health then return nil, err end
   local size = 0
   if health.leader then size, err = copy.check_size(context:cluster(), database) end

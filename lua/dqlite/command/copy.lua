@@ -179,9 +179,9 @@ end
 function copy.from_cluster(context, database, path, must_be_current)
   local cluster = context:cluster()
   context:progress "querying the nodes"
-  local health, err = cluster:health()
+  local health, err = context:health()
   if must_be_current and health and not health.leader and cluster:leader() then -- an election
-    health, err = cluster:health()
+    health, err = context:health()
   end
   if not health then return nil, err end
   local size = 0

@@ -38,7 +38,7 @@ end
 function Session:report(err)
   if output.failure then error(err, 0) end
   if err == cancel.RAISED then show_cancelling(self) end
-  self:say(err == cancel.RAISED and "Cancelled." or output.describe(err))
+  self:say(err == cancel.RAISED and "Cancelled." or output.describe(self.context:diagnose(err)))
 end
 
 local function connect(self, is_quiet)

@@ -104,7 +104,8 @@ local function run_input(self)
     return line
   end, function(text)
     local ok, err = pcall(run_one, self, text)
-    if not ok then error(("line %d: %s"):format(number, output.describe(err)), 0) end
+    if ok then return end
+    error(("line %d: %s"):format(number, output.describe(self.context:diagnose(err))), 0)
   end)
 end
 

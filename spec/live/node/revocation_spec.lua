@@ -7,6 +7,7 @@ local probe = require "dqlite.cluster.probe"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
 local session = require "dqlite.session"
+local subprocess = require "spec.support.subprocess"
 
 local place, ca, cluster, pem, serial
 
@@ -136,6 +137,27 @@ describe("the list of revoked certificates", function()
     cluster[1]:await_event("certificates", "the files cannot be used")
   end)
 
+  it("gives the reason to a command or a prompt that is already connected #quick", function()
+    for i, launcher in ipairs { "sh -c %s", "script -qc %s /dev/null" } do
+      ca:write("ca.pem", pem)
+      local sql = subprocess.lua_command("bin/luadqlite", "sql", "shop")
+      local input = io.popen(("DQLITE_CLUSTER=%s HOME=%s %s %s >%s/output 2>&1"):format(
+        cluster[1].address, ca.dir, ca:variables "web", launcher:format(subprocess.quote(sql)),
+        ca.dir), "w")
+      input:write(("CREATE TABLE open%d (a);\n"):format(i))
+      input:flush()
+      eventually("it has connected", function()
+        return ca:run_as("web", cluster.addresses, "sql", "shop", "SELECT * FROM open" .. i)
+          :find "status 0"
+      end)
+      ca:run("--revoke", "web")
+      assert.is_false(is_admitted())
+      input:write "DROP TABLE open1;\n.quit\n"
+      input:close()
+      assert.matches("certificate revoked", ca:read "output")
+    end
+  end)
+
   it("makes calls and commands fail with the reason, instead of waiting for a leader", function()
     local addresses = { "127.0.0.1:1", cluster[1].address }
     local pool = assert(dqlite.create_pool(addresses, options()))
@@ -154,6 +176,10 @@ describe("the list of revoked certificates", function()
       ca:run_as("web", addresses, "sql", "shop", "SELECT 1"))
     assert.matches("revoked.*get a new certificate.*status 1",
       ca:run_as("web", addresses, "status"))
+    for _, words in ipairs { { "check", "shop" }, { "backup", "shop", ca.dir .. "/copy" } } do
+      assert.matches("certificate revoked.*status 1",
+        ca:run_as("web", addresses, words[1], words[2], words[3]))
+    end
     ca:sign("web", "nsComment = critical, dqlite: admin")
     serial = ca:serial "web"
     assert(pool:execute "DELETE FROM t")
