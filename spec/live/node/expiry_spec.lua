@@ -77,6 +77,36 @@ describe("an expired certificate", function()
     assert.equal(1, opened[1]:fetchval "SELECT count(*) FROM t")
   end)
 
+  it("cannot open a database on a connection that has passed for a node's", function()
+    local raw
+    await_end(before_expiry("root", "", function()
+      raw = open(session.connect, "root", cluster[1].address)
+      assert(raw:request "LEADER")
+      return open(dqlite.connect, "root")
+    end))
+    assert(raw:request "LEADER")
+    raw:send("OPEN", { database = "shop" })
+    raw:send("EXEC_SQL", { sql = "DROP TABLE t" })
+    raw:receive()
+    assert.matches("certificate has expired", raw:receive().message)
+    assert(opened[1]:execute(INSERT))
+  end)
+
+  it("can hold a write lock until it is revoked", function()
+    local holder
+    await_end(before_expiry("web", WRITER, function()
+      if holder then holder:close() end
+      holder = open(dqlite.connect, "web")
+      assert(holder:execute "BEGIN IMMEDIATE")
+      return open(dqlite.connect, "web")
+    end))
+    assert(holder:execute(INSERT))
+    assert.is_nil(open(dqlite.connect, "ops"):execute("DELETE FROM t", {}, { timeout = 0.2 }))
+    ca:run("--revoke", "web")
+    assert(opened[1]:execute "DROP TABLE t")
+    assert.is_nil(holder:execute "COMMIT")
+  end)
+
   it("causes no error in a busy pool that has a new one", function()
     local idle, written = nil, 0
     local pool = before_expiry("web", "", function()

@@ -44,7 +44,7 @@ struct dqn_connection {
   /* For its certificate (expiry.c) */
   uv_timer_t *expiry_timer; /* NULL without TLS */
   int64_t expires_ms; /* of dqn_wall_clock */
-  int has_expired;
+  int has_expired, is_expiry_logged;
 
   struct dqc_frame frame; /* the last request; its body is in request_buffer */
   struct dqn_request request; /* what is still needed of it for the response */

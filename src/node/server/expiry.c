@@ -12,10 +12,12 @@
 #define POLL_MS 500 /* after the certificate has expired */
 #define MAX_WAIT_MS 60000 /* since the clock may be adjusted */
 
-/* Raft and the nodes' checks of each other open no database. */
-static int may_be_node(const struct dqn_client *client)
+/* Links between nodes are exempt: Raft and the nodes' checks of each other
+ * have all rights, and open no database. */
+int dqn_expiry_applies(const struct dqn_connection *connection)
 {
-  return !client->rights && !client->database;
+  const struct dqn_client *client = connection->client;
+  return connection->has_expired && (client->rights || client->database);
 }
 
 /* No other thread uses the database while libdqlite is reading. */
@@ -35,9 +37,10 @@ static void on_timer(uv_timer_t *timer)
   int64_t wait_ms = left_ms < MAX_WAIT_MS ? left_ms : MAX_WAIT_MS;
   uv_timer_start(timer, on_timer, left_ms > 0 ? (uint64_t)wait_ms : POLL_MS,
                  0);
-  if (left_ms > 0 || may_be_node(connection->client)) return;
-  if (!connection->has_expired) {
-    connection->has_expired = 1;
+  connection->has_expired = left_ms <= 0;
+  if (!dqn_expiry_applies(connection)) return;
+  if (!connection->is_expiry_logged) {
+    connection->is_expiry_logged = 1;
     dqn_activity_warn(
         &connection->activity, "refused",
         DQN_EXPIRED ", so its connection ends after the current transaction");

@@ -12,6 +12,9 @@
 void dqn_expiry_start(struct dqn_connection *connection, int64_t expires);
 void dqn_expiry_stop(struct dqn_connection *connection);
 
+/* True if the certificate has expired, and the peer is known to be a client. */
+int dqn_expiry_applies(const struct dqn_connection *connection);
+
 /* True if the client's next request must be refused. */
 static inline int dqn_expiry_refuses(const struct dqn_client *client)
 {

@@ -103,7 +103,7 @@ static int admit(struct dqn_connection *connection, struct dqc_bytes input)
   dqn_set_flag(&connection->client->is_write, 0);
   if (needs_members(connection, input.ptr[4]))
     return dqn_inject(connection, LIST_MEMBERS, sizeof LIST_MEMBERS);
-  connection->client->is_expired = connection->has_expired;
+  connection->client->is_expired = dqn_expiry_applies(connection);
   if (rc != DQC_DONE || dqn_expiry_refuses(connection->client)) return 1;
   if (request.type == DQC_REQUEST_TRANSFER)
     return admit_transfer(connection, dqc_load64(request.body.ptr));
