@@ -70,6 +70,15 @@ describe("the audit trail", function()
     await_log "killed: [^\n]* certificate=web "
   end)
 
+  it("shows a client's refusal during floods from others, even under its name", function()
+    ca:sign("impostor", "", { subject = "/CN=web", to = -1 })
+    for _ = 1, 25 do assert.is_nil(connect "impostor") end
+    connect "reader"
+    for _ = 1, 25 do assert.is_nil(conn:execute "DELETE FROM t") end
+    assert.is_nil(connect("web", "vault"))
+    await_log 'refused: the client[^\n]*"vault"[^\n]* certificate=web\n'
+  end)
+
   it("cannot be forged by a name or a statement, or flooded", function()
     ca:sign("evil", "nsComment = critical, dqlite: read:shop", { subject = '/CN=a\n\t\27" b=c' })
     connect "evil"

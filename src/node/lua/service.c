@@ -26,7 +26,7 @@ static int core_log(lua_State *L)
   struct dqn_event event = {
       luaL_checkstring(L, 1),     luaL_checkstring(L, 2),
       luaL_optstring(L, 4, NULL), luaL_optstring(L, 5, NULL),
-      luaL_optstring(L, 6, NULL), NULL};
+      luaL_optstring(L, 6, NULL), .certificate = NULL};
   dqn_log(&event, "%s", luaL_checkstring(L, 3));
   dqn_log_flush();
   return 0;

@@ -16,21 +16,23 @@
 #define BURST_EVENTS 10
 #define INTERVAL_MS 10000
 
-#define MAX_NAMES 64
+#define SHARED_RATES 64
+#define CLIENT_RATES 32 /* further clients use the shared ones */
 #define MESSAGE_BYTES 1536
 #define CERTIFICATE_BYTES 255
 #define FIELD_BYTES 600 /* limit for each of the other fields */
 
-/* The recent events with one name and level */
+/* The recent events with one name and level. Each authenticated client has its
+ * own, so that a flood from others cannot hide its events. */
 struct rate {
-  char name[32], level[8];
+  char name[32], level[8], client[CERTIFICATE_BYTES + 1];
   int64_t since_ms;
   int logged, suppressed;
   char last[DQN_EVENT_SIZE]; /* the fields from the message on */
 };
 
 static int log_fd = -1;
-static struct rate rates[MAX_NAMES];
+static struct rate rates[SHARED_RATES + CLIENT_RATES];
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; /* Protects rates. */
 
 void dqn_log_open(int fd)
@@ -101,16 +103,33 @@ static void end_interval_if_due(struct rate *rate)
   rate->since_ms = now;
 }
 
+/* Returns the matching one of `n` rates, or else an idle one, or NULL. */
+static struct rate *claim_rate(struct rate *first, size_t n,
+                               const struct dqn_event *event,
+                               const char *client)
+{
+  struct rate *idle = NULL;
+  for (struct rate *rate = first; rate < first + n; rate++) {
+    if (!strcmp(rate->name, event->name) &&
+        !strcmp(rate->level, event->level) && !strcmp(rate->client, client))
+      return rate;
+    if (!idle && !rate->logged) idle = rate;
+  }
+  if (!idle) return NULL;
+  snprintf(idle->name, sizeof idle->name, "%s", event->name);
+  snprintf(idle->level, sizeof idle->level, "%s", event->level);
+  snprintf(idle->client, sizeof idle->client, "%s", client);
+  return idle;
+}
+
 static struct rate *rate_of(const struct dqn_event *event)
 {
-  struct rate *rate = rates;
-  while (
-      rate < &rates[MAX_NAMES - 1] && rate->name[0] &&
-      (strcmp(rate->name, event->name) || strcmp(rate->level, event->level)))
-    rate++;
-  snprintf(rate->name, sizeof rate->name, "%s", event->name);
-  snprintf(rate->level, sizeof rate->level, "%s", event->level);
-  return rate;
+  struct rate *rate = NULL;
+  if (event->certificate && !event->is_unverified)
+    rate = claim_rate(rates + SHARED_RATES, CLIENT_RATES, event,
+                      event->certificate);
+  if (!rate) rate = claim_rate(rates, SHARED_RATES, event, "");
+  return rate ? rate : &rates[SHARED_RATES - 1];
 }
 
 void dqn_log(const struct dqn_event *event, const char *format, ...)
@@ -138,7 +157,7 @@ void dqn_log_flush(void)
 {
   if (log_fd < 0) return;
   pthread_mutex_lock(&lock);
-  for (size_t i = 0; i < MAX_NAMES && rates[i].name[0]; i++)
-    end_interval_if_due(&rates[i]);
+  for (size_t i = 0; i < SHARED_RATES + CLIENT_RATES; i++)
+    if (rates[i].logged) end_interval_if_due(&rates[i]);
   pthread_mutex_unlock(&lock);
 }

@@ -16,7 +16,7 @@
 #define DQN_EVENT_PREFIX "event\t"
 #define DQN_EVENT_SIZE 4096 /* bytes of a line, including the NUL */
 
-/* docs/monitoring.md lists the names. The last four fields are optional. */
+/* docs/monitoring.md lists the names. Only the first two fields are required. */
 struct dqn_event {
   const char *level; /* "info", "warning" or "error" */
   const char *name;
@@ -24,6 +24,7 @@ struct dqn_event {
   const char *database;
   const char *sql;
   const char *certificate; /* its name, in at most 255 bytes */
+  int is_unverified; /* the peer has only claimed that name */
 };
 
 #define DQN_INFO(...) (&(struct dqn_event){"info", .name = __VA_ARGS__})

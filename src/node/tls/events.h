@@ -9,10 +9,10 @@ static inline void dqn_log_handshake(const char *address,
                                      const char *certificate, int is_incoming,
                                      const char *reason)
 {
-  dqn_log(
-      DQN_WARNING("refused", .address = address, .certificate = certificate),
-      "the TLS handshake with %s failed: %s",
-      is_incoming ? "a client" : "another node", reason);
+  dqn_log(DQN_WARNING("refused", .address = address,
+                      .certificate = certificate, .is_unverified = 1),
+          "the TLS handshake with %s failed: %s",
+          is_incoming ? "a client" : "another node", reason);
 }
 
 static inline void dqn_log_revoked(int fd, const char *certificate)
