@@ -204,7 +204,8 @@ sanitized_node() {
     export ASAN_OPTIONS=detect_leaks=0:verify_asan_link_order=0:allocator_may_return_null=1
     export ASAN_OPTIONS+=:handle_sigill=2:log_path=$dir/report
     $(with_servers lua5.4 "$(files faults/harmful statements requests) \
-      $(files live node_tls pool_leader write_queue list_groups confirmation drain)")
+      $(files live node_tls pool_leader write_queue list_groups confirmation drain) \
+      $(files live revocation expiry audit)")
     status=\$?
     ! cat $dir/report.* 2>/dev/null && exit \$status"
 }
@@ -396,6 +397,10 @@ idle_readers() {
   suite live 'idle readers' "$(specs lua5.4 "$(files live readers) --tags=quick")"
 }
 
+revocation() {
+  suite live revocation "$(specs lua5.4 "$(files live revocation) --tags=quick")"
+}
+
 reader_memory() {
   suite live 'memory with an idle reader' "$(specs lua5.4 "$(files live reader_memory)")"
 }
@@ -475,6 +480,7 @@ gate() {
   leadership
   on_other_releases idle_readers
   idle_readers
+  revocation
   matrix
   random_lists guarded
   pages

@@ -29,7 +29,8 @@ end
 --- Returns the id of the process that runs libdqlite.
 function Service:child()
   return eventually("the node has a process", function()
-    return tonumber(subprocess.output_of("pgrep -P " .. self.process.pid))
+    -- pgrep hangs if the ASan runtime is preloaded.
+    return tonumber(subprocess.output_of("LD_PRELOAD= pgrep -P " .. self.process.pid))
   end)
 end
 
