@@ -49,9 +49,10 @@ end
 -- Files that do not run in Lua 5.1, because their coroutines wait where it does not allow that.
 -- spec/unit/loop/coroutines_spec.lua tests the errors there.
 local WAITING = set_of([[abandoned_wait adapter agreement busy_connection
-  cancel_abandoned cancel_luv cqueues cqueues_controllers foreign host_connection
-  host_loop late_loop luv misuse outage pool_broken_off pool_closed pool_deadlines pool_schedules
-  scheduler search search_nodes search_retries search_sharing search_sockets stream task]])
+  cancel_abandoned cancel_luv consistency cqueues cqueues_controllers foreign host_connection
+  host_loop insert_id late_loop luv misuse outage pool_broken_off pool_closed pool_deadlines
+  pool_schedules scheduler search search_nodes search_retries search_sharing search_sockets stream
+  task]])
 
 local LUA = rawget(_G, "jit") and "LuaJIT" or _VERSION
 

@@ -4,6 +4,7 @@ local fake = require "spec.support.fake"
 local guarded = require "spec.support.fake.guarded"
 local network = require "spec.support.fake.network"
 local raises = require "spec.support.raises"
+local selection = require "spec.support.selection"
 local virtual_loop = require "spec.support.virtual_loop"
 
 local READ, DEBIT, CREDIT = "SELECT a FROM t", "UPDATE t SET a = a - 1", "UPDATE t SET a = a + 1"
@@ -90,6 +91,7 @@ describe("atomic", function()
 end)
 
 describe("pool:atomic", function()
+  if not selection.waits then return pending "in Lua 5.1 coroutines cannot wait" end
   local server, world
 
   local function run(fn)
