@@ -10,17 +10,20 @@
 
 local checkout = require "dqlite.pool.checkout"
 local classes = require "dqlite.util.class"
+local dict = require "dqlite.shared.dict"
 local errors = require "dqlite.error"
 local exactly_once = require "dqlite.shared.exactly_once"
 local fork = require "dqlite.util.fork"
 local lifecycle = require "dqlite.pool.lifecycle"
+local lock = require "dqlite.shared.lock"
 local mark_acquired = require "dqlite.pool.slots".mark_acquired
 local metrics = require "dqlite.pool.metrics"
 local options = require "dqlite.config.pool_options"
 local pool_calls = require "dqlite.pool.calls"
 local strict = require "dqlite.client.strict"
+local watch = require "dqlite.shared.watch"
 
-local pairs, require, setmetatable, type = pairs, require, setmetatable, type
+local pairs, setmetatable, type = pairs, setmetatable, type
 local traceback = debug.traceback
 
 local Pool = {}
@@ -166,7 +169,7 @@ end
 -- @treturn dqlite.dict
 function Pool:dict(name, opts)
   errors.check_self(self)
-  return require "dqlite.shared.dict".new(self, name, opts)
+  return dict.new(self, name, opts)
 end
 
 --- Acquires a lock that is shared by all programs using this database.
@@ -179,7 +182,7 @@ end
 function Pool:lock(name, opts)
   errors.check_self(self)
   self:bind()
-  return require "dqlite.shared.lock".take(self, self.loop, name, opts)
+  return lock.take(self, self.loop, name, opts)
 end
 
 --- Returns an iterator that yields the rows of a query at once, and again whenever they change. It
@@ -194,7 +197,7 @@ end
 function Pool:watch(text, params, opts)
   errors.check_self(self)
   self:bind()
-  return require "dqlite.shared.watch".rows(self, text, params, opts)
+  return watch.rows(self, text, params, opts)
 end
 
 -- ---- statements: each call borrows a connection ----
