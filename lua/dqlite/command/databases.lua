@@ -22,7 +22,7 @@ local CANNOT_LIST = "databases can be listed only if all nodes are guarded and t
 
 local function list_names(context)
   local cluster = context:cluster()
-  local health, err = cluster:health()
+  local health, err = context:health()
   if not health then return nil, err end
   if not server_version.is_safe(health.nodes, context:options()) then return nil, CANNOT_LIST end
   local conn, rows

@@ -230,11 +230,8 @@ describe("a backup that cannot make a test write", function()
     behind.proxy:refuse()
     behind.proxy:cut()
     assert.equal("", run("sql", "shop", "UPDATE t SET v = 'new'"))
-    context.cluster = function()
-      return { settings = object.settings, loop = object.loop,
-        health = function() return health end,
-        connect = function(_, options) return object:connect(options) end }
-    end
+    context.cluster = function() return object end
+    context.health = function() return health end
     for _, leader in ipairs { node, behind } do
       health.leader = leader.address
       assert(copy.from_cluster(context, "shop", path, true))
@@ -244,6 +241,7 @@ describe("a backup that cannot make a test write", function()
 
   it("replaces nothing if the leader has lost its quorum", function()
     context.cluster = function() return object end
+    context.health = function() return object:health() end
     write_probe.write.invokes(function()
       for _, follower in ipairs(nodes:followers()) do follower:kill() end
       object:close()

@@ -491,6 +491,7 @@ END
     conn:close()
     local context = {
       cluster = function() return object end,
+      health = function() return object:health() end,
       options = function() return { loop = "blocking" } end,
       progress = function() end,
     }
