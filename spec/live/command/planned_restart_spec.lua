@@ -3,6 +3,7 @@
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local patient = require "spec.support.patient"
+local selection = require "spec.support.selection"
 local services = require "spec.support.services"
 local uv = require "luv"
 
@@ -79,6 +80,7 @@ local function check_restarts(payload)
 end
 
 describe("a planned restart of the leader", function()
+  if not selection.waits then return pending "in Lua 5.1 coroutines cannot wait" end
   before_each(function() three = services.start(3) end)
   after_each(function() three:stop() end)
 
