@@ -7,6 +7,7 @@ local files = require "dqlite.node.files"
 local lifecycle = require "dqlite.client.lifecycle"
 local patient = require "spec.support.patient"
 local plain = require "spec.faults.harmful.plain"
+local selection = require "spec.support.selection"
 local state_of = require "dqlite.util.class".state_of
 local window = require "dqlite.client.window"
 local wire = require "dqlite.wire"
@@ -155,6 +156,7 @@ describe("atomic lists on a node", function()
 end)
 
 describe("a leader whose followers are silent", function()
+  if not selection.waits then return pending "in Lua 5.1 coroutines cannot wait" end
   after_each(cluster.stop_all)
 
   it("reports no outcome of a list that changes nothing or fails", function()
