@@ -275,6 +275,18 @@ local function has_tls_problem(report)
   return false
 end
 
+local function add_node_problems(add, node, report)
+  local problem, advice = diagnose_response(node, report)
+  add(node.address, problem, advice)
+  add(node.address, tls.check_expiry(node.certificate))
+  if node.clock_skew then add(node.address, probe.describe_skew(node.clock_skew)) end
+  local fault, remedy = diagnose_storage(node)
+  add(node.address, fault, remedy)
+  if report.works and not fault and (node.answers or not problem) then
+    add(node.address, diagnose_node(node))
+  end
+end
+
 -- Returns the list of problems, each with `about`, `problem` and `advice`. Nodes with the same
 -- problem share one entry. The second result is true if there is a real fault, rather than only
 -- warnings about versions.
@@ -291,17 +303,7 @@ local function diagnose(report, tls_option)
   if report.works or not has_tls_problem(report) then
     add("the cluster", diagnose_cluster(report))
   end
-  for _, node in ipairs(report.nodes) do
-    local problem, advice = diagnose_response(node, report)
-    add(node.address, problem, advice)
-    add(node.address, tls.check_expiry(node.certificate))
-    if node.clock_skew then add(node.address, probe.describe_skew(node.clock_skew)) end
-    local fault, remedy = diagnose_storage(node)
-    add(node.address, fault, remedy)
-    if report.works and not fault and (node.answers or not problem) then
-      add(node.address, diagnose_node(node))
-    end
-  end
+  for _, node in ipairs(report.nodes) do add_node_problems(add, node, report) end
   report.skipped[#report.skipped + 1] = revocations.check(report.nodes, tls_option, add)
   add("this command", tls.check_expiry(report.certificate))
   for _, each in ipairs(report.capacity) do add("the cluster", each.problem, each.advice) end
