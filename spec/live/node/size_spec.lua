@@ -212,7 +212,7 @@ describe("a new node", function()
   if not os.getenv "EVERYWHERE" then return end
 
   it("receives a snapshot that is too large for libdqlite 1.18.7", function()
-    local one = cluster.start { nodes = 1, latency = cluster.NO_ELECTIONS }
+    local one = cluster.start { nodes = 1, latency = 2 } -- the transfer waits for heartbeats
     local conn = one:leader():connect()
     assert(conn:execute "CREATE TABLE t (n, filler)")
     local rows = 0
