@@ -180,6 +180,16 @@ local function clear(address)
   return "spec"
 end
 
+--- Uses up the free pages that earlier tests have left in a shared database, so that a large write
+-- exceeds `max_page_count`.
+function live.fill_free_pages(conn)
+  while assert(conn:fetchval "PRAGMA freelist_count") > 0 do
+    assert(conn:script [[CREATE TABLE IF NOT EXISTS filler (bytes);
+      INSERT INTO filler SELECT zeroblob(4096 * min(freelist_count, 256))
+      FROM pragma_freelist_count]])
+  end
+end
+
 local function begin(self)
   if not self.address then
     error("DQLITE_SERVERS is not set: run `make test-live`", 0)

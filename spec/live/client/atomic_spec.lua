@@ -65,6 +65,7 @@ live.each("atomic", function(server)
     assert(conn:script [[CREATE TABLE u (id INTEGER PRIMARY KEY AUTOINCREMENT);
       INSERT INTO u VALUES (9223372036854775807)]])
     fails_in_the_middle("SQLITE_FULL", { "INSERT INTO u VALUES (NULL)" })
+    live.fill_free_pages(conn)
     assert(conn:fetch "PRAGMA max_page_count = 10")
     fails_in_the_middle("SQLITE_FULL", { INSERT, ("x"):rep(60000) })
   end)

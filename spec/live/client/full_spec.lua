@@ -11,6 +11,7 @@ live.each("after SQLITE_FULL", function(server)
   before_each(function()
     conn, other = server:connect(), server:connect { busy_timeout = 0 }
     assert(conn:execute "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, a)")
+    live.fill_free_pages(conn)
   end)
 
   local function applies_nothing(result, err)
