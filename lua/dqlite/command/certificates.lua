@@ -18,7 +18,6 @@ local io, table, ipairs = io, table, ipairs
 local PROLOGUE = [[
 exec 2>&1
 set -e
-umask 077
 fail() { echo "$@"; exit 1; }
 command -v openssl >/dev/null || fail "openssl is not installed (Debian: apt install openssl)"
 serial_of() { openssl x509 -noout -serial -in "$1"; }
@@ -44,6 +43,7 @@ elif [ ! -e "$dir/ca.pem" ]; then
   fail "$dir has no certificate authority: specify the directory with the nodes' ca.pem and ca.key"
 fi
 cd -- "$dir" >/dev/null
+umask 077 # not before, as new parent directories must stay accessible
 new=$(mktemp -d new.XXXXXX)
 trap 'rm -r $new; [ -z "$is_created" ] || rmdir "$PWD" 2>/dev/null || :' EXIT
 exists="$dir already has a certificate: to create a new one, move $name.pem and $name.key elsewhere"
