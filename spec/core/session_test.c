@@ -424,6 +424,16 @@ static void test_fail(void)
   dqc_session_free(&session);
 }
 
+/* A guarded node that stops sends its idle clients a FAILURE. */
+static void test_unasked_failure(uint16_t extra, int expected)
+{
+  struct dqc_session session;
+  dqc_session_init(&session, dqc_alloc_default, DQC_FRAME_MAX);
+  session.extra = extra;
+  CHECK_EQ(dqc_session_fail_unasked(&session, DQC_RESPONSE_FAILURE), expected);
+  dqc_session_free(&session);
+}
+
 int main(void)
 {
   vectors_load(&vectors, "spec/vectors/responses.txt");
@@ -445,5 +455,7 @@ int main(void)
   TEST(test_parts());
   TEST(test_fail());
   vectors_free(&vectors);
+  TEST(test_unasked_failure(DQC_GUARDED, DQC_ECLOSED));
+  TEST(test_unasked_failure(0, DQC_EPROTO));
   return check_done();
 }
