@@ -293,10 +293,16 @@ local function read_and_overwrite(op, pool, lock, key)
   end)
 end
 
+-- A short timeout can also expire while the call waits for a connection.
+local function has_timed_out(err)
+  return err.kind == "timeout"
+    or err.kind == "pool" and err.message:find "no connection became free"
+end
+
 function kinds.lock(op, pool)
   local key = "locked" .. math.floor(last_value / 1000) + random(2)
   local lock, lock_err = pool:lock(key, { ttl = LOCK_TTL_SECONDS, timeout = 0.3 })
-  if not lock then return nil, lock_err.kind == "timeout" and "timeout" or lock_err end
+  if not lock then return nil, has_timed_out(lock_err) and "timeout" or lock_err end
   local done, err = read_and_overwrite(op, pool, lock, key)
   lock:unlock()
   return done, err
