@@ -50,7 +50,8 @@ function state.new(where, settings, home)
     members = nil, -- nodes as reported by the cluster
     known = listed or {}, -- `listed` and `members`, merged
     is_named = identity.has_name(listed or {}), -- some address is a host name
-    trusted = nil, -- the last leader's member list, to detect a host name in another cluster
+    trusted = nil, -- the last leader's member list, to detect a node of another cluster
+    admitted = nil, -- that leader's name, until it is lost
     members_read_at = -math.huge,
     unsaved = false, -- `members` must be written to the store
     refresh_error = nil, -- the error of the last write to the store
@@ -113,14 +114,20 @@ function Cluster:known_leader()
 end
 
 --- True if a new connection should also fetch the member list. With host names it always does, to
--- detect a name that resolves to another cluster. Otherwise it does when the list is out of date
--- and is needed, for failover detection or for refreshing the node store.
+-- detect a name that resolves to another cluster. Otherwise it does to verify a new leader, or when
+-- the list is out of date and is needed, for failover detection or for refreshing the node store.
+-- @tparam string name the node to connect to
 -- @treturn boolean
 -- @local
-function Cluster:wants_members()
-  if self.is_named then return true end
+function Cluster:wants_members(name)
+  if self.is_named or name ~= self.admitted and identity.is_known(self.members) then return true end
   if not self.failover and not self.settings.refresh then return false end
   return self.loop.now() - self.members_read_at > MEMBERS_TTL_SECONDS
+end
+
+-- Returns the member list that identifies this cluster, if there is one.
+local function trusted_members(self)
+  return self.trusted or self.is_named and self.listed or self.members
 end
 
 --- Accepts a new channel to a leader, or closes it if that node belongs to another cluster.
@@ -130,15 +137,17 @@ end
 -- @treturn table|nil the members; or the error
 -- @local
 function Cluster:admit(channel, members)
-  if not (members and self.is_named and identity.is_known(members)) then return channel, members end
-  local trusted = self.trusted or self.listed
-  local is_new = not identity.is_known(trusted) or identity.differ(trusted, members)
+  if not members then return channel end
+  local trusted, is_known = trusted_members(self), identity.is_known(members)
+  local is_new = identity.differ(trusted, members)
+    or self.is_named and is_known and not identity.is_known(trusted)
   local err = is_new and identity.refusal(self, channel, members)
   if err then
     channel:close()
     return nil, err
   end
-  self.trusted = members
+  if is_known or is_new then self.trusted = members end
+  self.admitted = channel.name
   return channel, members
 end
 
@@ -148,7 +157,7 @@ end
 -- @local
 function Cluster:learn(members)
   if not lists.is_cluster(members) then return end
-  if self.is_named and identity.differ(self.trusted or self.listed, members) then return end
+  if identity.differ(trusted_members(self), members) then return end
   self.members_read_at = self.loop.now()
   if lists.equal(self.members, members) then return end
   self.members, self.known = members, merge(self.listed, members)
@@ -196,6 +205,7 @@ end
 function Cluster:forget(name, is_deposed)
   self.changes = self.changes + 1
   if is_deposed then self.deposed[name] = self.changes end
+  if self.admitted == name then self.admitted = nil end
   if self.leader_name == name then set_leader(self, nil) end
 end
 

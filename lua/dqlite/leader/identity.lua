@@ -1,6 +1,7 @@
 --- Detects nodes that belong to another cluster. A host name may temporarily resolve to such a
--- node, and dqlite's messages carry no cluster id. But node ids are random, so two member lists
--- belong to the same cluster if they share an id.
+-- node, or a member may be restarted with an empty directory, and dqlite's messages carry no
+-- cluster id. But node ids are random, so two member lists belong to the same cluster if they share
+-- an id.
 -- @module dqlite.leader.identity
 
 local errors = require "dqlite.error"
@@ -33,20 +34,21 @@ function identity.is_known(nodes)
   return false
 end
 
---- True if two member lists are known to belong to different clusters.
+--- True if two member lists are known to belong to different clusters. A first node that is alone
+-- in `b` is recognized only if it has the address of another member of `a`.
 -- @tparam[opt] table a
 -- @tparam table b
 -- @treturn boolean
 function identity.differ(a, b)
   if not identity.is_known(a) then return false end
-  local ids = {}
+  local ids, taken = {}, {}
   for _, each in ipairs(a) do
-    if has_unique_id(each) then ids[each.id] = true end
+    if has_unique_id(each) then ids[each.id], taken[each.address] = true, true end
   end
   for _, each in ipairs(b) do
     if ids[each.id] then return false end
   end
-  return identity.is_known(b)
+  return identity.is_known(b) or b[1] ~= nil and taken[b[1].address] == true
 end
 
 --- True if any node has a host name. An IP address is trusted to keep leading to the same machine.

@@ -1,0 +1,58 @@
+-- A member's IP address leads to another cluster, as after a restart with an empty directory.
+local fake = require "spec.support.fake"
+local search = require "spec.support.search"
+
+-- Makes nodes the voters of one cluster, with the given ids. The first one leads.
+local function form(nodes, ids)
+  local servers = {}
+  for i, node in ipairs(nodes) do
+    servers[i] = { id = ids[i], address = node.address, role = "voter" }
+    node.answers.CLUSTER = function() return { fake.frame("SERVERS", { servers = servers }) } end
+    search.says(node, nodes[1].address)
+  end
+end
+
+local function connected(count)
+  local a, b, c = search.node(), search.node(), search.node()
+  form({ a, b, c }, { "1", "12", "13" })
+  local cluster = search.cluster(count == 1 and a.address or { a.address, b.address, c.address })
+  search.reaches(a, cluster:connect())
+  return cluster, a, b, c
+end
+
+local OTHERS = {
+  ["leads a new cluster alone"] = function(node) form({ node }, { "1" }) end,
+  ["leads another cluster"] = function(node) form({ node, search.node() }, { "22", "1" }) end,
+  ["follows another leader"] = function(node) form({ search.node(), node }, { "1", "22" }) end,
+}
+
+for _, count in ipairs { 1, 3 } do
+  describe(("a client with %d of 3 addresses"):format(count), function()
+    for title, replace in pairs(OTHERS) do
+      search.it("awaits an election, although a former member " .. title, function()
+        local cluster, a, b, c = connected(count)
+        replace(c)
+        search.says(a, "")
+        search.says(b, "")
+        search.fails("no_leader", cluster:connect { timeout = 2 })
+        search.fails("no_leader", cluster:nodes())
+        search.says(b, b.address)
+        search.reaches(b, cluster:connect())
+      end)
+    end
+
+    search.it("follows the last member, although the removed ones keep their list", function()
+      local cluster, a, b, c = connected(count)
+      form({ c }, { "13" })
+      search.says(a, "")
+      search.says(b, "")
+      search.reaches(c, cluster:connect())
+    end)
+
+    search.it("follows a cluster that was rebuilt on the same addresses", function()
+      local cluster, a, b, c = connected(count)
+      form({ c, a, b }, { "1", "22", "23" })
+      search.reaches(c, cluster:connect())
+    end)
+  end)
+end
