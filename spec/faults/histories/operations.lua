@@ -293,10 +293,9 @@ local function read_and_overwrite(op, pool, lock, key)
   end)
 end
 
--- A short timeout can also expire while the call waits for a connection.
+-- pool:lock returns a retryable error only when its own timeout, which is short here, has expired.
 local function has_timed_out(err)
-  return err.kind == "timeout"
-    or err.kind == "pool" and err.message:find "no connection became free"
+  return err.kind == "timeout" or err.retryable
 end
 
 function kinds.lock(op, pool)
