@@ -2,7 +2,10 @@
 -- `busted` chooses an interpreter by itself. JIT=off turns LuaJIT's compiler off for valgrind,
 -- which would translate compiled code again and again.
 local jit = rawget(_G, "jit")
-if jit and os.getenv "JIT" == "off" then jit.off() end
+if jit and os.getenv "JIT" == "off" then
+  jit.off()
+  jit.on = function() end -- for the specs that turn it off for a while
+end
 require "spec.support.in_loop".install()
 
 require "busted.runner"({ standalone = false })
