@@ -15,7 +15,8 @@ end
 local function connected(count)
   local a, b, c = search.node(), search.node(), search.node()
   form({ a, b, c }, { "1", "12", "13" })
-  local cluster = search.cluster(count == 1 and a.address or { a.address, b.address, c.address })
+  local where = count == 1 and a.address or { a.address, b.address, c.address }
+  local cluster = search.cluster(where, { timeout = search.PROMPT })
   search.reaches(a, cluster:connect())
   return cluster, a, b, c
 end
@@ -34,7 +35,7 @@ for _, count in ipairs { 1, 3 } do
         replace(c)
         search.says(a, "")
         search.says(b, "")
-        search.fails("no_leader", cluster:connect { timeout = 2 })
+        search.fails("no_leader", cluster:connect())
         search.fails("no_leader", cluster:nodes())
         search.says(b, b.address)
         search.reaches(b, cluster:connect())
