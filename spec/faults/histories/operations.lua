@@ -293,15 +293,10 @@ local function read_and_overwrite(op, pool, lock, key)
   end)
 end
 
--- pool:lock returns a retryable error only when its own timeout, which is short here, has expired.
-local function has_timed_out(err)
-  return err.kind == "timeout" or err.retryable
-end
-
 function kinds.lock(op, pool)
   local key = "locked" .. math.floor(last_value / 1000) + random(2)
   local lock, lock_err = pool:lock(key, { ttl = LOCK_TTL_SECONDS, timeout = 0.3 })
-  if not lock then return nil, has_timed_out(lock_err) and "timeout" or lock_err end
+  if not lock then return nil, lock_err.kind == "timeout" and "timeout" or lock_err end
   local done, err = read_and_overwrite(op, pool, lock, key)
   lock:unlock()
   return done, err

@@ -100,9 +100,7 @@ local function perform(self, kind, pool, name)
   local op = { kind = kind, client = name, steps = {}, began = self:now() }
   set_outcome(op, pcall(operations.kinds[kind], op, pool, self))
   op.ended, op.lag = self:now(), update_lag(self) - lag
-  op.fault = self.phase.fault
-  -- A fragile call that starts in a planned phase was chosen just before it.
-  op.is_planned = phase.is_planned and self.phase.is_planned and not FRAGILE[kind]
+  op.fault, op.is_planned = self.phase.fault, phase.is_planned and self.phase.is_planned
   if op.outcome == "ok" and self.writes[kind] then self.writes[kind] = self.writes[kind] + 1 end
   history.write(self.file, op)
 end

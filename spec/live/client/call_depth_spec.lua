@@ -40,7 +40,7 @@ local PROGRAM = [[
     local pool = assert(dqlite.create_pool(address, opts))
     -- Lua 5.2 lacks lua_isyieldable, so calls in coroutines cannot take the fast path in C.
     local max_functions, max_files = 15, 9
-    if _VERSION == "Lua 5.2" then max_functions, max_files = 45, 19 end
+    if _VERSION == "Lua 5.2" then max_functions, max_files = 45, 18 end
     check("fetch", max_functions, max_files, function() assert(pool:fetch("SELECT ?", 5)) end)
     check("connect and close", 95, 29, function() assert(dqlite.connect(address, opts)):close() end)
     pool:close()

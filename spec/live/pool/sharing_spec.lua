@@ -149,8 +149,7 @@ live.each("reads that share a connection", function(server)
       end
       local value, err
       repeat value, err = pool:fetchval "SELECT b FROM t" until not value
-      -- A call that times out in the queue reports the outage, once the pool has detected it.
-      assert.is_true(({ timeout = true, pool = true, no_leader = true })[err.kind], tostring(err))
+      assert.is_true(err.kind == "timeout" or err.kind == "pool", tostring(err))
     end)
     between:pass()
     await_answer()
