@@ -214,7 +214,7 @@ local function enqueue(pool, name, text, ...)
 end
 
 -- Completes a call that C has begun on the fast path, and retries it if that is safe.
-local function complete(pool, conn, name, want, result, err, ...)
+local function complete(pool, conn, info, name, want, result, err, ...)
   if want == BEGIN and not loops.can_wait(pool.loop) then
     checkout.give(pool, conn, true)
     return enqueue(pool, name, ...)
@@ -223,6 +223,7 @@ local function complete(pool, conn, name, want, result, err, ...)
   if want then ok, result, err = pcall(go_on, conn, name, want, result, err, ...) end
   if ok and not err then
     give_ready(pool, conn)
+    if info.is_read then return result end
     return restore_id(pool, result)
   end
   local began, deadline = conn.core:times()
@@ -258,7 +259,7 @@ for _, name in ipairs(calls.NAMES) do
     if not conn then return enqueue(self, name, text, ...) end
     local want, result, err = call(conn.core, text, ...)
     local is_done = not want and info.is_read
-    if not is_done then return complete(self, conn, name, want, result, err, text, ...) end
+    if not is_done then return complete(self, conn, info, name, want, result, err, text, ...) end
     put_ready(slots, slot, conn)
     return result
   end
