@@ -3,7 +3,7 @@
 
 local Holder = require "dqlite.loop.holder"
 
-local pairs, rawset, setmetatable = pairs, rawset, setmetatable
+local pairs, rawset = pairs, rawset
 
 local function nothing() end
 
@@ -37,19 +37,15 @@ local DEFAULTS = {
   watch_request = false,
 }
 
-local completed = setmetatable({}, { __mode = "k" })
-
 --- Adds the members that a loop lacks.
 -- @tparam table loop
 -- @treturn table the same loop
 return function(loop)
-  if completed[loop] then return loop end
   for name, value in pairs(DEFAULTS) do
     if loop[name] == nil then rawset(loop, name, value) end
   end
   rawset(loop, "can_run_background", loop.can_run_background or function()
     return loop.start and not loop.is_blocking
   end)
-  completed[loop] = true
   return loop
 end

@@ -126,6 +126,8 @@ local function load_loop(name, is_luv)
   return load_nginx()
 end
 
+local has_defaults = setmetatable({}, { __mode = "k" }) -- a set of loops
+
 --- Returns the loop named by the option `loop`, or the default for the calling context.
 -- @tparam[opt] string|table name "blocking", "luv", "cqueues", "nginx", or a loop that the program
 -- provides. Default: nginx in its workers; in a coroutine, the host loop that is taking a step,
@@ -135,7 +137,9 @@ function loops.select(name)
   -- Called even if `name` is given: it also records which process owns luv's loop, so that a forked
   -- child can refuse to use it.
   local is_luv = detect.luv()
-  return with_defaults(load_loop(name or default_loop(is_luv), is_luv))
+  local loop = load_loop(name or default_loop(is_luv), is_luv)
+  if not has_defaults[loop] then has_defaults[with_defaults(loop)] = true end
+  return loop
 end
 
 --- Returns a loop that can run functions concurrently: the running loop, or else luv's.

@@ -42,7 +42,7 @@ local PROGRAM = [[
     local max_functions, max_files = 15, 9
     if _VERSION == "Lua 5.2" then max_functions, max_files = 45, 18 end
     check("fetch", max_functions, max_files, function() assert(pool:fetch("SELECT ?", 5)) end)
-    check("connect and close", 95, 29, function() assert(dqlite.connect(address, opts)):close() end)
+    check("connect and close", 95, 28, function() assert(dqlite.connect(address, opts)):close() end)
     pool:close()
     io.write "checked"
   end)]]
