@@ -97,6 +97,7 @@ end
 
 local function perform(self, kind, pool, name)
   local phase, lag = self.phase, update_lag(self)
+  if phase.is_planned and FRAGILE[kind] then kind = pick(PLANNED) end -- chosen in the last phase
   local op = { kind = kind, client = name, steps = {}, began = self:now() }
   set_outcome(op, pcall(operations.kinds[kind], op, pool, self))
   op.ended, op.lag = self:now(), update_lag(self) - lag
