@@ -51,7 +51,6 @@ function state.new(where, settings, home)
     known = listed or {}, -- `listed` and `members`, merged
     is_named = identity.has_name(listed or {}), -- some address is a host name
     trusted = nil, -- the last leader's member list, to detect a node of another cluster
-    admitted = nil, -- that leader's name, until it is lost
     members_read_at = -math.huge,
     unsaved = false, -- `members` must be written to the store
     refresh_error = nil, -- the error of the last write to the store
@@ -113,14 +112,13 @@ function Cluster:known_leader()
   return self.leaders and self.leaders:current() or self.leader_name
 end
 
---- True if a new connection should also fetch the member list. With host names it always does, to
--- detect a name that resolves to another cluster. Otherwise it does to verify a new leader, or when
--- the list is out of date and is needed, for failover detection or for refreshing the node store.
--- @tparam string name the node to connect to
+--- True if a new connection should also fetch the member list. It does whenever the list could
+-- reveal a node of another cluster. Otherwise it does when the list is out of date and is needed,
+-- for failover detection or for refreshing the node store.
 -- @treturn boolean
 -- @local
-function Cluster:wants_members(name)
-  if self.is_named or name ~= self.admitted and identity.is_known(self.members) then return true end
+function Cluster:wants_members()
+  if self.is_named or identity.is_known(self.trusted or self.members) then return true end
   if not self.failover and not self.settings.refresh then return false end
   return self.loop.now() - self.members_read_at > MEMBERS_TTL_SECONDS
 end
@@ -147,7 +145,6 @@ function Cluster:admit(channel, members)
     return nil, err
   end
   if is_known or is_new then self.trusted = members end
-  self.admitted = channel.name
   return channel, members
 end
 
@@ -205,7 +202,6 @@ end
 function Cluster:forget(name, is_deposed)
   self.changes = self.changes + 1
   if is_deposed then self.deposed[name] = self.changes end
-  if self.admitted == name then self.admitted = nil end
   if self.leader_name == name then set_leader(self, nil) end
 end
 

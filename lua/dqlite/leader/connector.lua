@@ -41,7 +41,7 @@ local function open(cluster, name, address, settings, deadline)
   if not channel then return nil, err end
   if cluster.loop.is_per_worker then track_opening(channel) end
   local opened, result, named = cleanup.on_close(channel.close, handshake.open, channel,
-    settings, deadline, cluster:wants_members(name))
+    settings, deadline, cluster:wants_members())
   if opening[channel] then opening[channel] = nil end
   if not opened then return nil, result, named end
   return cluster:admit(channel, result)
@@ -51,7 +51,7 @@ local function probe_node(cluster, name, address, settings, deadline)
   local loop = cluster.loop
   local probe = probes.new(settings, name, address, loop)
   local named, is_self = cleanup.on_close(probe.close, probe.ask, probe,
-    math.min(deadline, loop.now() + settings.connect_timeout), cluster:wants_members(name))
+    math.min(deadline, loop.now() + settings.connect_timeout), cluster:wants_members())
   if named and is_self then return cluster:admit(probe:take(), probe.members) end
   probe:close()
   if not named then return nil, is_self end

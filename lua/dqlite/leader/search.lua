@@ -141,7 +141,7 @@ local function open(self, node)
   if not channel then return nil, err end
   node.channel = channel
   local opened, result, named = handshake.open(channel, self.settings, self.deadline,
-    self.cluster:wants_members(node.name), self.connect_timeout)
+    self.cluster:wants_members(), self.connect_timeout)
   node.channel = nil
   if opened then return self.cluster:admit(channel, result) end
   return nil, result, named

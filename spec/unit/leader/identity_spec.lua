@@ -40,6 +40,15 @@ for _, count in ipairs { 1, 3 } do
         search.says(b, b.address)
         search.reaches(b, cluster:connect())
       end)
+
+      search.it("finds the new leader, although the last one now " .. title, function()
+        local cluster, a, b, c = connected(count)
+        form({ c, a, b }, { "13", "1", "12" })
+        search.reaches(c, cluster:connect())
+        form({ b, a, c }, { "12", "1", "13" })
+        replace(c)
+        search.reaches(b, cluster:connect())
+      end)
     end
 
     search.it("follows the last member, although the removed ones keep their list", function()
