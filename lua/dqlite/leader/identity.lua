@@ -89,7 +89,8 @@ end
 --- Decides whether to accept a leader whose member list shares no id with the one the client
 -- trusts. It may be the first leader seen, all members may have been replaced, or it may belong to
 -- another cluster. It is accepted if a majority of the responding nodes are in its cluster. To
--- replace a known cluster when several addresses were given, a second node must also agree.
+-- replace a known cluster when several addresses were given, a second node must also agree, if
+-- there are host names or the leader is a first node that nobody has joined.
 -- @tparam table cluster with `settings`, `loop`, `listed`, `known` and `trusted`
 -- @tparam table channel the channel to that leader
 -- @tparam table members the member list that it reported
@@ -98,6 +99,7 @@ function identity.refusal(cluster, channel, members)
   local with, against = vote(cluster, channel.name, members)
   local listed = cluster.listed or {}
   local needs_two = listed[2] and identity.is_known(cluster.trusted or listed)
+    and (cluster.is_named or not identity.is_known(members))
   if with > against and (with > 1 or not needs_two) then return nil end
   return errors.new {
     kind = "not_leader",

@@ -12,6 +12,12 @@ local function form(nodes, ids)
   end
 end
 
+-- Makes a node a member of no cluster.
+local function erase(node)
+  node.answers.CLUSTER = function() return { fake.frame("SERVERS", { servers = {} }) } end
+  search.says(node, "")
+end
+
 local function connected(count)
   local a, b, c = search.node(), search.node(), search.node()
   form({ a, b, c }, { "1", "12", "13" })
@@ -59,6 +65,14 @@ for _, count in ipairs { 1, 3 } do
       search.reaches(c, cluster:connect())
     end)
 
+    search.it("follows the first node after all other members were replaced", function()
+      local cluster, a, b, c = connected(count)
+      form({ a, search.node(), search.node() }, { "1", "14", "15" })
+      erase(b)
+      erase(c)
+      search.reaches(a, cluster:connect())
+    end)
+
     search.it("follows a cluster that was rebuilt on the same addresses", function()
       local cluster, a, b, c = connected(count)
       form({ c, a, b }, { "1", "22", "23" })
@@ -66,3 +80,15 @@ for _, count in ipairs { 1, 3 } do
     end)
   end)
 end
+
+describe("a client whose other nodes are gone", function()
+  search.it("follows a new cluster at a member's address once it has a second node", function()
+    local cluster, a, b, c = connected(3)
+    erase(a)
+    erase(b)
+    form({ c }, { "1" })
+    search.fails("no_leader", cluster:connect())
+    form({ c, search.node() }, { "1", "22" })
+    search.reaches(c, cluster:connect())
+  end)
+end)
