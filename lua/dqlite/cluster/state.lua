@@ -51,6 +51,7 @@ function state.new(where, settings, home)
     known = listed or {}, -- `listed` and `members`, merged
     is_named = identity.has_name(listed or {}), -- some address is a host name
     trusted = nil, -- the last leader's member list, to detect a node of another cluster
+    is_identified = false, -- `trusted`, or else `members`, has ids that identify the cluster
     members_read_at = -math.huge,
     unsaved = false, -- `members` must be written to the store
     refresh_error = nil, -- the error of the last write to the store
@@ -118,7 +119,7 @@ end
 -- @treturn boolean
 -- @local
 function Cluster:wants_members()
-  if self.is_named or identity.is_known(self.trusted or self.members) then return true end
+  if self.is_named or self.is_identified then return true end
   if not self.failover and not self.settings.refresh then return false end
   return self.loop.now() - self.members_read_at > MEMBERS_TTL_SECONDS
 end
@@ -144,7 +145,7 @@ function Cluster:admit(channel, members)
     channel:close()
     return nil, err
   end
-  if is_known or is_new then self.trusted = members end
+  if is_known or is_new then self.trusted, self.is_identified = members, is_known end
   return channel, members
 end
 
@@ -159,6 +160,7 @@ function Cluster:learn(members)
   if lists.equal(self.members, members) then return end
   self.members, self.known = members, merge(self.listed, members)
   self.is_named = identity.has_name(self.known)
+  self.is_identified = identity.is_known(self.trusted or members)
   self.unsaved = self.store and self.settings.refresh or false
 end
 
