@@ -186,6 +186,7 @@ local function launch(self, id, role)
     cuttable = self.cuttable,
     faulty = self.faulty,
     guarded = self.guarded,
+    snapshot_entries = self.snapshot_entries,
   }
   self.nodes[#self.nodes + 1] = node
   if self.proxied then node.proxy = proxy.start(node.address) end
@@ -334,7 +335,8 @@ end
 -- "node" or "demo", which chooses its own ids and roles; `proxied`; `cuttable`: the other nodes
 -- also reach a node through its proxy, whose address is then the node's, and `inner` is where the
 -- node listens; `faulty`: nodes of the kind "node" can have full disks and wrong clocks;
--- `guarded = false`: harmful statements end them, as they end those of others
+-- `guarded = false`: harmful statements end them, as they end those of others;
+-- `snapshot_entries`: the number of log entries between two snapshots, and kept after one
 -- @tparam[opt=3] number tries for demos, which rarely fail to form a cluster on a busy machine
 -- @treturn table `nodes`, a list; each has `address`, `id`, `pid`, `dir`, `role` and `proxy`
 function cluster.start(opts, tries)
@@ -347,6 +349,7 @@ function cluster.start(opts, tries)
     cuttable = opts.cuttable or false,
     faulty = opts.faulty or false,
     guarded = opts.guarded,
+    snapshot_entries = opts.snapshot_entries,
     scratch = scratch.new(),
   }, Cluster)
   running[self] = true

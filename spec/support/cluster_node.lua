@@ -36,6 +36,9 @@ function NODE.command(self)
   local command = lua_command("spec/support/node_process.lua", self.dir, self.address, self.id,
     tostring(self.latency), bind)
   if not self.guarded then command = "env DQLITE_GUARD=0 " .. command end
+  if self.snapshot_entries then
+    command = ("env SNAPSHOT_ENTRIES=%d %s"):format(self.snapshot_entries, command)
+  end
   if not self.faulty then return command end
   return faults.preload(self.dir, command)
 end
@@ -114,7 +117,7 @@ end
 --- Starts a node without waiting until it is ready.
 -- @tparam table fields `kind`, "node" or "demo"; `id`; `role`; `scratch`; `latency` in seconds;
 -- `first`, if it starts a new cluster; `join`, addresses for a demo; `cuttable`, if the other
--- nodes also reach it through its proxy; `faulty`, see set_fault
+-- nodes also reach it through its proxy; `faulty`, see set_fault; `snapshot_entries`
 -- @treturn table
 function cluster_node.start(fields)
   local self = setmetatable({
@@ -129,6 +132,7 @@ function cluster_node.start(fields)
     latency = fields.latency,
     faulty = fields.faulty,
     guarded = fields.guarded ~= false, -- does it survive harmful statements?
+    snapshot_entries = fields.snapshot_entries,
     join = fields.join,
     process = nil, -- the current or last one
     pid = nil,

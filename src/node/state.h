@@ -78,6 +78,11 @@ struct dqn_node {
   int n_draining; /* server/drain.h */
   struct dqn_lease *lease;
   struct dqn_peer *peers; /* a list */
+  struct {
+    uint64_t max_index, min_term; /* bounds for the last entry */
+    uint64_t leader_term, leader_index; /* the most that a leader has sent */
+    void (*snapshot_stored)(void *, int); /* set while raft writes its own */
+  } log; /* compat/all_versions.c and raft/peer.c */
   struct dqn_progress *progress;
   struct dqn_failover *failover; /* NULL before the first raft message */
   struct dqn_reconnect *reconnects; /* a list of those in progress */

@@ -1,5 +1,6 @@
 -- Faults of libdqlite that lose confirmed writes or let replicas differ, on nodes of dqlite.node
 -- (docs/internals/server-hazards.md, Lost and diverging data). spec/faults/crash has more.
+local ask = require "spec.support.ask"
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
@@ -9,6 +10,9 @@ local patient = require "spec.support.patient"
 local scratch = require "spec.support.scratch"
 local source = require "dqlite.cluster.restore_source"
 local subprocess = require "spec.support.subprocess"
+
+local SNAPSHOT_ENTRIES = 16
+local ELECTION_SECONDS = 3.5 -- longer than any election timeout of these nodes
 
 local nodes, sent
 
@@ -70,6 +74,18 @@ end
 -- Sends a write without waiting for its result.
 local function send(node, sql)
   sent = node:send("EXEC_SQL", { sql = sql }, "d")
+end
+
+local function await_fault(node)
+  eventually("a file operation is affected", function() return faults.first_hit(node.dir) end)
+end
+
+-- Checks that all nodes are running and take one more write, and that a node's files are intact.
+local function assert_recovers(node, values)
+  assert(execute(nodes:settle(), "INSERT INTO t VALUES ('last')"))
+  await_values(values .. ",last")
+  node:restart()
+  await_values(values .. ",last")
 end
 
 describe("a cluster", function()
@@ -186,11 +202,75 @@ describe("a cluster", function()
     end)
   end
 
+  describe("with a node that is writing a snapshot", function()
+    local function hang_in_snapshot(node)
+      local leader, version = nodes:leader(), 0
+      node:set_fault("plan", "hang 0 0 create *snapshot*")
+      eventually("a snapshot has begun", function()
+        version = version + 1
+        assert(execute(leader, "PRAGMA user_version = " .. version))
+        return faults.first_hit(node.dir)
+      end)
+      assert(execute(leader, "PRAGMA user_version = 0")) -- opens the next segment
+    end
+
+    -- Lets the killed nodes elect a leader that lacks the node's last entry.
+    local function overwrite_log(node, killed)
+      eventually("the entry is stored", function() return has_stored(node, "lost") end)
+      node:freeze()
+      for _, each in ipairs(killed) do each:restart() end
+      assert(execute(nodes:wait_for_leader(node), "INSERT INTO t VALUES ('second')"))
+      node:thaw()
+      dqlite.sleep(ELECTION_SECONDS) -- the new entries arrive
+      node:set_fault "plan"
+    end
+
+    it("truncates the log of a deposed leader", function()
+      local old, followers = start { faulty = true, snapshot_entries = SNAPSHOT_ENTRIES }
+      hang_in_snapshot(old)
+      write_alone(old, followers, "INSERT INTO t VALUES ('lost')")
+      overwrite_log(old, followers)
+      assert_recovers(old, "first,second")
+      assert.is_false(has_stored(old, "lost"))
+    end)
+
+    it("truncates the log of a standby that was restarted", function()
+      local old, others = start { nodes = 4, roles = { [4] = "standby" }, faulty = true,
+        snapshot_entries = SNAPSHOT_ENTRIES }
+      local standby = table.remove(others)
+      standby:restart()
+      await_values "first" -- or else it would be sent a snapshot
+      hang_in_snapshot(standby)
+      write_alone(old, others, "INSERT INTO t VALUES ('lost')")
+      eventually("the standby has it", function() return has_stored(standby, "lost") end)
+      old:kill()
+      overwrite_log(standby, others)
+      old:restart()
+      assert_recovers(standby, "first,second")
+      assert.is_false(has_stored(standby, "lost"))
+    end)
+
+    it("fails over meanwhile if no entries conflict, even if some once did", function()
+      local first, followers = start { faulty = true, snapshot_entries = SNAPSHOT_ENTRIES }
+      write_alone(first, followers, "INSERT INTO t VALUES ('lost')")
+      overwrite_log(first, followers)
+      await_values "first,second"
+      hang_in_snapshot(first)
+      local second = nodes:leader()
+      local third = second == followers[1] and followers[2] or followers[1]
+      assert(execute(second, "INSERT INTO t VALUES ('third')"))
+      await_values "first,second,third"
+      assert(ask(second.address, "TRANSFER", { id = third.id }))
+      second:kill()
+      assert(execute(nodes:wait_for_leader(second), "INSERT INTO t VALUES ('last')"))
+    end)
+  end)
+
   it("can be stopped while a disk fails", function()
     local leader = start { nodes = 1, faulty = true }
     leader:set_fault("plan", "eio 0 1000000 append *")
     send(leader, "INSERT INTO t VALUES ('lost')")
-    eventually("the write fails", function() return faults.first_hit(leader.dir) end)
+    await_fault(leader)
     leader:stop()
     assert.equal("", (select(2, leader.process:output())))
     leader:set_fault "plan"

@@ -19,6 +19,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "node/compat/raft_io.h"
 #include "node/raft/message.h"
 #include "node/state.h"
 #include "node/storage/snapshot_policy.h"
@@ -63,28 +64,6 @@ struct barrier {
   void *queue[2], *callback;
 };
 
-struct io;
-typedef void tick_callback(struct io *io);
-typedef void receive_callback(struct io *io, struct message *message);
-typedef void callback(void *request, int status);
-
-struct io {
-  int version;
-  void *raft, *implementation;
-  char error[256];
-  void *init, *close, *load;
-  int (*start)(struct io *io, unsigned ms, tick_callback *tick,
-               receive_callback *receive);
-  void *bootstrap, *recover, *set_term, *set_vote;
-  int (*send)(struct io *io, void *request, struct message *message,
-              callback *sent);
-  int (*append)(struct io *io, void *request, const struct entry *entries,
-                unsigned n, callback *stored);
-  void *truncate;
-  int (*snapshot_put)(struct io *io, unsigned trailing, void *request,
-                      const void *snapshot, callback *stored);
-};
-
 static int (*raft_uv_init)(struct io *, void *, const char *, void *);
 static int (*raft_barrier)(void *raft, struct barrier *request,
                            callback *done);
@@ -101,7 +80,7 @@ struct position {
 
 static __thread struct {
   struct io *io;
-  tick_callback *tick;
+  io_callback *tick;
   receive_callback *receive;
   struct position offered; /* the position of the message being handled */
   struct position matched; /* the own log equals the leader's up to here */
@@ -228,7 +207,7 @@ static int send_message(struct io *io, void *request, struct message *message,
   return original.send(io, request, message, sent);
 }
 
-static int append(struct io *io, void *request, const struct entry *entries,
+static int append(struct io *io, void *request, const void *entries,
                   unsigned n, callback *stored)
 {
   accept_offer();
@@ -240,7 +219,6 @@ static int append(struct io *io, void *request, const struct entry *entries,
   return rc;
 }
 
-/* No trailing entries are kept of a log that a leader's snapshot replaces. */
 static int snapshot_put(struct io *io, unsigned trailing, void *request,
                         const void *snapshot, callback *stored)
 {
@@ -248,7 +226,7 @@ static int snapshot_put(struct io *io, unsigned trailing, void *request,
   return original.snapshot_put(io, trailing, request, snapshot, stored);
 }
 
-static int start(struct io *io, unsigned ms, tick_callback *raft_tick,
+static int start(struct io *io, unsigned ms, io_callback *raft_tick,
                  receive_callback *raft_receive)
 {
   node.io = io;

@@ -67,7 +67,8 @@ static int must_hold(const struct dqn_peer *peer)
 static int is_election_waiting(const struct dqn_node *node)
 {
   const struct dqn_peer *peer = node->peers;
-  while (peer && !peer->is_held) peer = peer->next;
+  while (peer && (!peer->is_held || peer->message.type == DQN_APPEND_ENTRIES))
+    peer = peer->next;
   return peer != NULL;
 }
 
@@ -87,11 +88,42 @@ int dqn_peer_is_held(const struct dqn_peer *peer)
   return peer->is_held;
 }
 
+/* ---- truncation ---- */
+
+/* Raft cannot truncate its log while it writes a snapshot. A log that has an
+ * entry of the leader's term has none that conflict. */
+static int must_wait_for_snapshot(const struct dqn_node *node,
+                                  const struct dqn_raft_message *message)
+{
+  return node->log.snapshot_stored && message->type == DQN_APPEND_ENTRIES &&
+         message->term > node->log.min_term &&
+         message->previous_index < node->log.max_index;
+}
+
+/* Lowers max_index after a truncation: a log that ends in the leader's term
+ * has no more entries than that leader has sent. */
+static void track_log(struct dqn_node *node,
+                      const struct dqn_raft_message *message)
+{
+  if (message->term < node->log.leader_term) return;
+  if (node->log.leader_term > 0 &&
+      node->log.min_term == node->log.leader_term &&
+      node->log.max_index > node->log.leader_index)
+    node->log.max_index = node->log.leader_index;
+  if (message->term > node->log.leader_term ||
+      message->last.index > node->log.leader_index)
+    node->log.leader_index = message->last.index;
+  node->log.leader_term = message->term;
+}
+
 /* ---- incoming messages ---- */
 
 /* libdqlite gets the last bytes of the message only after this. */
 static void on_message(const struct dqn_peer *peer)
 {
+  if (peer->message.type == DQN_APPEND_ENTRIES ||
+      peer->message.type == DQN_INSTALL_SNAPSHOT)
+    track_log(peer->node, &peer->message);
   dqn_failover_on_message(peer->node, peer->stream, peer->id, peer->address,
                           &peer->message);
   dqn_progress_on_receive(peer->node, peer->id, peer->address, &peer->message);
@@ -164,6 +196,8 @@ size_t dqn_peer_feed(struct dqn_peer *peer)
     return 0;
   }
   if (peer->payload_left == 0) return feed_header(peer);
+  peer->is_held = must_wait_for_snapshot(peer->node, &peer->message);
+  if (peer->is_held) return 0;
   if (size > peer->payload_left) size = (size_t)peer->payload_left;
   peer->payload_left -= size;
   if (peer->payload_left == 0) on_message(peer);

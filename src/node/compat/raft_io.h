@@ -1,0 +1,45 @@
+/* The start of struct raft_io, through which raft reaches the network and the
+ * disk. Its layout is the same in libraft 0.15 and in every libdqlite up to
+ * 1.18.7, but later versions than 0.15 differ in the arguments of `truncate`
+ * and in the structures that are only declared here. */
+#ifndef DQN_RAFT_IO_H
+#define DQN_RAFT_IO_H
+
+#include <stddef.h>
+#include <stdint.h>
+
+struct io;
+struct raft;
+struct message;
+
+typedef void io_callback(struct io *io);
+typedef void receive_callback(struct io *io, struct message *message);
+typedef void callback(void *request, int status);
+
+struct io {
+  int version;
+  struct raft *raft;
+  void *implementation;
+  char error[256];
+  void *init;
+  void (*close)(struct io *io, io_callback *closed);
+  int (*load)(struct io *io, void *term, void *vote, void *snapshot,
+              uint64_t *first_index, void *entries, size_t *n);
+  int (*start)(struct io *io, unsigned tick_ms, io_callback *tick,
+               receive_callback *receive);
+  void *bootstrap, *recover, *set_term, *set_vote;
+  int (*send)(struct io *io, void *request, struct message *message,
+              callback *sent);
+  /* An entry begins with its term. */
+  int (*append)(struct io *io, void *request, const void *entries, unsigned n,
+                callback *stored);
+  int (*truncate)(struct io *io, uint64_t index);
+  /* A snapshot begins with its index. `trailing` is 0 for a leader's snapshot,
+   * which replaces the whole log. */
+  int (*snapshot_put)(struct io *io, unsigned trailing, void *request,
+                      const void *snapshot, callback *stored);
+  void *snapshot_get;
+  uint64_t (*time_ms)(struct io *io);
+};
+
+#endif
