@@ -10,9 +10,13 @@ local patient = require "spec.support.patient"
 local scratch = require "spec.support.scratch"
 local source = require "dqlite.cluster.restore_source"
 local subprocess = require "spec.support.subprocess"
+local wire = require "dqlite.wire"
 
 local SNAPSHOT_ENTRIES = 16
 local ELECTION_SECONDS = 3.5 -- longer than any election timeout of these nodes
+local NEW_MEMBER = { id = "9", address = "127.0.0.9:9" }
+local APPEND_ENTRIES, REQUEST_VOTE = 1, 3
+local LATER_TERM, LATER_INDEX = 50, 200
 
 local nodes, sent
 
@@ -78,6 +82,44 @@ end
 
 local function await_fault(node)
   eventually("a file operation is affected", function() return faults.first_hit(node.dir) end)
+end
+
+local function count_members(node)
+  return #assert(ask(node.address, "CLUSTER", { format = 1 })).servers
+end
+
+-- Sends Raft messages in the name of a node. Each is a list of words below 256: the type, the size
+-- of the header, and the header (src/node/raft/message.c).
+local function send_raft(from, to, ...)
+  local bytes = wire.HANDSHAKE .. wire.encode("CONNECT", { id = from.id, address = from.address })
+  for _, words in ipairs { ... } do
+    for _, word in ipairs(words) do bytes = bytes .. string.char(word, 0, 0, 0, 0, 0, 0, 0) end
+  end
+  local path = nodes.scratch:fresh "raft"
+  scratch.write(path, bytes)
+  assert.equal("", subprocess.output_of(("bash -c '(cat %s; sleep 0.5) >/dev/tcp/%s' 2>&1")
+    :format(path, (to.address:gsub(":", "/")))))
+end
+
+-- Ends a node's disk fault once the others have been silent for an election timeout.
+local function finish_write_alone(node, just_before)
+  local function others(action)
+    for _, each in ipairs(nodes.nodes) do
+      if each ~= node then each[action](each) end
+    end
+  end
+  others "kill"
+  dqlite.sleep(ELECTION_SECONDS)
+  if just_before then just_before() end
+  node:set_fault "plan"
+  dqlite.sleep(1)
+  assert.is_true(node:is_running())
+  others "restart"
+end
+
+-- Writes until snapshots have replaced all entries that are now in the log.
+local function compact_log(leader)
+  for i = 1, 6 * SNAPSHOT_ENTRIES do assert(execute(leader, "PRAGMA user_version = " .. i)) end
 end
 
 -- Checks that all nodes are running and take one more write, and that a node's files are intact.
@@ -264,6 +306,74 @@ describe("a cluster", function()
       second:kill()
       assert(execute(nodes:wait_for_leader(second), "INSERT INTO t VALUES ('last')"))
     end)
+  end)
+
+  it("keeps a follower that finishes storing an entry when it has no leader", function()
+    local leader, followers = start { faulty = true }
+    local slow, other = followers[1], followers[2]
+    slow:set_fault("plan", "hang 0 0 append *")
+    assert(execute(leader, "INSERT INTO t VALUES ('second')"))
+    await_fault(slow)
+    finish_write_alone(slow, function()
+      send_raft(other, slow, { REQUEST_VOTE, 40, LATER_TERM, tonumber(other.id), 1, 1, 1 })
+    end)
+    assert_recovers(slow, "first,second")
+  end)
+
+  it("keeps a follower that finishes installing a snapshot when it has no leader", function()
+    local leader, followers = start { faulty = true, snapshot_entries = SNAPSHOT_ENTRIES }
+    local slow = followers[1]
+    slow:kill()
+    compact_log(leader)
+    slow:set_fault("plan", "hang 0 0 create *snapshot*")
+    slow:restart()
+    await_fault(slow)
+    finish_write_alone(slow)
+    assert_recovers(slow, "first")
+  end)
+
+  it("keeps a membership change that the next leader was still storing", function()
+    local leader, followers = start { faulty = true, latency = cluster.STEADY }
+    local slow = followers[1]
+    slow:set_fault("plan", "hang 0 0 append *")
+    assert(ask(leader.address, "ADD", NEW_MEMBER))
+    await_fault(slow)
+    sent = leader:send("TRANSFER", { id = slow.id })
+    dqlite.sleep(0.3)
+    slow:set_fault "plan"
+    assert.equal(slow, nodes:wait_for_leader(leader))
+    assert.equal(4, count_members(slow))
+  end)
+
+  it("undoes a membership change when the previous one is no longer in the log", function()
+    local old, followers = start { snapshot_entries = SNAPSHOT_ENTRIES }
+    compact_log(old)
+    for _, each in ipairs(followers) do each:kill() end
+    sent = old:send("ADD", NEW_MEMBER)
+    eventually("the change is stored", function() return has_stored(old, NEW_MEMBER.address) end)
+    old:freeze()
+    for _, each in ipairs(followers) do each:restart() end
+    assert(execute(nodes:wait_for_leader(old), "INSERT INTO t VALUES ('second')"))
+    old:thaw()
+    await_values "first,second"
+    assert.equal(3, count_members(old))
+    assert_recovers(old, "first,second")
+  end)
+
+  it("keeps a leader with a reader when its successor commits its last write", function()
+    local old, followers = start { faulty = true, latency = cluster.STEADY }
+    local reader = old:connect { database = "d" }
+    assert(reader:execute "BEGIN")
+    assert.equal("first", reader:fetchval "SELECT v FROM t")
+    for _, each in ipairs(followers) do each:set_fault("plan", "hang 0 0 append *") end
+    send(old, "INSERT INTO t VALUES ('second')")
+    eventually("the entry is stored", function() return has_stored(old, "second") end)
+    local heartbeat = { APPEND_ENTRIES, 40, LATER_TERM, 0, 0, LATER_INDEX, 0 }
+    send_raft(followers[1], old, heartbeat, heartbeat)
+    assert.is_true(old:is_running())
+    reader:close()
+    for _, each in ipairs(followers) do each:set_fault "plan" end
+    assert_recovers(old, "first,second")
   end)
 
   it("can be stopped while a disk fails", function()

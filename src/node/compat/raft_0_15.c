@@ -10,60 +10,23 @@
  * Here a leader begins its term with a barrier entry, and counts no
  * acknowledgement before it has stored that entry itself.
  *
- * Both wrap the struct raft_io through which raft reaches the network and the
- * disk. */
+ * These and most of the workarounds below wrap the functions in raft_io.h. */
 #define _GNU_SOURCE /* dladdr */
+
+#include "node/compat/raft_0_15.h"
 
 #include <dlfcn.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
+#include <uv.h>
 
-#include "node/compat/raft_io.h"
 #include "node/raft/message.h"
 #include "node/state.h"
 #include "node/storage/snapshot_policy.h"
 
-/* ---- the ABI of libraft.so.2, as far as it is needed ---- */
-
-#define RAFT_NOTLEADER 7
-#define RAFT_NOCONNECTION 16
-
-struct entry {
-  uint64_t term;
-  unsigned short type;
-  void *data;
-  size_t size;
-  void *batch;
-};
-
-struct message {
-  unsigned short type;
-  uint64_t server_id;
-  const char *server_address;
-  uint64_t term;
-  union {
-    struct {
-      uint64_t previous_index, previous_term, commit_index;
-      const struct entry *entries;
-      unsigned n;
-    } append;
-    struct {
-      uint64_t rejected, last_index;
-    } result;
-    struct {
-      uint64_t last_index;
-    } snapshot;
-  } as;
-};
-
-struct barrier {
-  void *data;
-  int type;
-  uint64_t index;
-  void *queue[2], *callback;
-};
-
+static int (*add_server)(struct configuration *, uint64_t, const char *, int);
+static void (*free_servers)(struct configuration *);
 static int (*raft_uv_init)(struct io *, void *, const char *, void *);
 static int (*raft_barrier)(void *raft, struct barrier *request,
                            callback *done);
@@ -89,6 +52,14 @@ static __thread struct {
   int unstored_barriers;
   struct message deferred[MAX_DEFERRED];
   int n_deferred;
+  int n_writes; /* of entries or a snapshot from a leader */
+  uint64_t last_write_ms, tick_ms;
+  callback *entries_stored, *snapshot_stored; /* raft's own callbacks */
+  struct message timeout_now; /* deferred, unless its type is 0 */
+  struct configuration committed; /* a copy of the members */
+  uint64_t committed_change; /* its index, or 0 */
+  uint64_t hidden_change; /* raft's uncommitted_change, during a message */
+  uv_prepare_t *monitor;
 } node;
 
 /* ---- as a follower ---- */
@@ -123,6 +94,101 @@ static void limit_acknowledgement(struct message *message)
   uint64_t limit = node.matched.term == message->term ? node.matched.index : 0;
   if (message->as.result.last_index > limit)
     message->as.result.last_index = limit;
+}
+
+/* Hazard: "A write that outlasts its leader"
+ *
+ * As in later versions, a follower starts no election while it is writing. */
+static int count_write(int rc)
+{
+  node.n_writes += rc == 0;
+  node.last_write_ms = node.io->time_ms(node.io);
+  return rc;
+}
+
+/* The election timer cannot expire within a tick of a leader's message. */
+static int must_skip_tick(struct io *io)
+{
+  return node.n_writes > 0 &&
+         io->time_ms(io) - node.last_write_ms >= node.tick_ms;
+}
+
+static void end_write(void)
+{
+  if (--node.n_writes > 0 || !node.timeout_now.type) return;
+  node.timeout_now.server_address = ""; /* only needed for tracing */
+  node.receive(node.io, &node.timeout_now);
+  node.timeout_now.type = 0;
+}
+
+static void on_entries_stored(void *request, int status)
+{
+  node.entries_stored(request, status);
+  end_write();
+}
+
+static void on_snapshot_stored(void *request, int status)
+{
+  node.snapshot_stored(request, status);
+  end_write();
+}
+
+/* ---- membership changes ---- */
+
+/* Hazard: "Undoing a membership change"
+ *
+ * Raft does not see the uncommitted change while it handles entries, and
+ * truncate_log undoes it from a copy of the members. */
+static void forget_members(void)
+{
+  free_servers(&node.committed);
+  node.committed = (struct configuration){NULL, 0};
+  node.committed_change = 0;
+}
+
+static void copy_members(const struct raft *raft)
+{
+  if (raft->state == RAFT_UNAVAILABLE ||
+      raft->uncommitted_change > raft->committed_change ||
+      raft->committed_change == node.committed_change)
+    return;
+  forget_members();
+  for (unsigned i = 0; i < raft->members.n; i++) {
+    const struct server *each = &raft->members.servers[i];
+    if (add_server(&node.committed, each->id, each->address, each->role))
+      return;
+  }
+  node.committed_change = raft->committed_change;
+}
+
+static void receive_entries(struct raft *raft, struct message *message)
+{
+  if (raft->committed_change == node.committed_change) {
+    node.hidden_change = raft->uncommitted_change;
+    raft->uncommitted_change = 0;
+  }
+  node.receive(node.io, message);
+  if (node.hidden_change > raft->committed_change)
+    raft->uncommitted_change = node.hidden_change;
+  node.hidden_change = 0;
+}
+
+static int truncate_log(struct io *io, uint64_t index)
+{
+  if (node.hidden_change >= index) {
+    struct configuration undone = io->raft->members;
+    io->raft->members = node.committed;
+    node.committed = undone;
+    node.hidden_change = 0;
+    forget_members();
+  }
+  return original.truncate(io, index);
+}
+
+static void close_io(struct io *io, io_callback *closed)
+{
+  forget_members();
+  original.close(io, closed);
 }
 
 /* ---- as a leader ---- */
@@ -170,11 +236,29 @@ static void on_barrier_stored(void *request, int status)
   node.n_deferred = 0;
 }
 
+/* Hazard: "applies entries before it has closed its sessions"
+ *
+ * libdqlite's monitor closes them, so it runs before each message as well. The
+ * message that deposes a leader commits nothing. */
+static void close_old_sessions(struct io *io, struct message *message)
+{
+  if (node.monitor) node.monitor->prepare_cb(node.monitor);
+  if (message->type == DQN_APPEND_ENTRIES && io->raft->state == RAFT_LEADER)
+    message->as.append.commit_index = 0;
+}
+
+static int start_monitor(uv_prepare_t *handle, uv_prepare_cb run)
+{
+  node.monitor = handle;
+  return uv_prepare_start(handle, run);
+}
+
 /* ---- the wrappers ---- */
 
 static void tick(struct io *io)
 {
-  node.tick(io);
+  copy_members(io->raft);
+  if (!must_skip_tick(io)) node.tick(io);
   append_barrier_if_needed();
 }
 
@@ -184,8 +268,15 @@ static void receive(struct io *io, struct message *message)
     defer(message);
     return;
   }
+  close_old_sessions(io, message);
+  copy_members(io->raft);
   node.offered = offer_of(message);
-  node.receive(io, message);
+  if (message->type == DQN_APPEND_ENTRIES)
+    receive_entries(io->raft, message);
+  else if (message->type == DQN_TIMEOUT_NOW && node.n_writes > 0)
+    node.timeout_now = *message;
+  else
+    node.receive(io, message);
   node.offered = (struct position){0, 0};
   append_barrier_if_needed();
 }
@@ -211,6 +302,11 @@ static int append(struct io *io, void *request, const void *entries,
                   unsigned n, callback *stored)
 {
   accept_offer();
+  if (io->raft->state == RAFT_FOLLOWER) {
+    node.entries_stored = stored;
+    return count_write(
+        original.append(io, request, entries, n, on_entries_stored));
+  }
   if (node.barrier != BARRIER_APPENDING)
     return original.append(io, request, entries, n, stored);
   node.barrier_stored = stored;
@@ -222,14 +318,19 @@ static int append(struct io *io, void *request, const void *entries,
 static int snapshot_put(struct io *io, unsigned trailing, void *request,
                         const void *snapshot, callback *stored)
 {
-  if (trailing == 0) accept_offer();
-  return original.snapshot_put(io, trailing, request, snapshot, stored);
+  if (trailing > 0)
+    return original.snapshot_put(io, trailing, request, snapshot, stored);
+  accept_offer();
+  node.snapshot_stored = stored;
+  return count_write(
+      original.snapshot_put(io, 0, request, snapshot, on_snapshot_stored));
 }
 
 static int start(struct io *io, unsigned ms, io_callback *raft_tick,
                  receive_callback *raft_receive)
 {
   node.io = io;
+  node.tick_ms = ms;
   node.tick = raft_tick;
   node.receive = raft_receive;
   return original.start(io, ms, tick, receive);
@@ -258,19 +359,25 @@ static int init(struct io *io, void *loop, const char *dir, void *transport)
   io->start = start;
   io->send = send_message;
   io->append = append;
+  io->truncate = truncate_log;
+  io->close = close_io;
   io->snapshot_put = snapshot_put;
   return 0;
 }
 
 static int install(const void *library)
 {
-  static const struct dqn_hook hooks[] = {
-      {"raft_uv_init", init}, {"raft_barrier", barrier}, {NULL, NULL}};
+  static const struct dqn_hook hooks[] = {{"raft_uv_init", init},
+                                          {"raft_barrier", barrier},
+                                          {"uv_prepare_start", start_monitor},
+                                          {NULL, NULL}};
   Dl_info raft;
   raft_uv_init = dqn_find_import(library, "raft_uv_init");
   raft_barrier = dqn_find_import(library, "raft_barrier");
-  if (!raft_uv_init || !raft_barrier || !dladdr(raft_uv_init, &raft) ||
-      !strstr(raft.dli_fname, "libraft.so.2"))
+  add_server = dqn_find_import(library, "raft_configuration_add");
+  free_servers = dqn_find_import(library, "raft_configuration_close");
+  if (!raft_uv_init || !raft_barrier || !add_server || !free_servers ||
+      !dladdr(raft_uv_init, &raft) || !strstr(raft.dli_fname, "libraft.so.2"))
     return 0;
   return dqn_install_hooks(library, hooks);
 }

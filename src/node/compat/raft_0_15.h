@@ -1,0 +1,75 @@
+/* The ABI of libraft.so.2, as far as raft_0_15.c needs it. */
+#ifndef DQN_RAFT_0_15_H
+#define DQN_RAFT_0_15_H
+
+#include "node/compat/raft_io.h"
+
+#define RAFT_UNAVAILABLE 0
+#define RAFT_FOLLOWER 1
+#define RAFT_LEADER 3
+#define RAFT_NOTLEADER 7
+#define RAFT_NOCONNECTION 16
+
+struct entry {
+  uint64_t term;
+  unsigned short type;
+  void *data;
+  size_t size;
+  void *batch;
+};
+
+struct message {
+  unsigned short type;
+  uint64_t server_id;
+  const char *server_address;
+  uint64_t term;
+  union {
+    struct {
+      uint64_t previous_index, previous_term, commit_index;
+      const struct entry *entries;
+      unsigned n;
+    } append;
+    struct {
+      uint64_t rejected, last_index;
+    } result;
+    struct {
+      uint64_t last_index;
+    } snapshot;
+  } as;
+};
+
+struct barrier {
+  void *data;
+  int type;
+  uint64_t index;
+  void *queue[2], *callback;
+};
+
+struct configuration {
+  struct server {
+    uint64_t id;
+    char *address;
+    int role;
+  } * servers;
+  unsigned n;
+};
+
+struct raft {
+  void *data, *tracer, *io, *fsm;
+  uint64_t id;
+  char *address;
+  uint64_t term, vote;
+  struct {
+    size_t buffer[4];
+    uint64_t offset;
+    size_t references[2];
+    uint64_t snapshot[2];
+  } log;
+  struct configuration members;
+  uint64_t committed_change, uncommitted_change; /* indexes, or 0 */
+  unsigned timeouts[3];
+  uint64_t commit_index, last_applied, last_stored;
+  unsigned short state;
+};
+
+#endif
