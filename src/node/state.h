@@ -80,6 +80,7 @@ struct dqn_node {
   struct dqn_peer *peers; /* a list */
   struct {
     uint64_t max_index, min_term; /* bounds for the last entry */
+    uint64_t offered_term; /* of the last entry in the latest message */
     uint64_t leader_term, leader_index; /* the most that a leader has sent */
     void (*snapshot_stored)(void *, int); /* set while raft writes its own */
   } log; /* compat/all_versions.c and raft/peer.c */

@@ -142,6 +142,9 @@ static int append(struct io *io, void *request, const void *entries,
   if (node) {
     node->log.max_index += n;
     node->log.min_term = *(const uint64_t *)entries;
+    /* A follower appends the entries of a message, which may span terms. */
+    if (node->log.min_term < node->log.offered_term)
+      node->log.min_term = node->log.offered_term;
   }
   return original.append(io, request, entries, n, stored);
 }

@@ -1,7 +1,8 @@
 /* The start of struct raft_io, through which raft reaches the network and the
  * disk. Its layout is the same in libraft 0.15 and in every libdqlite up to
  * 1.18.7, but later versions than 0.15 differ in the arguments of `truncate`
- * and in the structures that are only declared here. */
+ * and in the structures that are only declared here. Raft calls these functions
+ * in the loop thread. */
 #ifndef DQN_RAFT_IO_H
 #define DQN_RAFT_IO_H
 

@@ -105,6 +105,7 @@ static int must_wait_for_snapshot(const struct dqn_node *node,
 static void track_log(struct dqn_node *node,
                       const struct dqn_raft_message *message)
 {
+  node->log.offered_term = message->last.term;
   if (message->term < node->log.leader_term) return;
   if (node->log.leader_term > 0 &&
       node->log.min_term == node->log.leader_term &&
