@@ -292,6 +292,32 @@ describe("a cluster", function()
       assert.is_false(has_stored(standby, "lost"))
     end)
 
+    it("leaves an uncommitted membership change out of the next one", function()
+      local old, followers = start { faulty = true, snapshot_entries = SNAPSHOT_ENTRIES,
+        latency = cluster.STEADY }
+      hang_in_snapshot(old)
+      for i = 1, SNAPSHOT_ENTRIES do assert(execute(old, "PRAGMA user_version = " .. i)) end
+      old:set_fault("plan", "hang 0 0 append *")
+      local function snapshot(n)
+        local found = files.list(old.dir).snapshots[n]
+        return found and found.has_data and found.has_meta and found
+      end
+      eventually("the snapshot is written", function() return snapshot(1) end)
+      followers[2]:kill()
+      send(old, "INSERT INTO t VALUES ('second')") -- its commit starts the next snapshot
+      eventually("a follower has it", function() return has_stored(followers[1], "second") end)
+      dqlite.sleep(0.3)
+      followers[1]:kill()
+      local add = old:send("ADD", NEW_MEMBER)
+      dqlite.sleep(0.2)
+      old:set_fault "plan"
+      local next_one = eventually("the next one is written", function() return snapshot(2) end)
+      add:close()
+      local members = scratch.read(next_one.meta_path)
+      assert.truthy(members:find(old.address, 1, true))
+      assert.is_nil((members:find(NEW_MEMBER.address, 1, true)))
+    end)
+
     it("fails over meanwhile if no entries conflict, even if some once did", function()
       local first, followers = start { faulty = true, snapshot_entries = SNAPSHOT_ENTRIES }
       write_alone(first, followers, "INSERT INTO t VALUES ('lost')")
@@ -345,20 +371,24 @@ describe("a cluster", function()
     assert.equal(4, count_members(slow))
   end)
 
-  it("undoes a membership change when the previous one is no longer in the log", function()
-    local old, followers = start { snapshot_entries = SNAPSHOT_ENTRIES }
-    compact_log(old)
-    for _, each in ipairs(followers) do each:kill() end
-    sent = old:send("ADD", NEW_MEMBER)
-    eventually("the change is stored", function() return has_stored(old, NEW_MEMBER.address) end)
-    old:freeze()
-    for _, each in ipairs(followers) do each:restart() end
-    assert(execute(nodes:wait_for_leader(old), "INSERT INTO t VALUES ('second')"))
-    old:thaw()
-    await_values "first,second"
-    assert.equal(3, count_members(old))
-    assert_recovers(old, "first,second")
-  end)
+  for stop, resume in pairs { freeze = "thaw", kill = "restart" } do
+    it("undoes a membership change after a snapshot and a " .. stop, function()
+      local old, followers = start { snapshot_entries = SNAPSHOT_ENTRIES }
+      compact_log(old)
+      for _, each in ipairs(followers) do each:kill() end
+      sent = old:send("ADD", NEW_MEMBER)
+      eventually("the change is stored", function() return has_stored(old, NEW_MEMBER.address) end)
+      old[stop](old)
+      for _, each in ipairs(followers) do each:restart() end
+      assert(execute(nodes:wait_for_leader(old), "INSERT INTO t VALUES ('second')"))
+      old[resume](old)
+      await_values "first,second"
+      assert.equal(3, count_members(old))
+      assert(ask(nodes:leader().address, "TRANSFER", { id = old.id }))
+      nodes:add_node "standby"
+      assert_recovers(old, "first,second")
+    end)
+  end
 
   it("keeps a leader with a reader when its successor commits its last write", function()
     local old, followers = start { faulty = true, latency = cluster.STEADY }

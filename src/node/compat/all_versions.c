@@ -126,8 +126,9 @@ static struct dqn_node *node_of(struct io *io)
   return dqn_loop_node ? dqn_loop_node : dqn_find_node((char *)io - io_offset);
 }
 
-static int load(struct io *io, void *term, void *vote, void *snapshot,
-                uint64_t *first_index, void *entries, size_t *n)
+static int load(struct io *io, void *term, void *vote,
+                struct snapshot **snapshot, uint64_t *first_index,
+                struct entry **entries, size_t *n)
 {
   struct dqn_node *node = node_of(io);
   int rc = original.load(io, term, vote, snapshot, first_index, entries, n);
@@ -135,7 +136,7 @@ static int load(struct io *io, void *term, void *vote, void *snapshot,
   return rc;
 }
 
-static int append(struct io *io, void *request, const void *entries,
+static int append(struct io *io, void *request, const struct entry *entries,
                   unsigned n, callback *stored)
 {
   struct dqn_node *node = node_of(io);
@@ -157,7 +158,7 @@ static void on_snapshot_stored(void *request, int status)
 }
 
 static int snapshot_put(struct io *io, unsigned trailing, void *request,
-                        const void *snapshot, callback *stored)
+                        struct snapshot *snapshot, callback *stored)
 {
   struct dqn_node *node = node_of(io);
   if (node && trailing == 0) node->log.max_index = *(const uint64_t *)snapshot;

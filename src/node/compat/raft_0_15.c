@@ -23,10 +23,12 @@
 
 #include "node/raft/message.h"
 #include "node/state.h"
+#include "node/storage/configuration.h"
 #include "node/storage/snapshot_policy.h"
 
 static int (*add_server)(struct configuration *, uint64_t, const char *, int);
 static void (*free_servers)(struct configuration *);
+static uint64_t (*last_index)(struct raft *);
 static int (*raft_uv_init)(struct io *, void *, const char *, void *);
 static int (*raft_barrier)(void *raft, struct barrier *request,
                            callback *done);
@@ -53,11 +55,10 @@ static __thread struct {
   struct message deferred[MAX_DEFERRED];
   int n_deferred;
   int n_writes; /* of entries or a snapshot from a leader */
-  uint64_t last_write_ms, tick_ms;
+  uint64_t last_write_ms;
   callback *entries_stored, *snapshot_stored; /* raft's own callbacks */
   struct message timeout_now; /* deferred, unless its type is 0 */
-  struct configuration committed; /* a copy of the members */
-  uint64_t committed_change; /* its index, or 0 */
+  struct change *changes; /* a list, newest first */
   uint64_t hidden_change; /* raft's uncommitted_change, during a message */
   uv_prepare_t *monitor;
 } node;
@@ -106,18 +107,23 @@ static int count_write(int rc)
   return rc;
 }
 
+static uint64_t ms_since_write(void)
+{
+  return node.io->time_ms(node.io) - node.last_write_ms;
+}
+
 /* The election timer cannot expire within a tick of a leader's message. */
 static int must_skip_tick(struct io *io)
 {
-  return node.n_writes > 0 &&
-         io->time_ms(io) - node.last_write_ms >= node.tick_ms;
+  return node.n_writes > 0 && ms_since_write() >= io->raft->heartbeat_ms;
 }
 
 static void end_write(void)
 {
   if (--node.n_writes > 0 || !node.timeout_now.type) return;
   node.timeout_now.server_address = ""; /* only needed for tracing */
-  node.receive(node.io, &node.timeout_now);
+  if (ms_since_write() < node.io->raft->election_ms) /* or it has timed out */
+    node.receive(node.io, &node.timeout_now);
   node.timeout_now.type = 0;
 }
 
@@ -137,57 +143,127 @@ static void on_snapshot_stored(void *request, int status)
 
 /* Hazard: "Undoing a membership change"
  *
- * Raft does not see the uncommitted change while it handles entries, and
- * truncate_log undoes it from a copy of the members. */
-static void forget_members(void)
-{
-  free_servers(&node.committed);
-  node.committed = (struct configuration){NULL, 0};
-  node.committed_change = 0;
-}
+ * The node keeps the members as of its snapshot and of each later change.
+ * They replace raft's own after a truncation, and in a new snapshot. */
+struct change {
+  struct change *previous;
+  uint64_t index;
+  struct configuration members;
+};
 
-static void copy_members(const struct raft *raft)
+static void forget_changes(struct change **link, uint64_t from_index)
 {
-  if (raft->state == RAFT_UNAVAILABLE ||
-      raft->uncommitted_change > raft->committed_change ||
-      raft->committed_change == node.committed_change)
-    return;
-  forget_members();
-  for (unsigned i = 0; i < raft->members.n; i++) {
-    const struct server *each = &raft->members.servers[i];
-    if (add_server(&node.committed, each->id, each->address, each->role))
-      return;
+  while (*link && (*link)->index >= from_index) {
+    struct change *change = *link;
+    *link = change->previous;
+    free_servers(&change->members);
+    free(change);
   }
-  node.committed_change = raft->committed_change;
 }
 
+static int add_change(uint64_t index)
+{
+  struct change *change = malloc(sizeof *change);
+  if (!change) return RAFT_NOMEM;
+  *change = (struct change){.previous = node.changes, .index = index};
+  node.changes = change;
+  return 0;
+}
+
+static int copy_members(struct configuration *to, struct configuration from)
+{
+  int rc = 0;
+  for (unsigned i = 0; i < from.n && !rc; i++) {
+    const struct server *each = &from.servers[i];
+    rc = add_server(to, each->id, each->address, each->role);
+  }
+  return rc;
+}
+
+static int note_snapshot(const struct snapshot *snapshot)
+{
+  forget_changes(&node.changes, 0);
+  int rc = add_change(snapshot->change);
+  return rc ? rc : copy_members(&node.changes->members, snapshot->members);
+}
+
+static int note_change(uint64_t index, const struct entry *entry)
+{
+  struct dqn_configuration_member each;
+  struct dqn_configuration members =
+      dqn_parse_configuration((struct dqc_bytes){entry->data, entry->size});
+  int rc = add_change(index);
+  while (!rc && dqn_next_member(&members, &each))
+    rc = add_server(&node.changes->members, each.id,
+                    (const char *)each.address.ptr, each.role);
+  return rc;
+}
+
+static int note_entries(uint64_t first, const struct entry *entries, size_t n)
+{
+  int rc = 0;
+  forget_changes(&node.changes, first);
+  for (size_t i = 0; i < n && !rc; i++) {
+    if (entries[i].type == RAFT_CHANGE)
+      rc = note_change(first + i, &entries[i]);
+  }
+  return rc;
+}
+
+static int load(struct io *io, void *term, void *vote,
+                struct snapshot **snapshot, uint64_t *first,
+                struct entry **entries, size_t *n)
+{
+  int rc = original.load(io, term, vote, snapshot, first, entries, n);
+  if (!rc && *snapshot) rc = note_snapshot(*snapshot);
+  return rc ? rc : note_entries(*first, *entries, *n);
+}
+
+/* Raft must not see the uncommitted change, which it would try to undo. */
 static void receive_entries(struct raft *raft, struct message *message)
 {
-  if (raft->committed_change == node.committed_change) {
-    node.hidden_change = raft->uncommitted_change;
-    raft->uncommitted_change = 0;
-  }
+  node.hidden_change = raft->uncommitted_change;
+  raft->uncommitted_change = 0;
   node.receive(node.io, message);
   if (node.hidden_change > raft->committed_change)
     raft->uncommitted_change = node.hidden_change;
-  node.hidden_change = 0;
 }
 
 static int truncate_log(struct io *io, uint64_t index)
 {
-  if (node.hidden_change >= index) {
-    struct configuration undone = io->raft->members;
-    io->raft->members = node.committed;
-    node.committed = undone;
-    node.hidden_change = 0;
-    forget_members();
+  struct raft *raft = io->raft;
+  int rc = original.truncate(io, index);
+  if (rc || !node.changes || node.changes->index < index) return rc;
+  forget_changes(&node.changes, index);
+  if (!node.changes) return 0;
+  node.hidden_change = node.changes->index;
+  if (raft->committed_change >= index)
+    raft->committed_change = node.changes->index;
+  free_servers(&raft->members);
+  raft->members = (struct configuration){NULL, 0};
+  return copy_members(&raft->members, node.changes->members);
+}
+
+/* The members are encoded before snapshot_put returns. */
+static int put_own_snapshot(struct io *io, unsigned trailing, void *request,
+                            struct snapshot *snapshot, callback *stored)
+{
+  struct configuration latest = snapshot->members;
+  struct change *change = node.changes;
+  while (change && change->index > snapshot->index) change = change->previous;
+  if (change) {
+    forget_changes(&change->previous, 0);
+    snapshot->members = change->members;
+    snapshot->change = change->index;
   }
-  return original.truncate(io, index);
+  int rc = original.snapshot_put(io, trailing, request, snapshot, stored);
+  snapshot->members = latest;
+  return rc;
 }
 
 static void close_io(struct io *io, io_callback *closed)
 {
-  forget_members();
+  forget_changes(&node.changes, 0);
   original.close(io, closed);
 }
 
@@ -257,7 +333,6 @@ static int start_monitor(uv_prepare_t *handle, uv_prepare_cb run)
 
 static void tick(struct io *io)
 {
-  copy_members(io->raft);
   if (!must_skip_tick(io)) node.tick(io);
   append_barrier_if_needed();
 }
@@ -269,7 +344,6 @@ static void receive(struct io *io, struct message *message)
     return;
   }
   close_old_sessions(io, message);
-  copy_members(io->raft);
   node.offered = offer_of(message);
   if (message->type == DQN_APPEND_ENTRIES)
     receive_entries(io->raft, message);
@@ -298,9 +372,11 @@ static int send_message(struct io *io, void *request, struct message *message,
   return original.send(io, request, message, sent);
 }
 
-static int append(struct io *io, void *request, const void *entries,
+static int append(struct io *io, void *request, const struct entry *entries,
                   unsigned n, callback *stored)
 {
+  int rc = note_entries(last_index(io->raft) - n + 1, entries, n);
+  if (rc) return rc;
   accept_offer();
   if (io->raft->state == RAFT_FOLLOWER) {
     node.entries_stored = stored;
@@ -310,16 +386,18 @@ static int append(struct io *io, void *request, const void *entries,
   if (node.barrier != BARRIER_APPENDING)
     return original.append(io, request, entries, n, stored);
   node.barrier_stored = stored;
-  int rc = original.append(io, request, entries, n, on_barrier_stored);
+  rc = original.append(io, request, entries, n, on_barrier_stored);
   node.unstored_barriers += rc == 0;
   return rc;
 }
 
 static int snapshot_put(struct io *io, unsigned trailing, void *request,
-                        const void *snapshot, callback *stored)
+                        struct snapshot *snapshot, callback *stored)
 {
   if (trailing > 0)
-    return original.snapshot_put(io, trailing, request, snapshot, stored);
+    return put_own_snapshot(io, trailing, request, snapshot, stored);
+  int rc = note_snapshot(snapshot);
+  if (rc) return rc;
   accept_offer();
   node.snapshot_stored = stored;
   return count_write(
@@ -330,7 +408,6 @@ static int start(struct io *io, unsigned ms, io_callback *raft_tick,
                  receive_callback *raft_receive)
 {
   node.io = io;
-  node.tick_ms = ms;
   node.tick = raft_tick;
   node.receive = raft_receive;
   return original.start(io, ms, tick, receive);
@@ -356,6 +433,7 @@ static int init(struct io *io, void *loop, const char *dir, void *transport)
   int rc = raft_uv_init(io, loop, dir, transport);
   if (rc) return rc;
   if (!original.start) original = *io;
+  io->load = load;
   io->start = start;
   io->send = send_message;
   io->append = append;
@@ -374,10 +452,12 @@ static int install(const void *library)
   Dl_info raft;
   raft_uv_init = dqn_find_import(library, "raft_uv_init");
   raft_barrier = dqn_find_import(library, "raft_barrier");
+  last_index = dqn_find_import(library, "raft_last_index");
   add_server = dqn_find_import(library, "raft_configuration_add");
   free_servers = dqn_find_import(library, "raft_configuration_close");
-  if (!raft_uv_init || !raft_barrier || !add_server || !free_servers ||
-      !dladdr(raft_uv_init, &raft) || !strstr(raft.dli_fname, "libraft.so.2"))
+  if (!raft_uv_init || !raft_barrier || !last_index || !add_server ||
+      !free_servers || !dladdr(raft_uv_init, &raft) ||
+      !strstr(raft.dli_fname, "libraft.so.2"))
     return 0;
   return dqn_install_hooks(library, hooks);
 }

@@ -1,12 +1,14 @@
-/* The ABI of libraft.so.2, as far as raft_0_15.c needs it. */
+/* The ABI of libraft.so.2, as far as raft_0_15.c needs it. These structures
+ * belong to the node's only thread. */
 #ifndef DQN_RAFT_0_15_H
 #define DQN_RAFT_0_15_H
 
 #include "node/compat/raft_io.h"
 
-#define RAFT_UNAVAILABLE 0
 #define RAFT_FOLLOWER 1
 #define RAFT_LEADER 3
+#define RAFT_CHANGE 3 /* the type of an entry with a configuration */
+#define RAFT_NOMEM 1
 #define RAFT_NOTLEADER 7
 #define RAFT_NOCONNECTION 16
 
@@ -54,6 +56,12 @@ struct configuration {
   unsigned n;
 };
 
+struct snapshot {
+  uint64_t index, term;
+  struct configuration members;
+  uint64_t change; /* the index of their entry */
+};
+
 struct raft {
   void *data, *tracer, *io, *fsm;
   uint64_t id;
@@ -67,7 +75,7 @@ struct raft {
   } log;
   struct configuration members;
   uint64_t committed_change, uncommitted_change; /* indexes, or 0 */
-  unsigned timeouts[3];
+  unsigned election_ms, heartbeat_ms, install_ms;
   uint64_t commit_index, last_applied, last_stored;
   unsigned short state;
 };

@@ -11,7 +11,9 @@
 
 struct io;
 struct raft;
+struct entry;
 struct message;
+struct snapshot;
 
 typedef void io_callback(struct io *io);
 typedef void receive_callback(struct io *io, struct message *message);
@@ -24,21 +26,22 @@ struct io {
   char error[256];
   void *init;
   void (*close)(struct io *io, io_callback *closed);
-  int (*load)(struct io *io, void *term, void *vote, void *snapshot,
-              uint64_t *first_index, void *entries, size_t *n);
+  int (*load)(struct io *io, void *term, void *vote,
+              struct snapshot **snapshot, uint64_t *first_index,
+              struct entry **entries, size_t *n);
   int (*start)(struct io *io, unsigned tick_ms, io_callback *tick,
                receive_callback *receive);
   void *bootstrap, *recover, *set_term, *set_vote;
   int (*send)(struct io *io, void *request, struct message *message,
               callback *sent);
   /* An entry begins with its term. */
-  int (*append)(struct io *io, void *request, const void *entries, unsigned n,
-                callback *stored);
+  int (*append)(struct io *io, void *request, const struct entry *entries,
+                unsigned n, callback *stored);
   int (*truncate)(struct io *io, uint64_t index);
   /* A snapshot begins with its index. `trailing` is 0 for a leader's snapshot,
    * which replaces the whole log. */
   int (*snapshot_put)(struct io *io, unsigned trailing, void *request,
-                      const void *snapshot, callback *stored);
+                      struct snapshot *snapshot, callback *stored);
   void *snapshot_get;
   uint64_t (*time_ms)(struct io *io);
 };

@@ -46,6 +46,7 @@ int dqn_next_member(struct dqn_configuration *configuration,
       dqc_take_u64(&cursor, &member->id) != DQC_DONE ||
       !read_address(&cursor, &member->address) || !read_byte(&cursor, &role))
     return 0;
+  member->role = role;
   member->is_voter = role == ROLE_VOTER;
   configuration->count--;
   configuration->rest = cursor;

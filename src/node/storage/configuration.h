@@ -23,6 +23,7 @@ struct dqn_configuration {
 struct dqn_configuration_member {
   uint64_t id;
   struct dqc_bytes address; /* without the NUL */
+  int role; /* as raft numbers it */
   int is_voter;
 };
 
