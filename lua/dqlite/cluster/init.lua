@@ -49,7 +49,6 @@ local addresses = require "dqlite.util.address"
 local pool_options = require "dqlite.config.pool_options"
 local options = require "dqlite.config.options"
 local pools = require "dqlite.pool"
-local restore = require "dqlite.cluster.restore"
 local state = require "dqlite.cluster.state"
 
 local getmetatable, ipairs, require, type = getmetatable, ipairs, require, type
@@ -274,7 +273,7 @@ end
 -- @treturn dqlite.error|nil the error
 function Cluster:restore(database, files, opts)
   self:bind(self.settings)
-  return restore.run(self, database, files, options.restore(opts))
+  return require "dqlite.cluster.restore".run(self, database, files, options.restore(opts))
 end
 
 --- Adds a node that has not joined a cluster yet. A voter must be running and follow the leader
