@@ -50,9 +50,9 @@ end
 -- spec/unit/loop/coroutines_spec.lua tests the errors there.
 local WAITING = set_of([[abandoned_wait adapter agreement busy_connection
   cancel_abandoned cancel_luv consistency cqueues cqueues_controllers foreign host_connection
-  host_loop insert_id late_loop luv misuse outage pool_broken_off pool_closed pool_deadlines
-  pool_schedules scheduler search search_nodes search_retries search_sharing search_sockets stream
-  task]])
+  host_loop identity insert_id late_loop luv misuse outage pool_broken_off pool_closed
+  pool_deadlines pool_schedules scheduler search search_nodes search_retries search_sharing
+  search_sockets stream task]])
 
 local LUA = rawget(_G, "jit") and "LuaJIT" or _VERSION
 
