@@ -7,6 +7,7 @@ local eventually = require "spec.support.eventually"
 local format_metrics = require "dqlite.app.metrics"
 local http = require "spec.support.http"
 local http_port = require "dqlite.command.http"
+local leashed = require "spec.support.leashed"
 local log = require "dqlite.app.log"
 local node_monitor = require "dqlite.app.node_monitor"
 local node_status = require "dqlite.cluster.node_status"
@@ -65,16 +66,21 @@ describe("the log", function()
     local cluster = services.plan(1)
     finally(function() cluster:stop() end)
     local node, pipe = cluster[1], cluster.place:fresh "pipe"
-    assert.matches("warning log: %d+ events were dropped", subprocess.output_of(([[
-      mkfifo PIPE; exec 3<>PIPE
-      dd if=/dev/zero of=PIPE oflag=nonblock bs=4096 2>/dev/null
-      %s >PIPE & node=$!
-      until curl -sf http://%s/readyz >/dev/null; do sleep 0.1; done
-      dd if=PIPE of=/dev/null iflag=nonblock 2>/dev/null
-      kill $node; wait $node
-      dd if=PIPE iflag=nonblock 2>/dev/null]]):gsub("PIPE", pipe):format(
-      subprocess.lua_command("bin/luadqlite", "node", "--dir", node.dir, "--address", node.address,
-        "--http", node.http), node.http)))
+    subprocess.output_of("mkfifo " .. pipe)
+    local reader = assert(io.open(pipe, "r+")) -- keeps the pipe open
+    local function drain()
+      return subprocess.output_of(("dd if=%s iflag=nonblock 2>/dev/null"):format(pipe))
+    end
+    subprocess.output_of(("dd if=/dev/zero of=%s oflag=nonblock bs=4096 2>&1"):format(pipe))
+    local command = ("exec %s >%s"):format(subprocess.lua_command("bin/luadqlite", "node",
+      "--dir", node.dir, "--address", node.address, "--http", node.http), pipe)
+    node.process = leashed.start("sh -c " .. subprocess.quote(command), cluster.place:fresh "log")
+    node:await("/readyz", 200)
+    drain()
+    node.process:stop "TERM"
+    local output = drain()
+    reader:close()
+    assert.matches("warning log: %d+ events were dropped", output)
   end)
 
   it("has the client, the database and 511 bytes of a statement in a line of text", function()
