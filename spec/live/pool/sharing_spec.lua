@@ -1,4 +1,5 @@
 -- Reads of many coroutines that share a connection of a pool (dqlite.pool.multiplex).
+local attempts = require "spec.support.attempts"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"
@@ -141,16 +142,24 @@ live.each("reads that share a connection", function(server)
     finally(function() between:stop() end)
     open({ min_size = 0, max_size = 8, timeout = 0.3,
       translate = function() return between.address end }, between.address)
-    await_answer()
-    at_once(MANY, function(i)
-      if i == MANY then
-        dqlite.sleep(0.05)
-        return between:black_hole()
+    -- After a pause, the pool may detect the outage first, and report that instead.
+    attempts.until_undisturbed(function()
+      between:pass()
+      await_answer()
+      local failures = {}
+      at_once(MANY, function(i)
+        if i == MANY then
+          dqlite.sleep(0.05)
+          return between:black_hole()
+        end
+        local value
+        repeat value, failures[i] = pool:fetchval "SELECT b FROM t" until not value
+      end)
+      for i = 1, MANY - 1 do
+        local err = failures[i]
+        assert.is_true(err.kind == "timeout" or err.kind == "pool", tostring(err))
       end
-      local value, err
-      repeat value, err = pool:fetchval "SELECT b FROM t" until not value
-      assert.is_true(err.kind == "timeout" or err.kind == "pool", tostring(err))
-    end)
+    end, { margin = 0.1 })
     between:pass()
     await_answer()
   end)

@@ -7,6 +7,7 @@ local fake_tcp = require "spec.support.fake.tcp"
 local handles = require "spec.support.handles"
 local live = require "spec.support.live"
 local no_probes = require "spec.support.no_probes"
+local patient = require "spec.support.patient"
 local state_of = require "dqlite.util.class".state_of
 local stderr = require "spec.support.stderr"
 local subprocess = require "spec.support.subprocess"
@@ -177,7 +178,7 @@ describe("connections under luv", function()
       local tasks = {}
       for i = 1, 100 do
         tasks[i] = dqlite.spawn(function()
-          local conn = connect()
+          local conn = connect(patient())
           local text = ("SELECT %d"):format(i)
           source:on(text, frames(1, i))
           for _ = 1, 4 do
