@@ -10,9 +10,10 @@ local PROGRAM = [[
   %s
   setmetatable(_G, { __index = function(_, name) error("there is no global " .. name, 2) end })
   local dqlite = require "dqlite"
+  require "dqlite.cluster.restore"
   local address, database, seconds = %q, %q, %f
   local opts = { database = database, timeout = seconds, connect_timeout = seconds }
-  local assert, pcall, write, _G = assert, pcall, io.write, _G
+  local assert, pcall, write, io, _G = assert, pcall, io.write, io, _G
   for name in pairs(_G) do _G[name] = nil end
 
   local function work()
@@ -37,6 +38,9 @@ local PROGRAM = [[
     assert(dqlite.migrate(pool, { "CREATE TABLE u (a)" }) == 1)
     local cluster = assert(dqlite.cluster(address, opts))
     assert(cluster:nodes() and cluster:health())
+    _G.io = io -- grants access to files
+    assert(cluster:restore(database .. "_copy", assert(cluster:dump(database))))
+    _G.io = nil
     assert(not dqlite.connect("127.0.0.1:1", { timeout = 0.1 }))
     dqlite.sleep(0.001)
     local sum = pool:fetchval "SELECT sum(a) FROM t"
