@@ -390,6 +390,29 @@ describe("a cluster", function()
     end)
   end
 
+  it("accepts a membership change after a snapshot has replaced an uncommitted one", function()
+    local old, followers = start { snapshot_entries = SNAPSHOT_ENTRIES }
+    for _, each in ipairs(followers) do each:kill() end
+    sent = old:send("ADD", NEW_MEMBER)
+    eventually("the change is stored", function() return has_stored(old, NEW_MEMBER.address) end)
+    dqlite.sleep(ELECTION_SECONDS)
+    old:freeze()
+    for _, each in ipairs(followers) do each:restart() end
+    local new = nodes:wait_for_leader(old)
+    assert(execute(new, "INSERT INTO t VALUES ('second')"))
+    compact_log(new)
+    for _, each in ipairs(followers) do each:kill() end -- drops the entries that they have queued
+    for _, each in ipairs(followers) do each:restart() end
+    old:thaw()
+    await_values "first,second"
+    eventually("the old leader adds a member", function()
+      local leader = nodes:settle()
+      if leader ~= old then ask(leader.address, "TRANSFER", { id = old.id }) end
+      ask(old.address, "ADD", NEW_MEMBER)
+      return count_members(old) == 4
+    end)
+  end)
+
   it("keeps a leader with a reader when its successor commits its last write", function()
     local old, followers = start { faulty = true, latency = cluster.STEADY }
     local reader = old:connect { database = "d" }

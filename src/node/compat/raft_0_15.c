@@ -133,8 +133,10 @@ static void on_entries_stored(void *request, int status)
   end_write();
 }
 
+/* Hazard: "A received snapshot leaves a membership change pending" */
 static void on_snapshot_stored(void *request, int status)
 {
+  if (status == 0) node.io->raft->uncommitted_change = 0;
   node.snapshot_stored(request, status);
   end_write();
 }
