@@ -46,6 +46,25 @@ describe("a leader", function()
     conn:close()
   end)
 
+  it("survives transfers that time out before their message is sent", function()
+    finally(function()
+      uv.os_unsetenv "MALLOC_PERTURB_"
+      uv.os_unsetenv "GLIBC_TUNABLES"
+    end)
+    uv.os_setenv("MALLOC_PERTURB_", "165") -- overwrites freed memory
+    uv.os_setenv("GLIBC_TUNABLES", "glibc.malloc.tcache_count=0")
+    local nodes = attempts.until_undisturbed(function()
+      cluster.stop_all()
+      return cluster.start { latency = 0.02 }
+    end)
+    local leader, target = nodes:leader(), nodes:followers()[1]
+    target:kill()
+    core.sleep(0.6)
+    for _ = 1, 4 do assert.is_nil((ask(leader.address, "TRANSFER", { id = target.id }))) end
+    core.sleep(1.5) -- the next attempt to connect discards the messages
+    assert.is_true(leader:is_running())
+  end)
+
   -- A pause of the machine can leave the election to raft, see
   -- spec/live/node/fast_failover_spec.lua.
   it("is replaced at once by a voter that has caught up from a snapshot", function()

@@ -61,6 +61,7 @@ static __thread struct {
   struct change *changes; /* a list, newest first */
   uint64_t hidden_change; /* raft's uncommitted_change, during a message */
   uv_prepare_t *monitor;
+  void *timeout_now_request[2]; /* a raft_io_send without a callback */
 } node;
 
 /* ---- as a follower ---- */
@@ -371,6 +372,8 @@ static int send_message(struct io *io, void *request, struct message *message,
     accept_offer();
     limit_acknowledgement(message);
   }
+  /* Hazard: "A transfer that times out frees its message" */
+  if (message->type == DQN_TIMEOUT_NOW) request = node.timeout_now_request;
   return original.send(io, request, message, sent);
 }
 
