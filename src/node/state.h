@@ -76,6 +76,7 @@ struct dqn_node {
   uint64_t last_client_id;
   struct dqn_stats stats;
   int n_draining; /* server/drain.h */
+  int is_drained; /* the drain before a shutdown has ended */
   struct dqn_lease *lease;
   struct dqn_peer *peers; /* a list */
   struct {

@@ -6,6 +6,8 @@ local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local patient = require "spec.support.patient"
+local scratch = require "spec.support.scratch"
+local uv = require "luv"
 
 local ABORT, NOT_LEADER = 4, 10250
 local INSERT = "INSERT INTO t VALUES (1)"
@@ -128,6 +130,19 @@ describe("a handover", function()
   end)
 end)
 
+-- After the drain, creates a directory and waits until it is removed.
+local SLOW_STOP = [[
+  #include <dlfcn.h>
+  #include <sys/stat.h>
+  #include <unistd.h>
+  int dqlite_node_stop(void *node)
+  {
+    const char *marker = %q;
+    int (*stop)(void *) = dlsym(dlopen("libdqlite.so.0", RTLD_LAZY), "dqlite_node_stop");
+    for (mkdir(marker, 0700); access(marker, F_OK) == 0;) usleep(1000);
+    return stop(node);
+  }]]
+
 describe("a node that stops", function()
   after_each(stop)
 
@@ -140,6 +155,29 @@ describe("a node that stops", function()
     assert(raw.channel:push(math.huge))
     leader:stop()
     leader.proxy:pass()
+    assert.equal(NOT_LEADER, response_of(raw))
+  end)
+
+  it("begins no request after the drain, since it might not get to respond", function()
+    local place, preload = scratch.new(), os.getenv "LD_PRELOAD" or ""
+    finally(function()
+      uv.os_setenv("LD_PRELOAD", preload)
+      place:close()
+    end)
+    local marker = place.path .. "/drained"
+    scratch.write(place.path .. "/slow.c", SLOW_STOP:format(marker))
+    assert.equal("", scratch.run(place.path, "cc -shared -fPIC -o slow.so slow.c 2>&1"))
+    uv.os_setenv("LD_PRELOAD", ("%s %s/slow.so"):format(preload, place.path))
+    start { nodes = 1 }
+    local raw = leader:send("QUERY_SQL", { sql = "SELECT 1" }, "default")
+    assert.equal("ROWS", raw:receive().name)
+    leader.process.leash:write "end\n"
+    leader.process.leash:flush()
+    eventually("the drain has ended", function() return uv.fs_stat(marker) end)
+    assert(raw:send("PREPARE", { sql = INSERT }))
+    assert(raw.channel:push(math.huge))
+    core.sleep(0.2)
+    assert(os.remove(marker))
     assert.equal(NOT_LEADER, response_of(raw))
   end)
 

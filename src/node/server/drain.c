@@ -91,8 +91,16 @@ int dqn_drain_advance(struct dqn_drain *drain, const struct dqn_client *client,
     drain->refusing_since = dqn_now();
     dqn_set_flag(&node->n_refusing, node->n_refusing + 1);
   }
-  return is_overdue(drain, node, MAX_DRAIN_MS) ||
-         !(any_client(node, awaits_response) || is_lingering(drain, node));
+  if (!is_overdue(drain, node, MAX_DRAIN_MS) &&
+      (any_client(node, awaits_response) || is_lingering(drain, node)))
+    return 0;
+  node->is_drained = dqn_is_set(&node->is_shutting_down);
+  return 1;
+}
+
+int dqn_drain_holds(const struct dqn_node *node, int request_type)
+{
+  return node->is_drained && request_type != DQC_REQUEST_TRANSFER;
 }
 
 void dqn_drain_end(struct dqn_drain *drain, struct dqn_node *node)

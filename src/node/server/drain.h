@@ -24,6 +24,10 @@ struct dqn_drain {
 int dqn_drain_advance(struct dqn_drain *drain, const struct dqn_client *client,
                       uint64_t id);
 
+/* True if a request must not begin, because the node might stop before it has
+ * responded. dqn_announce_shutdown refuses it instead. */
+int dqn_drain_holds(const struct dqn_node *node, int request_type);
+
 /* Call this when the request has its response, or its connection closes. */
 void dqn_drain_end(struct dqn_drain *drain, struct dqn_node *node);
 

@@ -82,7 +82,8 @@ static void enqueue(struct dqn_connection *connection,
     dqn_activity_wait(&connection->activity, request);
 }
 
-/* Returns false if the next request has to wait. The write queue, the drain and the check of rights need all of a small one. */
+/* Returns false if the next request has to wait. The write queue, the drain and
+ * the check of rights need all of a small one. */
 static int admit(struct dqn_connection *connection, struct dqc_bytes input)
 {
   struct dqc_frame request;
@@ -99,6 +100,7 @@ static int admit(struct dqn_connection *connection, struct dqc_bytes input)
       dqn_await_client(connection); /* restarts the timer */
     return 0;
   }
+  if (dqn_drain_holds(connection->client->node, input.ptr[4])) return 0;
   connection->is_idle = 0;
   dqn_set_flag(&connection->client->is_write, 0);
   if (needs_members(connection, input.ptr[4]))
