@@ -146,15 +146,16 @@ local SLOW_STOP = [[
 describe("a node that stops", function()
   after_each(stop)
 
-  it("refuses a request that is still on its way", function()
+  it("refuses the requests that are still on their way", function()
     start { nodes = 1, cuttable = true }
     local raw = leader:send("QUERY_SQL", { sql = "SELECT 1" }, "default")
     assert.equal("ROWS", raw:receive().name)
     leader.proxy:black_hole()
-    assert(raw:send("EXEC_SQL", { sql = INSERT }))
+    for _ = 1, 200 do assert(raw:send("EXEC_SQL", { sql = INSERT })) end
     assert(raw.channel:push(math.huge))
     leader:stop()
     leader.proxy:pass()
+    for _ = 1, 199 do assert.equal(NOT_LEADER, tonumber(assert(raw:receive()).code)) end
     assert.equal(NOT_LEADER, response_of(raw))
   end)
 

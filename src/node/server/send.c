@@ -4,6 +4,7 @@
 
 #include "node/server/send.h"
 
+#include <string.h>
 #include <sys/socket.h>
 
 #include "core/le.h"
@@ -15,6 +16,7 @@
 #include "node/sql/limits.h"
 
 #define LARGE_BUFFER_BYTES (1 << 18)
+#define ANNOUNCEMENT_BYTES (12 * 1024) /* fits TCP's initial window */
 
 /* libdqlite pays no attention to the client between two frames of rows, and
  * may even continue a query whose database it has closed. Returns the status
@@ -184,10 +186,16 @@ int dqn_write_response(uv_write_t *request, uv_stream_t *handle,
   return 0;
 }
 
+/* Each pipelined request needs a failure of its own, and the node cannot know
+ * how many are on their way. */
 void dqn_announce_end(struct dqn_connection *connection, const char *reason)
 {
-  dqn_stream_try_write(&connection->stream,
-                       signed_failure(connection, DQN_NOT_LEADER, reason));
+  char copies[ANNOUNCEMENT_BYTES];
+  uv_buf_t failure = signed_failure(connection, DQN_NOT_LEADER, reason);
+  uv_buf_t all = uv_buf_init(copies, 0);
+  for (; all.len + failure.len <= sizeof copies; all.len += failure.len)
+    memcpy(copies + all.len, failure.base, failure.len);
+  dqn_stream_try_write(&connection->stream, all);
 }
 
 void dqn_announce_shutdown(struct dqn_connection *connection)
