@@ -39,7 +39,7 @@ local PROGRAM = [[
     local cluster = assert(dqlite.cluster(address, opts))
     assert(cluster:nodes() and cluster:health())
     _G.io = io -- grants access to files
-    assert(cluster:restore(database .. "_copy", assert(cluster:dump(database))))
+    assert(cluster:restore("sandbox_copy", assert(cluster:dump(database)), { replace = true }))
     _G.io = nil
     assert(not dqlite.connect("127.0.0.1:1", { timeout = 0.1 }))
     dqlite.sleep(0.001)
