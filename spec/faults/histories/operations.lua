@@ -1,6 +1,7 @@
 --- What clients do. Each operation is called as fn(op, pool, workload), fills in `op`
 -- (history.lua), and returns a true value, or nil and an error.
 local dqlite = require "dqlite"
+local watchdog = require "spec.support.watchdog"
 local writers = require "spec.faults.writers"
 
 local random = math.random
@@ -293,9 +294,10 @@ local function read_and_overwrite(op, pool, lock, key)
   end)
 end
 
-function kinds.lock(op, pool)
+function kinds.lock(op, pool, workload)
+  local timeout = workload.phase.is_planned and watchdog.SECONDS or 0.3
   local key = "locked" .. math.floor(last_value / 1000) + random(2)
-  local lock, lock_err = pool:lock(key, { ttl = LOCK_TTL_SECONDS, timeout = 0.3 })
+  local lock, lock_err = pool:lock(key, { ttl = LOCK_TTL_SECONDS, timeout = timeout })
   if not lock then return nil, lock_err.kind == "timeout" and "timeout" or lock_err end
   local done, err = read_and_overwrite(op, pool, lock, key)
   lock:unlock()
