@@ -14,6 +14,7 @@ live.each("a pool that loses a connection", function(server)
     pool = assert(dqlite.create_pool(between.address, server:options {
       timeout = live.FOREVER,
       max_size = 2,
+      max_message_size = 65536,
       translate = function() return between.address end,
       on_event = function(event) if on_event then on_event(event) end end,
     }))
@@ -212,6 +213,39 @@ live.each("a pool that loses a connection", function(server)
       end)
     end)
   end
+
+  -- After one WRITE, the response to READ is too large, which ends the connection.
+  local WRITE, READ = "UPDATE t SET a = a + 1", "SELECT zeroblob(100000 * (a = 6)) FROM t"
+
+  it("does not repeat a script", function()
+    make_table()
+    local _, err = pool:script(WRITE .. ";" .. READ)
+    assert.equal(6, pool:fetchval "SELECT a FROM t")
+    assert.same({ 2, true }, { err.index, err.fatal })
+    cut("SELECT 2", 1)
+    assert.equal(0, (retries_of(pool.script, pool, "SELECT 2")))
+  end)
+
+  it("does not repeat a pipeline that has committed a write", function()
+    make_table()
+    local results = assert(pool:pipeline { { WRITE }, { READ } })
+    assert.equal(6, pool:fetchval "SELECT a FROM t")
+    assert.same({ 1, true }, { results[1].rows_affected, results[2].error.fatal })
+  end)
+
+  -- Each new connection starts with the same data_version.
+  it("serves no cached rows from before it has reconnected", function()
+    make_table()
+    local other = server:connect()
+    for a = 5, 7 do
+      assert.equal(a, pool:fetchval("SELECT a FROM t", {}, { max_age = 60 }))
+      live.advance_clock(61) -- the next read finds out that only a commit can change the result
+      assert.equal(a, pool:fetchval("SELECT a FROM t", {}, { max_age = 60 }))
+      between:cut()
+      assert(other:execute(WRITE))
+      live.advance_clock(61)
+    end
+  end)
 
   it("repeats once what the program declares idempotent", function()
     make_table()
