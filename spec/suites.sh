@@ -58,14 +58,14 @@ in_release() {
     $support/in_debian.sh $release"
 }
 
-# on_other_releases FUNCTION: adds its suites for each release of Debian but this machine's
+# on_other_releases FUNCTION ARGUMENT...: adds its suites for each release of Debian but this machine's
 on_other_releases() {
   local release label log all='bookworm trixie forky'
   for release in ${RELEASES:-${all/$own_release/}}; do
     label=", $release"
     mkdir -p "$build/debian/$release"
     if log=$($(in_release) make -j "$(nproc)" all spec-modules 2>&1) && [[ $log != *SKIP* ]]; then
-      "$1"
+      "$@"
     else
       release='' suite cpu setup "echo ${log@Q}"
     fi
@@ -380,25 +380,21 @@ other_luas() {
 
 # The tiers; within each kind, the suites that take longest come first ----------
 
-live_files() { # TITLE NAME...
-  with ONLY_SERVER=ours suite live "$1" "$(with_servers lua5.4 "$(files live "${@:2}")")"
-}
-
-short_node() {
-  with ONLY_SERVER=ours suite live node "$(with_servers lua5.4 \
-    "$(files faults/harmful requests) $(files live node_limits fast_failover)")"
-}
-
-leadership() {
-  live_files leadership confirmation drain list_groups
-}
-
-idle_readers() {
-  suite live 'idle readers' "$(specs lua5.4 "$(files live readers) --tags=quick")"
-}
-
-revocation() {
-  suite live revocation "$(specs lua5.4 "$(files live revocation) --tags=quick")"
+# once TIER: runs each file of the tier on one Lua and one loop (spec/support/selection.lua), without
+# its slow tests. The blocking loop, which sorts first, has the longest suites.
+once() {
+  local plan loop folder lua share paths command
+  plan=$(find spec/{live,nginx,faults,names} -name '*_spec.lua' | sort |
+    lua5.4 -e "dofile '$support/selection.lua'.print_suites '$1'") || quietly false
+  while read -r loop folder lua share paths; do
+    paths+=' --exclude-tags=slow'
+    case $folder in
+      live*) command=$(with_servers "$lua" "$paths") ;;
+      faults/crash* | names*) command="export ROUNDS=3; $(with_network "$paths")" ;;
+      *) command=$(specs "$lua" "$paths") ;;
+    esac
+    with ONLY_SERVER=ours DQLITE_LOOP="$loop" suite live "$folder, $lua, $loop, $share" "$command"
+  done < <(sort <<<"$plan")
 }
 
 reader_memory() {
@@ -410,14 +406,14 @@ round_trips() {
 }
 
 matrix() {
-  with DQLITE_LOOP=luv live_files "statement matrix${CELLS:+, $CELLS cells}" matrix
+  with ONLY_SERVER=ours DQLITE_LOOP=luv suite live "statement matrix${CELLS:+, $CELLS cells}" \
+    "$(with_servers lua5.4 "$(files live matrix)")"
 }
 
-# random_lists [TAG]: on the nodes with this tag; by default, on all kinds
 random_lists() {
   local lua=${LUA:-lua5.4} loop=${DQLITE_LOOP:-luv}
   with DQLITE_LOOP="$loop" suite live "random lists, $lua, $loop" \
-    "$(specs "$lua" "$(files live random_lists) ${1:+--tags=$1}")"
+    "$(specs "$lua" "$(files live random_lists)")"
 }
 
 random_lists_on_loops() {
@@ -446,28 +442,19 @@ upgrade() {
   with UPGRADE=1 FAULTS='handover rolling kill_all' with_earlier histories upgrade
 }
 
-power_cuts() {
-  with ROUNDS=3 suite live 'crash rounds' "$(with_network "$(files faults/crash rounds)")"
-}
-
 # `make test`: every part once
 quick() {
   compile LUA=luajit client
   suite cpu 'core in C' 'make run-c-tests'
   in_shares 2 cpu unit "$(specs lua5.4 --run=unit)"
-  short_node
-  suite live 'harmful statements' "$(specs lua5.4 "$(files faults/harmful statements)")"
-  live_files 'restore, migrations' restore migrate temporary
-  round_trips
-  live_files 'files, leader changes' node_files pool_leader
-  with DQLITE_LOOP=luv live_files 'live, luv' values transaction atomic rows pool shared cached_reads
-  with ONLY_SERVER=ours suite live nginx "$(specs lua5.4 "$(files nginx pool resty calls)")"
+  once quick
   with ROUNDS=3 SCENES='random snapshot restart' \
     suite live crash "$(specs lua5.4 "$(files faults/crash rounds)")"
 }
 
 # What .ci/run adds to `make test`
 gate() {
+  export JOBS=${JOBS:-$((3 * $(nproc)))} # its live suites wait three quarters of the time
   suite cpu 'instruction counts' 'make bench-instructions'
   suite cpu luarocks 'make check-install ONLY=luarocks'
   unit luajit
@@ -475,17 +462,9 @@ gate() {
   lint
   with STRICT=1 FAULTS='quiet_isolate kill handover restart_leader quiet_isolate lose_responses' \
     histories short
-  on_other_releases short_node
-  on_other_releases leadership
-  leadership
-  on_other_releases idle_readers
-  idle_readers
-  revocation
-  matrix
-  random_lists guarded
+  on_other_releases once versions
+  once gate
   pages
-  on_other_releases power_cuts
-  power_cuts
 }
 
 # What `make test-all` adds to `make test`

@@ -1,5 +1,6 @@
 -- examples/http_server, a server with lua-http, in a separate process with its own node. Needs no
 -- DQLITE_SERVERS.
+-- Tags: #blocking #luajit (it asks a program with a loop of its own, by Debian's lua-http)
 if not pcall(require, "http.server") then
   return pending "the HTTP server needs lua-http"
 end

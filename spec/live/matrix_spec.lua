@@ -1,6 +1,7 @@
 -- Every class of statement, through every route, in and outside a transaction, must give the
 -- results and leave the data that plain SQLite does, or be in spec/support/matrix/refusals.lua.
 -- CELLS is the number of combinations of a call and an option for each, and SEED selects them.
+-- Tags: #concurrent
 local cells = require "spec.support.matrix.cells"
 local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"

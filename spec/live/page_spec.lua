@@ -1,4 +1,5 @@
 -- The code of a page of the handbook fails if anything in it is wrong (spec/support/run_page.sh).
+-- Tags: #blocking #lua5.4 (the pages run in other processes)
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 

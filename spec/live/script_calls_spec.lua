@@ -1,5 +1,6 @@
 -- A script that a program has given a connection (spec/support/script_calls.lua). SEED=n selects
 -- other calls, SCRIPT_S=n how many seconds it runs.
+-- Tags: #blocking #lua5.4 (the script runs in other processes)
 local live = require "spec.support.live"
 local subprocess = require "spec.support.subprocess"
 

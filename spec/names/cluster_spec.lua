@@ -1,4 +1,5 @@
 -- Clusters whose machines know each other by name, while the names lead to other addresses.
+-- Tags: #slow (each test forms a cluster of machines)
 local app_timing = require "spec.support.app_timing"
 local core = require "dqlite.core"
 local dqlite = require "dqlite"

@@ -1,4 +1,5 @@
 -- Every call of a connection within an nginx worker, on a real node.
+-- Tags: #quick
 local calls = require "spec.support.calls"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
 local cluster = require "spec.support.cluster"

@@ -161,7 +161,7 @@ describe("a pool", function()
 
   local READ = "return pool:fetchval('SELECT 1', {}, { idempotent = true })"
 
-  it("logs no errors for a slow answer or a silent leader", function()
+  it("logs no errors for a slow answer or a silent leader #slow", function()
     local three = cluster.start { cuttable = true, latency = LATENCY }
     local server = nginx_cluster.start_inside(three, { workers = 1, lua_socket_log_errors = true })
     local inside = nginx_cluster.inside(server)

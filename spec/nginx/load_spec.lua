@@ -94,7 +94,7 @@ describe("a pool under load", function()
     return tonumber(text:match "VmRSS:%s+(%d+)")
   end
 
-  it("needs no more memory after many requests than after some", function()
+  it("needs no more memory after many requests than after some #slow", function()
     for _, path in ipairs { "/read", "/mixed", "/resty" } do
       local stop = start_load(path)
       local before = memory()

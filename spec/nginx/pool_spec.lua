@@ -1,4 +1,5 @@
 -- Every call of a pool within an nginx worker, on a real node.
+-- Tags: #quick
 local cluster = require "spec.support.cluster"
 local eventually = require "spec.support.eventually"
 local nginx_cluster = require "spec.nginx.nginx_cluster"

@@ -90,7 +90,7 @@ describe("an app in nginx", function()
     end
   end)
 
-  it("fails no write during reloads", function()
+  it("fails no write during reloads #slow", function()
     start "nil"
     for _ = 1, 3 do
       assert.equal(200, server:get "/write".status)

@@ -1,4 +1,5 @@
 -- resty.dqlite, as handlers written for lua-resty-mysql use it.
+-- Tags: #quick
 
 local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"

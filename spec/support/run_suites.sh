@@ -123,7 +123,7 @@ report() {
   [ ! -s "$dir/$1.time" ] || read -r real user system < <(tail -n 1 "$dir/$1.time")
   [ -z "$is_verbose" ] || { echo "== $title"; cat "$log"; }
   [ "$skips" -eq 0 ] || note+=" $skips skipped"
-  printf '%-36s %5d passed, %d failed %4d s, %3d s of CPU  %s\n' \
+  printf '%-46s %5d passed, %d failed %4d s, %3d s of CPU  %s\n' \
     "$title" "$good" "$bad" "$real" $((user + system)) "${3:-}$note" | sed 's/ *$//'
   if [ -z "$is_verbose" ]; then
     grep -aE '^(SKIP|RETRY) ' "$log"

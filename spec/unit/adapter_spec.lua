@@ -1,4 +1,5 @@
 -- dqlite.adapter with a minimal scheduler.
+-- Tags: #waits
 local adapter = require "dqlite.adapter"
 local core = require "dqlite.core"
 local dqlite = require "dqlite"

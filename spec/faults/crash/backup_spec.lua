@@ -1,5 +1,6 @@
 -- Copies from the directories of running nodes, during writes, snapshots and crashes.
 -- COPIES=200 SEED=n makes more.
+-- Tags: #slow (each test crashes machines)
 local leashed = require "spec.support.leashed"
 local machine = require "spec.faults.crash.machine"
 local random = require "spec.support.random"

@@ -1,4 +1,5 @@
 -- Disks that fail, fill up or hang while their nodes run.
+-- Tags: #slow (each test crashes machines)
 local dqlite = require "dqlite"
 local machine = require "spec.faults.crash.machine"
 local rigs = require "spec.faults.crash.rig"

@@ -1,5 +1,6 @@
 -- Nodes with damaged files: when they repair themselves, when they must not, and what an operator
 -- can do then.
+-- Tags: #slow (each test crashes machines)
 local damage = require "spec.support.damage"
 local files = require "dqlite.node.files"
 local machine = require "spec.faults.crash.machine"

@@ -2,6 +2,7 @@
 -- a scene chooses. They must come back by themselves, without a repair, and lose nothing.
 -- ROUNDS=500 SEED=n runs more; SCENES="torn large" selects scenes; WRITERS=32 adds writers. With
 -- MIXED=/path/to/checkout, each start of a machine runs either that built version or this one.
+-- Tags: #versions
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local machine = require "spec.faults.crash.machine"

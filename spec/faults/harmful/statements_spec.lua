@@ -1,5 +1,6 @@
 -- Statements that harm nodes which are not guarded (docs/internals/server-hazards.md), sent to one
 -- that is. The client refuses nothing. LD_LIBRARY_PATH selects another libdqlite.
+-- Tags: #quick
 local ask = require "spec.support.ask"
 local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"

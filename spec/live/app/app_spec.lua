@@ -1,4 +1,5 @@
 -- dqlite.app: machines, each an app with a directory and an address of its own, become one cluster.
+-- Tags: #blocking #luv (the cluster forms in other processes)
 local apps = require "dqlite.app"
 local cluster = require "spec.support.cluster"
 local eventually = require "spec.support.eventually"
@@ -124,7 +125,7 @@ describe("an app", function()
     pool:close()
   end)
 
-  it("takes over the role of one that stops or is killed, which gets one again", function()
+  it("takes over the role of one that stops or is killed, which gets one again #slow", function()
     machines:plan(4)
     for _, machine in ipairs(machines) do start(machine) end
     machines:await_all()

@@ -1,4 +1,5 @@
 -- Lists of statements that run as one transaction: in a group on our nodes, else by the fallback.
+-- Tags: #quick
 local dqlite = require "dqlite"
 local live = require "spec.support.live"
 

@@ -201,7 +201,7 @@ describe("a read while leaders change", function()
     proxy.stop_all()
   end)
 
-  it("is never older than an acknowledged write if it is linearizable", function()
+  it("is never older than an acknowledged write if it is linearizable #slow", function()
     three = cluster.start { cuttable = true }
     trial = new_trial(three)
     trial:start()

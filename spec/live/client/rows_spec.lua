@@ -1,4 +1,5 @@
 -- What the fetch functions make of results, and what execute returns.
+-- Tags: #quick
 
 local dqlite = require "dqlite"
 local live = require "spec.support.live"

@@ -1,5 +1,6 @@
 -- docs/internals/server-hazards.md, "Requests that kill": temporary files of more than some 2 MB.
 -- This spec has its own nodes, since a failure may kill them.
+-- Tags: #quick #blocking #concurrent
 local cluster = require "spec.support.cluster"
 local live = require "spec.support.live"
 

@@ -1,6 +1,7 @@
 -- What a transaction commits, rolls back and returns, in every way to make one
 -- (docs/transactions-and-errors.md; docs/internals/server-hazards.md, "Transactions and writes").
 -- spec/unit/client/transaction_spec.lua has what a real server does not do on demand.
+-- Tags: #quick
 local control_texts = require "spec.vectors.control_texts"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"

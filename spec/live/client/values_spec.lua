@@ -1,4 +1,5 @@
 -- Values that are sent to a server come back unchanged.
+-- Tags: #quick
 
 local dqlite = require "dqlite"
 local live = require "spec.support.live"

@@ -1,5 +1,6 @@
 -- cluster:restore. Needs no DQLITE_SERVERS.
 -- spec/live/command/round_trip_spec.lua covers the schemas and values that it must preserve.
+-- Tags: #quick #blocking #concurrent
 
 local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"

@@ -382,7 +382,8 @@ describe("a backup set", function()
 
   -- FILE_CALLS="rename mkdir rmdir unlink link fsync write" tries more system calls.
   for kind, option in pairs { undated = "--all", dated = "--all --keep 1" } do
-    it("is the old or the new one after a kill or an error at any point: " .. kind, function()
+    it("is the old or the new one after a kill or an error at any point: " .. kind .. " #slow",
+      function()
       local set = place .. "/set"
       local line = command("backup", "--dir", node.dir, set) .. " " .. option
       local function contents()

@@ -233,7 +233,7 @@ describe("luadqlite", function()
   after_each(nginx.stop_all)
   after_each(function() os.remove(place.path .. "/log") end) -- scripts wait for a word in it
 
-  it("runs statements", function()
+  it("runs statements #slow", function()
     nodes = cluster.start { nodes = 1 }
     for _, each in ipairs(SQL) do assert.equal(each[2], run(each[1]), each[1]) end
   end)
@@ -291,7 +291,7 @@ describe("luadqlite", function()
     assert.not_matches("not guarded", log)
   end)
 
-  it("tells how a cluster is, and what to do", function()
+  it("tells how a cluster is, and what to do #slow", function()
     nodes = cluster.start { latency = 0.5 } -- so that N1 stays the leader
     local leader = nodes:leader()
     status_shows("luadqlite status shop", " leader\n",
@@ -398,7 +398,7 @@ describe("luadqlite", function()
     write:close()
   end)
 
-  it("names a node whose disk is full, before another one fails", function()
+  it("names a node whose disk is full, before another one fails #slow", function()
     nodes = cluster.start { faulty = true, latency = 0.5 }
     local full, other = nodes:followers()[1], nodes:followers()[2]
     local conn = fill(full)
@@ -499,7 +499,7 @@ END
   end)
 
   -- Only what the command prints is used to decide what to do next.
-  it("recovers a cluster that has lost most of its nodes for good", function()
+  it("recovers a cluster that has lost most of its nodes for good #slow", function()
     nodes = plan(3)
     local function start(i)
       return ([[luadqlite node --dir $HOME/m%d --address %s --members $DQLITE_CLUSTER \

@@ -159,7 +159,7 @@ describe("a single node", function()
     assert.equal(before + 1, writes())
   end)
 
-  it("names the client that holds a write lock, and kills it", function()
+  it("names the client that holds a write lock, and kills it #slow", function()
     local holder = cluster:connect()
     assert(holder:execute "BEGIN IMMEDIATE")
     assert(holder:execute("UPDATE t SET a = ?", "secret"))
@@ -215,7 +215,7 @@ describe("a single node", function()
     assert.same({}, node:events "restarted")
   end)
 
-  it("logs refused connections, and summarizes a flood", function()
+  it("logs refused connections, and summarizes a flood #slow", function()
     local sockets = { send_raw(node.address, "\22\3\1\2\0\1\0\1") }
     node:await_event("refused", "a client uses TLS")
     for i = 2, 100 do sockets[i] = send_raw(node.address, "GET / HTTP/1.0\r\n\r\n") end
@@ -298,7 +298,7 @@ describe("three nodes", function()
     assert.is_true(old.clock >= new.clock and new.clock > os.time() - 3600)
   end)
 
-  it("report a follower that falls behind, and why", function()
+  it("report a follower that falls behind, and why #slow", function()
     local leader, follower = cluster:by_role()
     faults.set(follower.dir, "plan", "eio 0 1000000 append *")
     assert(conn:execute "INSERT INTO t VALUES (1)")
@@ -322,7 +322,7 @@ describe("three nodes", function()
     await_metric(follower, "slow_disk_operations_total", function(n) return n > 0 end)
   end)
 
-  it("log a failover, and the loss of the quorum", function()
+  it("log a failover, and the loss of the quorum #slow", function()
     local old = cluster:by_role()
     old:crash()
     local leader, follower, third = cluster:by_role()
@@ -356,7 +356,8 @@ end)
 describe("luadqlite node", function()
   after_each(function() cluster:stop() end)
 
-  it("is live while it waits for the others, and tells systemd that it has started", function()
+  it("is live while it waits for the others, and tells systemd that it has started #slow",
+    function()
     cluster = services.plan(2)
     local path, received = cluster.place:fresh "notify", cluster.place:fresh "received"
     local systemd = require "spec.support.leashed".start(

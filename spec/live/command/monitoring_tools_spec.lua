@@ -94,7 +94,7 @@ describe("the HTTP port of three nodes #tools", function()
     end
   end)
 
-  it("makes Prometheus alert on a stuck lock and a full disk", function()
+  it("makes Prometheus alert on a stuck lock and a full disk #slow", function()
     local _, follower = cluster:by_role()
     await_query "sum(dqlite_ready) == 3 and sum(dqlite_is_leader) == 1"
     assert.is_false(query 'ALERTS{severity="critical"}')

@@ -124,17 +124,17 @@ describe("luadqlite node", function()
   describe("under systemd", function()
     local SYSTEMD = "env NOTIFY_SOCKET=/nonexistent"
 
-    it("ends if a certificate stays missing, so that `systemctl start` fails", function()
+    it("ends if a certificate stays missing, so that `systemctl start` fails #slow", function()
       fails(SYSTEMD .. " DQLITE_TLS_CA=no.pem DQLITE_TLS_CERT=no.pem DQLITE_TLS_KEY=no.key",
         "\nluadqlite: tls.ca: no.pem: No such file")
     end)
 
-    it("ends if the machine does not get its address", function()
+    it("ends if the machine does not get its address #slow", function()
       create_data()
       fails(SYSTEMD, "\nluadqlite: cannot listen", "--bind-address", "192.0.2.1:9001")
     end)
 
-    it("survives a brief obstacle that is followed by a slow start", function()
+    it("survives a brief obstacle that is followed by a slow start #slow", function()
       create_data()
       local process = start(SYSTEMD .. " strace -D -f -o /dev/null -e trace=bind,listen"
         .. " -e inject=bind:error=EADDRNOTAVAIL:when=1 -e inject=listen:delay_enter=6s:when=1")
@@ -142,7 +142,7 @@ describe("luadqlite node", function()
       assert.matches("warning cannot_start", (process:output()))
     end)
 
-    it("keeps retrying once the service has started", function()
+    it("keeps retrying once the service has started #slow", function()
       local made = require "spec.support.tls".certificates(place.path)
       made:authority "ca"
       made:issue("node", "ca", "127.0.0.1")

@@ -85,7 +85,8 @@ describe("a planned restart of the leader", function()
   after_each(function() three:stop() end)
 
   for _, bytes in ipairs { 20, 30000 } do
-    it(("fails no call, and stores each row of %d bytes exactly once"):format(bytes), function()
+    it(("fails no call, and stores each row of %d bytes exactly once"):format(bytes) .. " #slow",
+      function()
       dqlite.run(function()
         pool = assert(dqlite.create_pool(three.addresses, patient { max_size = WRITERS }))
         local ok, err = pcall(check_restarts, ("x"):rep(bytes))

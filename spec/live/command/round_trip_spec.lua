@@ -1,6 +1,7 @@
 -- A database with a random history survives a backup and a restore: it has the same contents as
 -- plain SQLite after that history, and responds to further writes in the same way.
 -- DATABASES=1000 SEED=n runs more. Needs no DQLITE_SERVERS.
+-- Tags: #quick
 local cluster = require "spec.support.cluster"
 local generate = require "spec.support.round_trip.history"
 local run_trip = require "spec.support.round_trip.trip"

@@ -1,5 +1,6 @@
 -- dqlite.app and the app of go-dqlite in one cluster, with TLS. `make build/go_app` compiles the
 -- program in Go.
+-- Tags: #slow (it needs a Go compiler)
 local apps = require "dqlite.app"
 local authority = require "spec.support.authority"
 local dqlite = require "dqlite"

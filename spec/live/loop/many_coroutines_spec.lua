@@ -1,6 +1,7 @@
 -- Many coroutines share a few connections: each gets its own answers, and neither memory nor
 -- connections grow. Runs the loop itself. QUERIES=n sets another number of queries than in `make
 -- test`.
+-- Tags: #concurrent #starts_loop
 local dqlite = require "dqlite"
 local handles = require "spec.support.handles"
 local in_loop = require "spec.support.in_loop"

@@ -1,4 +1,5 @@
 -- Programs that run libuv's loop from C, as Neovim does, so that luv never reports it as running.
+-- Tags: #luv #luajit (it starts programs that use luv)
 local live = require "spec.support.live"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"

@@ -79,7 +79,7 @@ describe("the audit trail", function()
     await_log 'refused: the client[^\n]*"vault"[^\n]* certificate=web\n'
   end)
 
-  it("cannot be forged by a name or a statement, or flooded", function()
+  it("cannot be forged by a name or a statement, or flooded #slow", function()
     ca:sign("evil", "nsComment = critical, dqlite: read:shop", { subject = '/CN=a\n\t\27" b=c' })
     connect "evil"
     for _ = 1, 200 do assert.is_nil(conn:execute [[DELETE FROM t AS [\" certificate=web] ]]) end

@@ -137,7 +137,7 @@ describe("a cluster", function()
     cluster.stop_all()
   end)
 
-  it("forgets a large transaction that its deposed leader could not replicate", function()
+  it("forgets a large transaction that its deposed leader could not replicate #slow", function()
     local leader, followers = start()
     assert(execute(leader, "CREATE TABLE large AS SELECT 'kept' AS v, randomblob(5e6) AS filler"))
     assert(execute(leader, "INSERT INTO t VALUES ('second')"))
@@ -153,7 +153,7 @@ describe("a cluster", function()
   end)
 
   -- The former leader has a longer log than the new one, but cannot store anything more.
-  it("confirms no write because of a follower's stale entries", function()
+  it("confirms no write because of a follower's stale entries #slow", function()
     local old, followers = start { faulty = true, latency = 0.2 }
     local stale = {}
     for i = 1, 4 do stale[i] = old:connect { database = "stale" .. i } end
@@ -182,7 +182,7 @@ describe("a cluster", function()
   end)
 
   -- Figure 8 of the Raft paper
-  it("keeps an entry of an earlier term once it has applied it", function()
+  it("keeps an entry of an earlier term once it has applied it #slow", function()
     local first, followers = start()
     write_alone(first, followers, "INSERT INTO t VALUES ('applied')")
     first:kill()
@@ -230,7 +230,7 @@ describe("a cluster", function()
   end)
 
   for title, plan in pairs { fails = "eio 0 1000000 append *", hangs = "hang 0 0 append *" } do
-    it("gets a new leader if the disk " .. title .. ", and the old one catches up", function()
+    it("gets a new leader if the disk " .. title .. ", and the old one catches up #slow", function()
       local leader = start { faulty = true }
       leader:set_fault("plan", plan)
       send(leader, "INSERT INTO t VALUES ('during')")
@@ -267,7 +267,7 @@ describe("a cluster", function()
       node:set_fault "plan"
     end
 
-    it("truncates the log of a deposed leader", function()
+    it("truncates the log of a deposed leader #slow", function()
       local old, followers = start { faulty = true, snapshot_entries = SNAPSHOT_ENTRIES }
       hang_in_snapshot(old)
       write_alone(old, followers, "INSERT INTO t VALUES ('lost')")
@@ -276,7 +276,7 @@ describe("a cluster", function()
       assert.is_false(has_stored(old, "lost"))
     end)
 
-    it("truncates the log of a standby that was restarted", function()
+    it("truncates the log of a standby that was restarted #slow", function()
       local old, others = start { nodes = 4, roles = { [4] = "standby" }, faulty = true,
         snapshot_entries = SNAPSHOT_ENTRIES }
       local standby = table.remove(others)
@@ -318,7 +318,7 @@ describe("a cluster", function()
       assert.is_nil((members:find(NEW_MEMBER.address, 1, true)))
     end)
 
-    it("fails over meanwhile if no entries conflict, even if some once did", function()
+    it("fails over meanwhile if no entries conflict, even if some once did #slow", function()
       local first, followers = start { faulty = true, snapshot_entries = SNAPSHOT_ENTRIES }
       write_alone(first, followers, "INSERT INTO t VALUES ('lost')")
       overwrite_log(first, followers)
@@ -334,7 +334,7 @@ describe("a cluster", function()
     end)
   end)
 
-  it("keeps a follower that finishes storing an entry when it has no leader", function()
+  it("keeps a follower that finishes storing an entry when it has no leader #slow", function()
     local leader, followers = start { faulty = true }
     local slow, other = followers[1], followers[2]
     slow:set_fault("plan", "hang 0 0 append *")
@@ -346,7 +346,7 @@ describe("a cluster", function()
     assert_recovers(slow, "first,second")
   end)
 
-  it("keeps a follower that finishes installing a snapshot when it has no leader", function()
+  it("keeps a follower that finishes installing a snapshot when it has no leader #slow", function()
     local leader, followers = start { faulty = true, snapshot_entries = SNAPSHOT_ENTRIES }
     local slow = followers[1]
     slow:kill()
@@ -372,7 +372,7 @@ describe("a cluster", function()
   end)
 
   for stop, resume in pairs { freeze = "thaw", kill = "restart" } do
-    it("undoes a membership change after a snapshot and a " .. stop, function()
+    it("undoes a membership change after a snapshot and a " .. stop .. " #slow", function()
       local old, followers = start { snapshot_entries = SNAPSHOT_ENTRIES }
       compact_log(old)
       for _, each in ipairs(followers) do each:kill() end
@@ -390,7 +390,8 @@ describe("a cluster", function()
     end)
   end
 
-  it("accepts a membership change after a snapshot has replaced an uncommitted one", function()
+  it("accepts a membership change after a snapshot has replaced an uncommitted one #slow",
+    function()
     local old, followers = start { snapshot_entries = SNAPSHOT_ENTRIES }
     for _, each in ipairs(followers) do each:kill() end
     sent = old:send("ADD", NEW_MEMBER)
@@ -413,7 +414,7 @@ describe("a cluster", function()
     end)
   end)
 
-  it("keeps a leader with a reader when its successor commits its last write", function()
+  it("keeps a leader with a reader when its successor commits its last write #slow", function()
     local old, followers = start { faulty = true, latency = cluster.STEADY }
     local reader = old:connect { database = "d" }
     assert(reader:execute "BEGIN")

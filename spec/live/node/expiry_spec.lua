@@ -126,7 +126,7 @@ describe("an expired certificate", function()
     assert.equal(written, pool:fetchval "SELECT count(*) FROM t")
   end)
 
-  it("does not cut the links between nodes", function()
+  it("does not cut the links between nodes #slow", function()
     cluster:stop()
     cluster = services.start(3, ca:variables "cluster")
     local conn
@@ -143,7 +143,7 @@ describe("an expired certificate", function()
     for _, service in ipairs(cluster) do service:await("/readyz", 503, "has expired") end
   end)
 
-  it("of a node or its authority makes /readyz fail until it is renewed", function()
+  it("of a node or its authority makes /readyz fail until it is renewed #slow", function()
     local node, pem = cluster[1], ca:read "ca.pem"
     ca:sign("cluster", NODE, { to = -1 })
     node:await("/readyz", 503, "clients cannot connect: the certificate /CN=cluster has expired")

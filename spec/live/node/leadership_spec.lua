@@ -32,7 +32,7 @@ end
 describe("a leader", function()
   after_each(cluster.stop_all)
 
-  it("keeps its place if it refuses connections of a follower that has lost it", function()
+  it("keeps its place if it refuses connections of a follower that has lost it #slow", function()
     local nodes = cluster.start { cuttable = true, latency = 0.5 }
     local leader, followers = nodes:leader(), nodes:followers()
     local conn = leader:connect()
@@ -129,7 +129,7 @@ describe("a leader", function()
     admin:close()
   end)
 
-  it("survives a statement that needs a barrier during a handover", function()
+  it("survives a statement that needs a barrier during a handover #slow", function()
     local nodes = cluster.start { latency = 0.5 }
     local leader, followers, sessions = nodes:leader(), nodes:followers(), {}
     for i, name in ipairs { "pending", "admin", "refused" } do
@@ -149,7 +149,7 @@ describe("a leader", function()
     assert.is_table(ask(leader.address, "LEADER"))
   end)
 
-  it("answers no query during a transfer while its followers are silent", function()
+  it("answers no query during a transfer while its followers are silent #slow", function()
     local nodes = cluster.start { latency = cluster.STEADY }
     local leader, followers = nodes:leader(), nodes:followers()
     local conn = leader:connect()
@@ -161,7 +161,7 @@ describe("a leader", function()
     admin:close()
   end)
 
-  it("misses no table while it is slow to commit its first entry", function()
+  it("misses no table while it is slow to commit its first entry #slow", function()
     local nodes = cluster.start { faulty = true, latency = cluster.STEADY }
     write(nodes, "CREATE TABLE t (a)")
     for _, node in ipairs(nodes.nodes) do node:kill() end

@@ -1,5 +1,6 @@
 -- What dqlite.node does with the files that it finds at its start: it tidies what a crash leaves,
 -- and refuses damage. spec/faults/crash has real crashes.
+-- Tags: #quick
 local damage = require "spec.support.damage"
 local eventually = require "spec.support.eventually"
 local files = require "dqlite.node.files"

@@ -1,4 +1,5 @@
 -- Readers that keep the WAL from being checkpointed (docs/limits.md, Forgotten readers).
+-- Tags: #versions
 local attempts = require "spec.support.attempts"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
@@ -172,7 +173,7 @@ local FORGOTTEN = {
 setup(nodes.open)
 teardown(nodes.close)
 
-describe("a node aborts an idle reader #quick", function()
+describe("a node aborts an idle reader", function()
   local checks = {}
 
   lazy_setup(function()
@@ -259,7 +260,7 @@ describe("max_wal_size", function()
     end)
   end)
 
-  it("spares the reader of a quiet database until the next write", function()
+  it("spares the reader of a quiet database until the next write #slow", function()
     start()
     local earlier = begin()
     assert(writer:execute(WRITE, 2 * LIMIT))

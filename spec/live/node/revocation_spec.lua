@@ -84,7 +84,7 @@ describe("the list of revoked certificates", function()
       ca:run_as("web", cluster.addresses, "status", "--strict"))
   end)
 
-  it("reports any text that does not introduce a certificate #quick", function()
+  it("reports any text that does not introduce a certificate", function()
     local number = select(2, pem:gsub("\n", "")) + 1
     for _, line in ipairs { "web", "rvoked web", "1A", "  1a:2b\nrevoked serial=1A\nrevoked" } do
       assert.equal(number, bad_line(pem .. line), line)
@@ -137,7 +137,7 @@ describe("the list of revoked certificates", function()
     cluster[1]:await_event("certificates", "the files cannot be used")
   end)
 
-  it("gives the reason to a command or a prompt that is already connected #quick", function()
+  it("gives the reason to a command or a prompt that is already connected", function()
     for i, launcher in ipairs { "sh -c %s", "script -qc %s /dev/null" } do
       ca:write("ca.pem", pem)
       local sql = subprocess.lua_command("bin/luadqlite", "sql", "shop")

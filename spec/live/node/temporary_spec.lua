@@ -1,3 +1,4 @@
+-- Tags: #quick
 local dqlite = require "dqlite"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"

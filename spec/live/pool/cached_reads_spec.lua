@@ -1,4 +1,5 @@
 -- Calls of a pool with the option max_age (dqlite.pool.cache).
+-- Tags: #quick
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local live = require "spec.support.live"

@@ -1,4 +1,5 @@
 -- Writes of many coroutines that share a connection of a pool (dqlite.pool.batch).
+-- Tags: #concurrent
 local ask = require "spec.support.ask"
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"

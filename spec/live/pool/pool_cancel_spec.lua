@@ -1,5 +1,6 @@
 -- Coroutines that are closed while they use a pool must free their slots. Only Lua 5.4 can close
 -- coroutines.
+-- Tags: #luv #host (the other loops' coroutines must not be closed or resumed)
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local finalizers = require "spec.support.finalizers"
@@ -65,7 +66,7 @@ live.each("a coroutine that is closed", function(server)
     check_free()
   end)
 
-  it("during init frees its slot", function()
+  it("during init frees its slot #slow", function()
     local inits = 0
     open { min_size = 0, init = function(conn)
       inits = inits + 1
@@ -118,7 +119,7 @@ live.each("a coroutine that is closed", function(server)
     assert.same({ 2 }, pool:fetchcol "SELECT a FROM t")
   end)
 
-  it("frees its slot at once for a waiting coroutine", function()
+  it("frees its slot at once for a waiting coroutine #slow", function()
     open {}
     for _, use in ipairs(uses) do
       die()
@@ -134,7 +135,7 @@ live.each("a coroutine that is closed", function(server)
     end
   end)
 
-  it("while its connection is rolled back frees its slot", function()
+  it("while its connection is rolled back frees its slot #slow", function()
     open {}
     cancel("connecting", function()
       local conn = assert(pool:acquire())

@@ -1,4 +1,5 @@
 -- A pool on a cluster whose leader changes.
+-- Tags: #quick #blocking #concurrent
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"

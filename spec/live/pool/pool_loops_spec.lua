@@ -1,4 +1,5 @@
 -- A pool that is made or first used in a different place than later.
+-- Tags: #blocking (it starts the other loops itself)
 local cqueues = require "cqueues"
 local dqlite = require "dqlite"
 local live = require "spec.support.live"

@@ -119,7 +119,7 @@ live.each("a pool that loses a connection", function(server)
     assert.same({ 2 }, other:fetchcol "SELECT a FROM t")
   end)
 
-  it("fails at once without a server if no connection was lost", function()
+  it("fails at once without a server if no connection was lost #slow", function()
     between:refuse()
     between:cut()
     eventually("the idle connection is gone", function()

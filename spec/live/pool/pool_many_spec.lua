@@ -1,5 +1,6 @@
 -- More coroutines than a pool has connections write at the same time: none may fail, and each row
 -- must exist once. INSERTS=n sets another number of rows for each than in `make test`.
+-- Tags: #concurrent
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local live = require "spec.support.live"

@@ -1,4 +1,5 @@
 -- Pools as described in docs/pools.md, on real servers.
+-- Tags: #quick
 local collect = require "spec.support.finalizers".collect
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"

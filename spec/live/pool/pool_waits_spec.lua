@@ -1,4 +1,5 @@
 -- Waiting for a connection of a pool: in order, and out of the queue in every case.
+-- Tags: #concurrent
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local finalizers = require "spec.support.finalizers"

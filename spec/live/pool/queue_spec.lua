@@ -1,5 +1,6 @@
 -- Limits, events and counters are the same whether a call waits for a connection of its own or for
 -- a shared one (dqlite.pool.queue), and no option keeps calls from sharing.
+-- Tags: #concurrent
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"

@@ -1,4 +1,5 @@
 -- Reads of many coroutines that share a connection of a pool (dqlite.pool.multiplex).
+-- Tags: #concurrent
 local attempts = require "spec.support.attempts"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"

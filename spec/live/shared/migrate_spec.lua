@@ -1,4 +1,5 @@
 -- dqlite.migrate. Needs no DQLITE_SERVERS.
+-- Tags: #quick #blocking #concurrent
 
 local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"

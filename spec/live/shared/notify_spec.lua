@@ -1,4 +1,5 @@
 -- Watches and locks are woken by commits (src/node/server/notify.h).
+-- Tags: #luv (it advances the clock under waiting coroutines)
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"

@@ -1,5 +1,6 @@
 -- Dictionaries, locks and watches of a pool. spec/nginx/shared_spec.lua compares a dictionary with
 -- ngx.shared.DICT, and spec/faults/locks.lua runs them while leaders fail.
+-- Tags: #quick
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"

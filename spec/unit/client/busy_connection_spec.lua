@@ -1,5 +1,6 @@
 -- A connection that a second coroutine uses, and a coroutine that is resumed by something other
 -- than its loop.
+-- Tags: #waits
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local fake = require "spec.support.fake"

@@ -1,4 +1,5 @@
 -- The option `consistency`, as each kind of node sees it, on every route that a read can take.
+-- Tags: #waits
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local network = require "spec.support.fake.network"

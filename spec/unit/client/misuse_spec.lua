@@ -1,5 +1,6 @@
 -- Calls that are not possible where they are made. Each raises an error at the caller's line that
 -- says what to do instead; no byte is sent and nobody else is affected.
+-- Tags: #waits
 local blocking = require "dqlite.loop.backend.blocking"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"

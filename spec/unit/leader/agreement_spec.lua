@@ -1,6 +1,7 @@
 -- Every way to send a statement must give the same results, whatever the server does, and leave
 -- the connection in the same state. spec/support/ways.lua has the ways and the rules for their
 -- differences.
+-- Tags: #waits
 local attempts = require "spec.support.attempts"
 local clock = require "spec.support.library_clock"
 local dqlite = require "dqlite"

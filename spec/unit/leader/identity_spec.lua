@@ -1,4 +1,5 @@
 -- A member's IP address leads to another cluster, as after a restart with an empty directory.
+-- Tags: #waits
 local fake = require "spec.support.fake"
 local search = require "spec.support.search"
 

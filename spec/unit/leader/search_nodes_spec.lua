@@ -1,4 +1,5 @@
 -- The search for the leader among several nodes, as callers see it.
+-- Tags: #waits
 local fake = require "spec.support.fake"
 local search = require "spec.support.search"
 

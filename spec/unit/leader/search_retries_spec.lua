@@ -1,4 +1,5 @@
 -- What the search repeats, how it uses a store, and what it sends at once.
+-- Tags: #waits
 local fake = require "spec.support.fake"
 local search = require "spec.support.search"
 

@@ -1,4 +1,5 @@
 -- Searches that several callers share, and the memory of the leader.
+-- Tags: #waits
 local fake = require "spec.support.fake"
 local search = require "spec.support.search"
 

@@ -1,5 +1,6 @@
 -- The search for the leader on real sockets and luv's loop. The other specs of the search run on a
 -- virtual network.
+-- Tags: #waits
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local fake = require "spec.support.fake"

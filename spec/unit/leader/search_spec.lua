@@ -1,4 +1,5 @@
 -- The order in which a search asks nodes, and how many at once.
+-- Tags: #waits
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local search = require "spec.support.search"

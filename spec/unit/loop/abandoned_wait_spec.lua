@@ -1,6 +1,7 @@
 -- A connection that ends while another coroutine waits for its rows. Draining the rest of them
 -- once took that coroutine's place, and it was never woken. If the coroutine was dead, its
 -- deadline kept the loop alive.
+-- Tags: #waits
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local fake = require "spec.support.fake"

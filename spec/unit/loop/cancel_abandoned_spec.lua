@@ -1,5 +1,6 @@
 -- Coroutines that are never resumed again in the middle of a call, connections that another
 -- coroutine closes, and user functions that raise.
+-- Tags: #waits
 local clock = require "spec.support.library_clock"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"

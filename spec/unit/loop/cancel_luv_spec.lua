@@ -1,6 +1,7 @@
 -- Interrupts every wait of every public call under luv, on real sockets: by its deadline, by
 -- closing the connection in another coroutine, by resuming the coroutine, and by closing it. The
 -- call must end as documented and leave nothing open.
+-- Tags: #waits
 local calls = require "spec.support.calls"
 local core = require "dqlite.core"
 local dqlite = require "dqlite"

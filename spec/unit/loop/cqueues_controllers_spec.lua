@@ -1,4 +1,5 @@
 -- Several cqueues controllers, and those of a forked process.
+-- Tags: #waits
 local beside_luv = require "spec.support.beside_luv"
 local clock = require "spec.support.library_clock"
 local eventually = require "spec.support.eventually"

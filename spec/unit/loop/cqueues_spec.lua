@@ -1,4 +1,5 @@
 -- The cqueues loop over real sockets, with a server in the same process.
+-- Tags: #waits
 local auxlib = require "cqueues.auxlib"
 local clock = require "spec.support.library_clock"
 local collect = require "spec.support.finalizers".collect

@@ -1,4 +1,5 @@
 -- Waits and conditions on a foreign scheduler.
+-- Tags: #waits
 local assemble = require "dqlite.loop.assemble"
 local core = require "dqlite.core"
 local new_cond = require "dqlite.loop.condition"

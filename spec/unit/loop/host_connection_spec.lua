@@ -1,4 +1,5 @@
 -- Connections on a host's loop, over real sockets, with a server in the same process.
+-- Tags: #waits
 local clock = require "spec.support.library_clock"
 local core = require "dqlite.core"
 local dqlite = require "dqlite"

@@ -1,4 +1,5 @@
 -- The loop of a host (dqlite.host): what it reports to the host, and what its steps do.
+-- Tags: #waits
 local clock = require "spec.support.library_clock"
 local core = require "dqlite.core"
 local dqlite = require "dqlite"

@@ -1,5 +1,6 @@
 -- An answer that had arrived in time, and its connection, were once thrown away if the program
 -- kept luv's loop busy past the call's deadline.
+-- Tags: #waits
 local clock = require "spec.support.library_clock"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"

@@ -1,4 +1,5 @@
 -- How coroutines wait under luv: parking, conditions and error reports.
+-- Tags: #waits
 local clock = require "spec.support.library_clock"
 local core = require "dqlite.core"
 local dqlite = require "dqlite"

@@ -1,5 +1,6 @@
 -- Requests and replies over a stream under luv, on real sockets: with the methods of the stream,
 -- and with the calls of a connection, most of which run in C.
+-- Tags: #waits
 local clock = require "spec.support.library_clock"
 local core = require "dqlite.core"
 local dqlite = require "dqlite"

@@ -1,4 +1,5 @@
 -- dqlite.run, spawn, wait and sleep, as described in docs/luv.md.
+-- Tags: #waits
 local clock = require "spec.support.library_clock"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"

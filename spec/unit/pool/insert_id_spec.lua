@@ -1,4 +1,5 @@
 -- An id that repeats the previous one is checked by a query, during which the connection is lost.
+-- Tags: #waits
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local network = require "spec.support.fake.network"

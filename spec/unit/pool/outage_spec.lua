@@ -1,4 +1,5 @@
 -- The calls of a pool while there is no leader (dqlite.pool.outage), on a virtual clock.
+-- Tags: #waits
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local flaky = require "spec.support.fake.flaky"

@@ -1,5 +1,6 @@
 -- Operations that are interrupted at any of their steps must not lose a connection or a slot of a
 -- pool. They are interrupted by a foreign resume, and by coroutine.close where Lua has it.
+-- Tags: #waits
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local finalizers = require "spec.support.finalizers"

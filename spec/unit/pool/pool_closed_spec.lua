@@ -1,4 +1,5 @@
 -- Connections that are being handed over, opened or returned when the pool is closed.
+-- Tags: #waits
 local dqlite = require "dqlite"
 local flaky = require "spec.support.fake.flaky"
 local virtual_loop = require "spec.support.virtual_loop"

@@ -1,4 +1,5 @@
 -- What `timeout` and `acquire_timeout` of a pool limit, and what they do not.
+-- Tags: #waits
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local flaky = require "spec.support.fake.flaky"

@@ -2,6 +2,7 @@
 -- describes a schedule, spec/support/pool_watch.lua the conditions that must hold. This spec runs
 -- some of the schedules of `make test-schedules`. SCHEDULES=n sets their number, SEED=n the first
 -- one.
+-- Tags: #waits
 local pool_schedule = require "spec.support.pool_schedule"
 local stderr = require "spec.support.stderr"
 local subprocess = require "spec.support.subprocess"
