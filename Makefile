@@ -211,7 +211,7 @@ env:
 ## make test               test every part once, in two minutes; WITH=SUITE adds others to its queue
 ## make test-all           run the other specs too, on more Luas and loops; needs Chromium
 ## make test-servers       run the node specs against libdqlite from other Debian releases; needs root
-## make test-long          run everything on every Lua and event loop; takes hours, and can be resumed
+## make test-long          cover every Lua, loop and server in two hours; EVERYWHERE=1: all combinations
 ## make test-histories     check strict serializability under faults: HISTORY_S=600 NODES=5 STRICT=1
 ## make test-SUITE         run one suite (docs/internals/testing.md): core unit live nginx names
 ##                         hostile harmful crash locks schedules asan oom valgrind hosts luas

@@ -6,7 +6,7 @@
 #   LUA=luajit         this Lua alone, where a suite runs on Lua 5.4 and LuaJIT
 #   DQLITE_LOOP=luv    this event loop alone: blocking, luv, cqueues, host, or a module
 #   V=1                show the whole output of each suite
-#   EVERYWHERE=1       all four loops, and the slowest specs too
+#   EVERYWHERE=1       all four loops, and the slowest specs too; in `make test-long`, every combination
 #   SEED=n             other random choices; the default is 1, except in `make test-long`
 set -u
 cd "$(dirname "$0")/.." || exit 1
@@ -20,6 +20,7 @@ own_release=$(. /etc/os-release && echo "${VERSION_CODENAME:-}")
 readonly passed='echo 1 passed, 0 failed' # a suite without such a line has failed
 options=() # of run_suites.sh
 suites=()
+readonly is_exhaustive=${EVERYWHERE:-}
 exports='' label='' release='' # apply to the suites that are being added
 
 # quietly COMMAND...: shows its output only if it fails, and ends this script then
@@ -118,11 +119,11 @@ sanitized() {
 }
 
 # in_shares N KIND TITLE COMMAND: makes N suites, each with a share of the files. busted keeps
-# everything that it has run, and would become slow.
+# everything that it has run, and would become slow. ONLY_SHARES selects some of them.
 in_shares() {
   local i
   [ "$1" -gt 1 ] || { suite "${@:2}"; return; }
-  for i in $(seq "$1"); do suite "$2" "$3, $i/$1" "export SHARE=$i/$1; $4"; done
+  for i in ${ONLY_SHARES:-$(seq "$1")}; do suite "$2" "$3, $i/$1" "export SHARE=$i/$1; $4"; done
 }
 
 unit() { # LUA
@@ -505,37 +506,66 @@ rest() {
   sanitized_node
 }
 
-long_histories() {
-  with STRICT=1 HISTORY_S=600 NODES=3 histories '3 nodes'
-  with STRICT=1 HISTORY_S=600 NODES=5 histories '5 nodes'
+# sample WORD...: prints the one that the seed chooses, or all of them in an exhaustive run
+sample() {
+  local words=("$@") hash
+  hash=$(sha1sum <<<"$SEED $release ${FUNCNAME[1]} $*")
+  if [ -n "$is_exhaustive" ]; then echo "$@"; else echo "${words[0x${hash::7} % $#]}"; fi
 }
 
+# size USUAL EXHAUSTIVE
+size() {
+  if [ -n "$is_exhaustive" ]; then echo "$2"; else echo "$1"; fi
+}
+
+# on_pairs FUNCTION: for each Lua with one loop, such that each loop occurs. Lua 5.1 has only the
+# blocking loop, but skips the specs that start another, so a second Lua gets that too.
+on_pairs() {
+  local loops=(blocking luv cqueues host) lua i
+  for i in $(sample 0 1 2 3); do
+    for lua in ${luas/lua5.1/}; do "$1" "$lua" "${loops[i++ % 4]}"; done
+  done
+  [[ $luas != *lua5.1* ]] || "$1" lua5.1 blocking
+}
+
+long_on_server() {
+  local nodes
+  for nodes in $(sample 3 5); do with STRICT=1 HISTORY_S=600 NODES="$nodes" histories "$nodes nodes"; done
+  with DATABASES="$(size 150 1000)" round_trips
+  with CELLS="$(size 5 1000)" matrix
+  with UPDATES_MB="$(size 700 2000)" NODES=3 reader_memory
+}
+
+long_on_luas() {
+  local lua luas=${LUA:-$newest lua5.4 luajit lua5.3 lua5.2 lua5.1}
+  for lua in lua5.1 $luas; do compile LUA="$lua" all spec-modules; done
+  for lua in $(sample $luas); do oom "$lua"; valgrind "$lua" 1 "$binding"; done
+  each unit
+  swapped lua5.1 luajit
+  swapped luajit lua5.1
+  with EVERYWHERE=1 ROWS=1000000 QUERIES=200000 FAILOVERS="$(size 1 5)" RESTARTS="$(size 10 50)" \
+    on_pairs live
+  on_pairs hostile
+}
+
+# docs/internals/testing.md has the durations, which must add up to less than two hours.
 long() {
-  each valgrind 4 --run=unit
-  with EVERYWHERE=1 other_luas
-  with EVERYWHERE=1 ROWS=1000000 QUERIES=200000 FAILOVERS=5 RESTARTS=50 on_loops live
-  with ROUNDS=500 FLIPS=200 COPIES=200 crash
+  luas=$(sample $luas) ONLY_SHARES=$(sample {1..8}) each valgrind 8 --run=unit
+  long_on_server
+  on_other_releases long_on_server
+  long_on_luas
   on_other_releases node
-  with CELLS=1000 matrix
-  on_other_releases matrix
-  with SEEDS=50 lists
-  with UPDATES_MB=2000 NODES=3 reader_memory
-  with UPDATES_MB=2000 NODES=3 on_other_releases reader_memory
-  with DATABASES=1000 round_trips
-  with DATABASES=1000 on_other_releases round_trips
-  long_histories
-  on_other_releases long_histories
+  with ROUNDS="$(size 100 500)" FLIPS="$(size 40 200)" COPIES="$(size 40 200)" crash
+  with SEEDS="$(size 3 50)" lists
   with APPS=1 HISTORY_S=60 histories apps
   upgrade
-  with EVERYWHERE=1 on_loops hostile
-  label=', TLS' with DQLITE_TLS=1 each hostile blocking
+  label=', TLS' luas=$(sample $luas) with DQLITE_TLS=1 each hostile blocking
   with EVERYWHERE=1 names
-  debs
-  cross
+  RELEASES=${RELEASES:-$(sample bookworm trixie)} debs
+  MACHINES=${MACHINES:-$(sample musl arm64 armhf s390x)} cross
   compile BUILD="$build" "$build/sanitize/spec/core/sqlite_test"
   suite cpu 'scanner, 2,000,000' "$build/sanitize/spec/core/sqlite_test 2000000 $SEED"
   suite cpu installation 'make check-install EVERYWHERE=1'
-  each oom
   coverage
   schedules
   suite cpu 'core in C, clang' "make run-c-tests CC=clang BUILD=$build/clang"
