@@ -16,6 +16,7 @@ Schedule.__index = Schedule
 local LONG = 1 -- seconds; longer than any call at the end takes
 local REST = 0.01 -- seconds after which an idle connection is checked before its use
 local STEPS = 20000 -- the longest schedule
+local MAX_INSTRUCTIONS = 1e7 -- of a coroutine that maintenance starts
 local INJECTED = "an error of the program"
 
 -- ---- actors: coroutines that use the pool as the seed determines ----
@@ -313,10 +314,40 @@ local function disturb(self)
   end
 end
 
+-- Runs the pool's maintenance at random times, as the ticks of nginx do, and sometimes closes the
+-- pool before the work that it has started can run.
+local function maintain(self)
+  local pool, loop, watch = self.pool, self.world.loop, self.watch
+  local start = loop.start
+  local function on_endless_loop()
+    watch:blame "maintenance never yields"
+    error(INJECTED, 0)
+  end
+  function pool.loop.start(fn)
+    watch.inside = watch.inside + 1
+    start(function()
+      debug.sethook(on_endless_loop, "", MAX_INSTRUCTIONS)
+      fn()
+      debug.sethook()
+      watch.inside = watch.inside - 1
+    end)
+  end
+  self.world:note "maintenance"
+  pool.maintain()
+  pool.loop.start = start
+  if not self.world.random:chance(0.05) then return end
+  self.world:note "close the pool"
+  watch.closing = true
+  pool:close(0)
+end
+
 local function begin(self)
   local random = self.world.random
   for i = 1, random:upto(random:pick { 3, 3, 8 }) do
     self.actors[i] = new_actor(self, "actor " .. i)
+  end
+  for _ = 1, random:chance(0.5) and random:upto(6) or 0 do
+    self.world:after(random:number() * 0.1, function() maintain(self) end)
   end
   if random:chance(0.2) then
     for _ = 1, random:upto(2) do

@@ -179,6 +179,7 @@ end
 -- @treturn true|nil
 -- @treturn table|nil the error
 function checkout.add(pool, deadline)
+  if pool.slots.closed then return nil, queues.closed_error() end
   local slot = pool.slots:add(running())
   if not slot then return true end
   local done, err = ensure_connection(pool, slot, deadline, false)
