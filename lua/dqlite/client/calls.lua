@@ -10,6 +10,7 @@ local preflight = require "dqlite.client.preflight"
 local request = require "dqlite.client.request"
 local savepoints = require "dqlite.client.savepoint"
 local server_features = require "dqlite.client.server_features"
+local write_lock = require "dqlite.client.write_lock"
 
 local pairs, rawget, select, type = pairs, rawget, select, type
 
@@ -134,6 +135,7 @@ function calls.run(conn, name, info, ...)
   if wrap == nil then return nil, err end
   if not wrap then
     local answer, failed = request.run(conn, name, ...)
+    if info.begins then write_lock.track(conn) end
     -- The server does not report whether a RELEASE has ended the transaction.
     if answer and info.releases and not conn.level then savepoints.find_open(conn) end
     if not (failed and server_features.needs_transaction(failed)) then return answer, failed end

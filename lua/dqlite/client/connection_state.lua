@@ -3,7 +3,6 @@
 -- dqlite.client.connection.
 -- @module dqlite.client.connection_state
 
-local busy_retry = require "dqlite.client.busy_retry"
 local calls = require "dqlite.client.calls"
 local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
@@ -11,7 +10,6 @@ local failures = require "dqlite.client.failure"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
 local request = require "dqlite.client.request"
-local write_lock = require "dqlite.client.write_lock"
 
 local pairs, pcall, setmetatable = pairs, pcall, setmetatable
 
@@ -73,7 +71,6 @@ end
 function connection_state.new(channel, settings, observer)
   local session = channel.core
   channel.observer = observer or false
-  write_lock.track(channel, settings.database)
   session:set_cache_size(settings.statement_cache or DEFAULT_STATEMENT_CACHE_SIZE)
   session:configure(settings)
   if observer and observer.counters then session:set_histogram(observer.counters.calls) end
@@ -214,7 +211,6 @@ end
 -- @tparam table|boolean level from dqlite.client.transaction; false if none is open
 function State:set_level(level)
   self.level = level
-  busy_retry.note_level(self)
   if not level then return self.core:set_scope() end
   self.core:set_scope(level.scoped and "function" or "handle", level.read_only)
 end

@@ -5,6 +5,7 @@
 
 local failures = require "dqlite.client.failure"
 local request = require "dqlite.client.request"
+local write_lock = require "dqlite.client.write_lock"
 
 local savepoints = {}
 
@@ -52,6 +53,7 @@ function savepoints.open(conn, text, inside)
     local began, err = control(conn, text)
     if began then
       conn:set_savepoints(0)
+      write_lock.track(conn)
       return TRANSACTION
     end
     if inside == "refuse" or not failures.is_nested_begin(err) then return nil, err end

@@ -94,8 +94,6 @@ local function new_level(conn, mode, scoped)
     scoped = scoped, -- true for transaction(fn), false for begin()
     owner = loops.running(), -- the coroutine that opened the level
     read_only = mode == "read" or parent and parent.read_only or false,
-    -- True if the transaction took the write lock at BEGIN.
-    locks = parent and parent.locks or not parent and BEGIN[mode] ~= BEGIN.deferred,
     failed = nil, -- the first error at this level
   }, Level)
 end

@@ -5,11 +5,12 @@ local pairs, setmetatable = pairs, setmetatable
 
 local write_lock = {}
 
-local databases = setmetatable({}, { __mode = "k" }) -- channel -> the name of its database
+-- The channels that may be in a transaction -> the name of the database
+local databases = setmetatable({}, { __mode = "k" })
 
---- Registers the channel of a new connection.
-function write_lock.track(channel, database)
-  databases[channel] = database
+--- Registers a connection that has begun a transaction.
+function write_lock.track(conn)
+  databases[conn.channel] = conn.database
 end
 
 -- The pool's own transactions count even on a former leader: they must finish to be retried.
@@ -21,15 +22,18 @@ end
 
 --- Returns who has a transaction that holds the write lock.
 -- @tparam table pool only connections with the same loop, cluster and database count
+-- @tparam[opt] string address if given, only connections to this node count
 -- @treturn "caller"|"other"|false "caller" if the running coroutine has taken the lock
-function write_lock.holder(pool)
+function write_lock.holder(pool, address)
   local loop, database, holder = pool.loop, pool.settings.database, false
   for channel, name in pairs(databases) do
-    if not channel.stream then
+    if not (channel.stream and channel.core:transaction()) then
       databases[channel] = nil
-    elseif name == database and channel.loop == loop and is_in_cluster(channel, pool) then
+    elseif name == database and channel.loop == loop and is_in_cluster(channel, pool)
+      and (not address or channel.address == address) then
       local is_held, is_mine = channel.core:has_write_lock()
-      if is_mine then return "caller" end
+      -- nginx reuses the coroutines of requests that have ended.
+      if is_mine and not channel:check_abandoned() then return "caller" end
       holder = holder or is_held and "other"
     end
   end

@@ -4,11 +4,11 @@
 -- @module dqlite.pool.batch
 
 local atomic = require "dqlite.client.atomic"
-local busy_retry = require "dqlite.client.busy_retry"
 local calls = require "dqlite.client.calls"
 local errors = require "dqlite.error"
 local examined = require "dqlite.client.statement_info".examined
 local inserts = require "dqlite.client.last_insert_id"
+local lock_holder = require "dqlite.client.write_lock".holder
 local request = require "dqlite.client.request"
 local senders = require "dqlite.pool.sender"
 local server_features = require "dqlite.client.server_features"
@@ -38,7 +38,7 @@ end
 function Writes:accepts()
   local slots = self.pool.slots
   return slots.has_group_commit and (self:is_active() or not slots:has_free())
-    and not busy_retry.has_transaction() and self:is_available()
+    and lock_holder(self.pool) ~= "caller" and self:is_available()
 end
 
 --- A write that was sent is never sent again on suspicion.

@@ -55,12 +55,17 @@ local function open_worlds(server)
   end
 end
 
+-- A pool refuses to wait for a lock that the same coroutine holds, unless a raw session hides it.
+local function execute(session, sql)
+  assert(session:request("EXEC_SQL", { sql = sql }))
+end
+
 -- Runs a case in one way, while another connection holds the lock if the case says so.
-local function check(way, world, case, other)
+local function check(way, world, case, holder)
   if not case.unknown then ways.prepare(way, world, case.sql, 1) end
-  if case.locked then assert(other:execute "BEGIN IMMEDIATE") end
+  if case.locked then execute(holder, "BEGIN IMMEDIATE") end
   local ok, difference = pcall(ways.check, way, world, case.sql, 1, case)
-  if case.locked then assert(other:execute "ROLLBACK") end
+  if case.locked then execute(holder, "ROLLBACK") end
   return not ok and tostring(difference) or difference
 end
 
@@ -68,10 +73,11 @@ live.each("every way to send a statement", function(server)
   for _, case in ipairs(CASES) do
     it("gives the same results for " .. case.name, function()
       local other, world_of, differences = server:connect(), open_worlds(server), {}
+      local holder = server:opened_session()
       assert(other:script(SCHEMA))
       case.is_old = not assert(other:features()).returning
       for _, way in ipairs(ways.of(case)) do
-        local difference = check(way, world_of(way.place), case, other)
+        local difference = check(way, world_of(way.place), case, holder)
         if difference then differences[#differences + 1] = way.name .. ": " .. difference end
       end
       assert.equal("", table.concat(differences, "\n"))

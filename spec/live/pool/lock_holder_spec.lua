@@ -152,4 +152,44 @@ live.each("the holder of the write lock", function(server)
       assert.same({ 0, 0 }, { read_on(pool), other:wait() })
     end))
   end)
+
+  local LOCKERS = setmetatable({
+    ["a deferred transaction"] = function(_, fn)
+      return pool:transaction(fn, { mode = "deferred" })
+    end,
+    ["a savepoint"] = function(_, fn)
+      assert(outside:script "SAVEPOINT s")
+      fn(outside)
+    end,
+  }, { __index = HOLDERS })
+
+  local function assert_cannot_write()
+    for _, write in ipairs { write_on, function() return pool:atomic { { WRITE, 1 } } end } do
+      assert.error_matches(function() write(pool) end, "would wait for itself")
+    end
+  end
+
+  for _, name in ipairs { "transaction", "a deferred transaction", "a savepoint", "with and BEGIN",
+    "a connection outside the pool" } do
+    it("cannot write through the pool: " .. name, function()
+      open { max_size = 1, busy_timeout = 2 }
+      LOCKERS[name](pool, function(conn)
+        assert(conn:execute(WRITE, "holder"))
+        assert_cannot_write()
+      end, outside)
+    end)
+  end
+
+  it("cannot write through the pool after a write that has violated a constraint", function()
+    open { busy_timeout = 2 }
+    with_sql(outside, function(conn)
+      live.fails("constraint", conn:execute "INSERT INTO t (rowid) VALUES (1), (1)")
+      assert_cannot_write()
+    end)
+  end)
+
+  it("cannot write through the pool from the iterator of executemany", function()
+    open { busy_timeout = 2 }
+    assert(pool:executemany(WRITE, assert_cannot_write))
+  end)
 end)

@@ -276,6 +276,7 @@ static int decode_success(lua_State *L, struct dql_session *s, int refs,
 /* ---- failures and auxiliary requests ---- */
 
 #define SQLITE_BUSY 5 /* the statement has not started to run */
+#define SQLITE_CONSTRAINT 19 /* it has taken the write lock */
 
 /* Records a FAILURE. Only the first is kept, since later ones are caused by
  * it. */
@@ -348,6 +349,8 @@ int dql_decode_reply(lua_State *L, struct dql_session *s, int refs)
       /* A failed INSERT may still have changed the last rowid. */
       s->effects.is_id_current = 0;
     }
+    if ((s->reply.message.fields[0].word & 0xFF) == SQLITE_CONSTRAINT)
+      track_transaction(L, s, flags & DQL_LOCKS);
     decode_failure(L, s);
   } else if (is_statement && !s->result.failed) {
     rc = decode_success(L, s, refs, DQL_KIND_OF(tag), flags);
