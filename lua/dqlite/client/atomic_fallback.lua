@@ -107,7 +107,8 @@ local function can_pipeline(plan, scope)
   return scope == "transaction"
 end
 
-local function run_statements(conn, plan, scope)
+local function run_statements(conn, scope, plan)
+  if scope == "transaction" and conn.channel.observer then conn.channel.observer:fell_back() end
   local run = setmetatable({ conn = conn, plan = plan, results = {}, err = nil }, Run)
   if can_pipeline(plan, scope) then run:pipelined() else run:one_by_one() end
   return run.results, run.err
@@ -115,44 +116,14 @@ end
 
 -- ---- the transaction ----
 
-local function has_write(plan)
+local READING = { begin = BEGIN, inside = "savepoint", changes_nothing = true }
+local WRITING = { begin = "BEGIN IMMEDIATE", inside = "savepoint" }
+
+local function mode_of(plan)
   for _, info in ipairs(plan.infos) do
-    if info.writes then return true end
+    if info.writes then return WRITING end
   end
-  return false
-end
-
-local function begin(conn, writes)
-  if not conn.channel.stream then return nil, conn.channel:closed_error() end
-  local text = writes and "BEGIN IMMEDIATE" or BEGIN
-  local ready, err = preflight.send(conn, request.info(conn, text))
-  if not ready then return nil, err end
-  return savepoints.open(conn, text, "savepoint")
-end
-
--- Returns the error, if any. A COMMIT that is sent after the deadline would be ambiguous.
-local function commit(conn, scope, writes)
-  local channel, _, deadline = conn.channel, conn.core:times()
-  if not channel.stream then return channel:closed_error() end
-  if channel.loop.now() >= deadline then
-    return channel:fail("timeout", "the deadline passed before COMMIT")
-  end
-  conn.core:set_internal(not writes)
-  local _, err = savepoints.keep(conn, scope)
-  conn.core:set_internal(false)
-  return err
-end
-
--- A node confirms its leadership for COMMIT, but not for ROLLBACK, so the list may have failed on
--- the old data of a deposed leader. A linearizable read shows that. Returns the error to report.
-local function confirm_failure(conn, err)
-  local depends_on_data = err.kind == "constraint" or err.kind == "sql"
-  if err.fatal or not depends_on_data or not conn.core:confirms_leadership() then return err end
-  if not conn.channel.stream then return conn.channel:closed_error() end
-  conn.core:set_linearizable(true)
-  local _, failed = request.run(conn, "execute", "SELECT 1")
-  conn.core:set_linearizable(conn.configured.consistency == "linearizable")
-  return failed and failed.fatal and failed or err
+  return READING
 end
 
 --- Runs a list as part of the current call, with what is left of its deadline and `busy_timeout`.
@@ -161,15 +132,11 @@ end
 -- @treturn table|nil the results
 -- @treturn table|nil the error
 function fallback.run(conn, plan)
-  local writes = has_write(plan)
-  local scope, refused = begin(conn, writes)
-  if not scope then return nil, refused end
-  if scope == "transaction" and conn.channel.observer then conn.channel.observer:fell_back() end
-  local results, err = run_statements(conn, plan, scope)
-  err = err or commit(conn, scope, writes)
-  if not err then return results end
-  savepoints.undo(conn, scope)
-  return nil, scope == "transaction" and writes and confirm_failure(conn, err) or err
+  if not conn.channel.stream then return nil, conn.channel:closed_error() end
+  local mode = mode_of(plan)
+  local ready, err = preflight.send(conn, request.info(conn, mode.begin))
+  if not ready then return nil, err end
+  return savepoints.run(conn, mode, run_statements, plan)
 end
 
 return fallback

@@ -110,18 +110,11 @@ function calls.must_wrap(conn, info)
   return not can and not server_features.group_commit(conn)
 end
 
-local function run_wrapped(conn, name, info, ...)
-  local scope, refused = savepoints.open(conn, "BEGIN IMMEDIATE", "join")
-  if scope == nil then return nil, refused end
-  local answer, err = request.run(conn, name, ...)
-  if not scope then return answer, err end
-  local kept, failed
-  if not err or info.fails and conn.channel.stream then
-    kept, failed = savepoints.keep(conn, scope)
-  end
-  if kept then return answer, err end
-  savepoints.undo(conn, scope)
-  return nil, err or failed
+local WRAPPED = { begin = "BEGIN IMMEDIATE", inside = "join" }
+local WRAPPED_OR_FAIL = { begin = "BEGIN IMMEDIATE", inside = "join", keeps_partial = true }
+
+local function run_wrapped(conn, _, ...)
+  return request.run(conn, ...)
 end
 
 --- Runs an application's statement within a call, wrapped in a transaction if it needs one.
@@ -140,7 +133,7 @@ function calls.run(conn, name, info, ...)
     if answer and info.releases and not conn.level then savepoints.find_open(conn) end
     if not (failed and server_features.needs_transaction(failed)) then return answer, failed end
   end
-  return run_wrapped(conn, name, info, ...)
+  return savepoints.run(conn, info.fails and WRAPPED_OR_FAIL or WRAPPED, run_wrapped, name, ...)
 end
 
 --- Updates the handle from `conn:begin` if the statement was a COMMIT or ROLLBACK. `err` is the

@@ -233,19 +233,19 @@ end
 
 -- ---- entry point ----
 
-local function run_all(self)
+local ALL_OR_NOTHING = { begin = "BEGIN IMMEDIATE", inside = "savepoint" }
+
+local function run_all(conn, _, self)
   local err
-  self.insert, err = parse_multi_row_insert(self.conn, self.info)
-  if err then return err end
-  if self.insert then return run_multi_row(self) end
-  return run_each(self)
+  self.insert, err = parse_multi_row_insert(conn, self.info)
+  err = err or (self.insert and run_multi_row or run_each)(self)
+  if err then return nil, err end
+  return { rows_affected = self.total }
 end
 
 local function perform(conn, info, stmt, next_set)
   local ready, err = preflight.send(conn, info)
   if not ready then return nil, err end
-  local scope, refused = savepoints.open(conn, "BEGIN IMMEDIATE", "savepoint")
-  if not scope then return nil, refused end
   local self = setmetatable({
     conn = conn,
     info = info,
@@ -259,12 +259,9 @@ local function perform(conn, info, stmt, next_set)
     server_error = false, -- true once the server has returned an error for a parameter set
     failure = nil, -- the error that stops the run
   }, Run)
-  local failed, kept = run_all(self), nil
-  if not failed then kept, failed = savepoints.keep(conn, scope) end
-  if not kept then savepoints.undo(conn, scope) end
+  local result, failed = savepoints.run(conn, ALL_OR_NOTHING, run_all, self)
   request.close_statement(conn, self.prepared)
-  if kept then return { rows_affected = self.total } end
-  return nil, failed
+  return result, failed
 end
 
 local function check_statement(conn, info)

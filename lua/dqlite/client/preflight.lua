@@ -150,18 +150,19 @@ local function refuse_barrier(conn)
   }
 end
 
-local function commit_noop_write(conn)
-  local rows, err = request.run(conn, "fetchall", "PRAGMA user_version")
+local function write_noop(conn)
+  local rows, err = request.run_internal(conn, "fetchall", "PRAGMA user_version")
   if not rows then return nil, err end
-  local version = tonumber(rows[1][1])
-  local set, failed = request.run(conn, "execute", ("PRAGMA user_version = %d"):format(version))
+  local text = ("PRAGMA user_version = %d"):format(tonumber(rows[1][1]))
+  local set, failed = request.run_internal(conn, "execute", text)
   if failed and failed.name == "SQLITE_READONLY" then
     failed = errors.with(failed, { message = "a linearizable read has to write: "
       .. failed.message })
   end
-  if not set then return nil, failed end
-  return savepoints.keep(conn, "transaction")
+  return set and true, failed
 end
+
+local BARRIER = { begin = "BEGIN IMMEDIATE", inside = "refuse", changes_nothing = true }
 
 -- Commits a no-op write through the Raft log before a linearizable read. A deposed leader cannot
 -- commit it, so a read that follows on the same connection sees every acknowledged write. An empty
@@ -169,14 +170,7 @@ end
 -- Leaders). The barrier takes the write lock like any other write. Its errors are never ambiguous,
 -- since it changes nothing.
 local function pass_barrier(conn)
-  local scope, refused = savepoints.open(conn, "BEGIN IMMEDIATE", "refuse")
-  if not scope then return nil, refused end
-  conn.core:set_internal(true)
-  local done, err = commit_noop_write(conn)
-  if not done then savepoints.undo(conn, scope) end
-  conn.core:set_internal(false)
-  if not done then return nil, err end
-  return true
+  return savepoints.run(conn, BARRIER, write_noop)
 end
 
 local function opens_transaction(info)

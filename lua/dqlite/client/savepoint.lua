@@ -116,4 +116,56 @@ function savepoints.undo(conn, opened)
   return nil, err
 end
 
+-- ---- the library's own transactions ----
+
+-- Returns the error, if any. A COMMIT that is sent after the deadline would be ambiguous.
+local function commit(conn, scope, mode)
+  local channel, _, deadline = conn.channel, conn.core:times()
+  if not channel.stream then return channel:closed_error() end
+  if channel.loop.now() >= deadline then
+    return channel:fail("timeout", "the deadline passed before COMMIT")
+  end
+  conn.core:set_internal(mode.changes_nothing)
+  local _, err = savepoints.keep(conn, scope)
+  conn.core:set_internal(false)
+  return err
+end
+
+-- A node confirms its leadership for COMMIT, but not for ROLLBACK, so the work may have failed on
+-- the old data of a deposed leader. A linearizable read shows that. Returns the error to report.
+local function confirm_failure(conn, err)
+  local depends_on_data = err.kind == "constraint" or err.kind == "sql"
+  if err.fatal or err.ambiguous or not (depends_on_data and conn.core:confirms_leadership()) then
+    return err
+  end
+  if not conn.channel.stream then return conn.channel:closed_error() end
+  conn.core:set_linearizable(true)
+  local _, failed = control(conn, "SELECT 1")
+  conn.core:set_linearizable(conn.configured.consistency == "linearizable")
+  return failed and failed.fatal and failed or err
+end
+
+--- Runs a function in a transaction or a savepoint, as a step of a call. Commits if it succeeds
+-- before the call's deadline, and otherwise rolls back.
+-- @tparam table conn
+-- @tparam table mode `begin` and `inside` are the arguments of `open`. `changes_nothing`: no error
+-- is ambiguous. `keeps_partial`: commit after an error too, as OR FAIL requires
+-- @tparam function work called with `conn`, the scope and `...`; returns a result, or nil and an
+-- error
+-- @return the result, or nil and the error
+function savepoints.run(conn, mode, work, ...)
+  local scope, refused = savepoints.open(conn, mode.begin, mode.inside)
+  if scope == nil then return nil, refused end
+  local result, err = work(conn, scope, ...)
+  if not scope then return result, err end
+  if not err or mode.keeps_partial and not err.retryable and conn.channel.stream then
+    local failed = commit(conn, scope, mode)
+    if not failed then return result, err end
+    if not err or failed.retryable or failed.ambiguous then err = failed end
+  end
+  savepoints.undo(conn, scope)
+  if scope ~= TRANSACTION or mode.changes_nothing then return nil, err end
+  return nil, confirm_failure(conn, err)
+end
+
 return savepoints

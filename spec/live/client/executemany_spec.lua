@@ -357,4 +357,16 @@ live.each("executemany", function(server)
       end)
     end
   end)
+
+  it("sends no COMMIT after its deadline", function()
+    local late, n = server:connect(), 0
+    assert(late:execute "CREATE TABLE late (x)")
+    local err = live.fails("timeout", late:executemany("INSERT INTO late VALUES (?)", function()
+      n = n + 1
+      if n <= 255 then return { n } end -- they fill one statement
+      live.advance_clock(live.FOREVER)
+    end))
+    assert.same({ true, false }, { err.retryable, err.ambiguous })
+    assert.equal(0, server:connect():execute "DELETE FROM late".rows_affected)
+  end)
 end)
