@@ -231,6 +231,11 @@ function live.each(title, body)
   if not any then describe_one(title, nil, body) end
 end
 
+--- True if a connection goes to a guarded node.
+function live.is_guarded(conn)
+  return require "dqlite.util.class".state_of(conn).core:node_features() ~= nil
+end
+
 -- ---- assertions ----
 
 --- Asserts that a call returned nil and an error of this kind.

@@ -320,10 +320,15 @@ local function fields_of(err)
   }
 end
 
--- A pipeline is not a transaction, which RETURNING needs before 1.15.
-local TOO_OLD = { kind = "unsupported",
-  message = "RETURNING cannot be used in a pipeline outside a transaction: this server is older"
-    .. " than 1.15" }
+-- Returns the error of a write with RETURNING in a pipeline, if it would need a transaction.
+local function pipeline_refusal(outcome)
+  local what = outcome.err and outcome.err.kind == "policy" and "with a result limit"
+    or outcome.is_old and not outcome.is_guarded and "on this server"
+  if what then
+    return { kind = "unsupported", message = "RETURNING " .. what .. " cannot be used in a pipeline"
+      .. " outside a transaction: run the statement on its own, in a transaction, or with atomic" }
+  end
+end
 
 local RISKY = "; the statement may have caused this, as the node is not guarded, so a pool retries"
   .. " it only with `idempotent = true`"
@@ -332,8 +337,9 @@ local RISKY = "; the statement may have caused this, as the node is not guarded,
 local function expect(way, outcome)
   local err, call, place = outcome.err, way.call, way.place
   local returns = outcome.writes and outcome.rows
-  if returns and outcome.is_old and call.name == "pipeline" and not place.inside then
-    return nil, fields_of(TOO_OLD)
+  local is_pipelined = returns and call.name == "pipeline" and not place.inside
+  if is_pipelined and pipeline_refusal(outcome) then
+    return nil, fields_of(pipeline_refusal(outcome))
   end
   if err and err.unsent then return nil, fields_of(err) end
   local answer = answer_of(call, outcome)
@@ -341,9 +347,7 @@ local function expect(way, outcome)
   if not err or err.kind == "policy" and not keeps then return answer end
   -- nothing in a transaction survives the loss of its connection
   local inside = place.inside or call.undoes
-  -- a limit also undoes the writes, except in a pipeline
-  local may_stay = err.applied == "maybe" or err.kind == "policy" and call.name == "pipeline"
-  local ambiguous = may_stay and outcome.writes and not inside or false
+  local ambiguous = err.applied == "maybe" and outcome.writes and not inside or false
   -- rows of RETURNING cannot be checked for values that stop a node
   local is_risky = returns and inside and place.pooled and err.kind == "closed"
     and err.applied == "maybe"

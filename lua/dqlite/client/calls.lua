@@ -92,7 +92,8 @@ local function has_result_limit(settings)
   return settings.max_rows < default or settings.max_result_bytes < default
 end
 
---- Returns true if no transaction is open and the statement must be wrapped in one:
+--- If no transaction is open and the statement must be wrapped in one, returns what requires that;
+-- otherwise false, or nil and an error.
 -- * OR FAIL: libdqlite 1.18 neither replicates nor rolls back the rows written before the failure,
 --   and crashes.
 -- * RETURNING before 1.15: the write is not replicated, and the next write aborts the node
@@ -102,12 +103,13 @@ end
 function calls.must_wrap(conn, info)
   local _, surely_open = conn.core:transaction()
   if surely_open then return false end
-  if info.fails then return true end
+  if info.fails then return "OR FAIL" end
   if not info.returning then return false end
-  if info.returns_star or has_result_limit(conn.configured) then return true end
+  if info.returns_star then return "RETURNING *" end
+  if has_result_limit(conn.configured) then return "RETURNING with a result limit" end
   local can, err = server_features.returning(conn)
   if err then return nil, err end
-  return not can and not server_features.group_commit(conn)
+  return not can and not server_features.group_commit(conn) and "RETURNING on this server"
 end
 
 local WRAPPED = { begin = "BEGIN IMMEDIATE", inside = "join" }

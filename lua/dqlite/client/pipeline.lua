@@ -2,6 +2,7 @@
 -- statement gets its own result or error.
 -- @module dqlite.client.pipeline
 
+local calls = require "dqlite.client.calls"
 local entries = require "dqlite.client.entries"
 local errors = require "dqlite.error"
 local window = require "dqlite.client.window"
@@ -29,7 +30,7 @@ local params_of = entries.params_of
 -- Flags from dqlite.client.statement_info that change how the whole pipeline is checked or sent,
 -- even if only one of its statements has them.
 local TRAITS = {
-  "writes", "fails", "makes_fail", "returning", "returns_star", "rollback", "temporary",
+  "writes", "fails", "makes_fail", "returning", "rollback", "temporary",
   "disables_foreign_keys", "drops_table", "suspected", "is_read", "limits_pages",
 }
 
@@ -71,33 +72,23 @@ end
 
 -- ---- restrictions due to the server version and the transaction state ----
 
-local function unsupported(conn, batch, i, what, reason)
-  return errors.new {
-    kind = "unsupported",
-    message = what .. " cannot be used in a pipeline outside a transaction: " .. reason,
-    address = conn.address,
-    sql = batch.infos[i].text,
-    index = i,
-  }
-end
-
--- Outside a transaction, rejects the statements that would have to be wrapped in one (see
--- calls.must_wrap): OR FAIL, `RETURNING *`, and any RETURNING on an old server.
+-- Rejects the statements that would have to be wrapped in a transaction.
 local function check_autocommit(conn, batch)
-  local _, surely_open = conn.core:transaction()
-  if surely_open then return true end
-  local first = batch.first
-  if first.fails then
-    return nil, unsupported(conn, batch, first.fails, "OR FAIL", "use execute")
+  if not (batch.first.fails or batch.first.returning) then return true end
+  for i, info in ipairs(batch.infos) do
+    local what, err = calls.must_wrap(conn, info)
+    if what ~= false then
+      return nil, err or errors.new {
+        kind = "unsupported",
+        message = what .. " cannot be used in a pipeline outside a transaction: run the statement"
+          .. " on its own, in a transaction, or with atomic",
+        address = conn.address,
+        sql = info.text,
+        index = i,
+      }
+    end
   end
-  if not first.returning then return true end
-  if first.returns_star then
-    return nil, unsupported(conn, batch, first.returns_star, "RETURNING *", "name the columns")
-  end
-  local can, err = server_features.returning(conn)
-  if can then return true end
-  return nil, err
-    or unsupported(conn, batch, first.returning, "RETURNING", "this server is older than 1.15")
+  return true
 end
 
 -- Returns how many statements may be in flight: nil for the default, or 1 if a failing write could

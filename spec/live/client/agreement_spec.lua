@@ -76,6 +76,7 @@ live.each("every way to send a statement", function(server)
       local holder = server:opened_session()
       assert(other:script(SCHEMA))
       case.is_old = not assert(other:features()).returning
+      case.is_guarded = live.is_guarded(other)
       for _, way in ipairs(ways.of(case)) do
         local difference = check(way, world_of(way.place), case, holder)
         if difference then differences[#differences + 1] = way.name .. ": " .. difference end

@@ -92,7 +92,7 @@ describe("RETURNING", function()
       if path.name ~= "pipeline" or returning then return run() end
       local err = live.fails("unsupported", path.run(conn,
         "INSERT INTO t (v) VALUES ('a') RETURNING id, v"))
-      assert.matches("1%.15", err.message)
+      assert.matches("with atomic", err.message)
       assert.same({}, values())
       assert(conn:execute "INSERT INTO t (v) VALUES ('a')")
     end)

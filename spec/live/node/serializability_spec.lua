@@ -9,6 +9,7 @@ local has_serial_order = require "spec.support.serial.search"
 local in_loop = require "spec.support.in_loop"
 local luv_loop = require "dqlite.loop.backend.luv"
 local models = require "spec.support.serial.model"
+local needs_transaction = require "dqlite.client.server_features".needs_transaction
 local outcome = require "spec.support.serial.outcome"
 local random = require "spec.support.random"
 local scratch = require "spec.support.scratch"
@@ -69,7 +70,7 @@ local function run_pipeline(client, entries)
     local step, entry, failure = empty_step(client, steps), entries[i], result.error
     if failure and failure.kind == "busy" then
       step.met_lock = true
-    else
+    elseif not (failure and needs_transaction(failure)) then -- RETURNING, outside a group
       step[1] = { entry = entry, outcome = outcome_of(entry, not failure and result, failure) }
     end
   end

@@ -3,6 +3,7 @@
 local dqlite = require "dqlite"
 local oracle = require "spec.support.matrix.oracle"
 local refusals = require "spec.support.matrix.refusals"
+local state_of = require "dqlite.util.class".state_of
 local statements = require "spec.support.matrix.statements"
 local ways = require "spec.support.ways"
 
@@ -217,6 +218,7 @@ local initial
 function cells.check(cell, target, observer)
   local sqlite, ending, difference = oracle.open(), cell.context.ending, "nothing was run"
   initial = initial or contents(sqlite)
+  cell.is_guarded = state_of(observer).core:node_features() ~= nil
   if ending then assert(sqlite:fetchall "BEGIN") end
   local ok, err = pcall(cell.route.enter, target, cell.context, function(inner)
     difference = run_steps(cell, inner, sqlite)

@@ -18,8 +18,9 @@ return {
   { "cannot run in a pipeline", function(cell) return cell.class == "transaction control" end },
   { "cannot run in an atomic list", function(cell) return cell.class == "transaction control" end },
   { "cannot be used in a pipeline outside a transaction", function(cell)
-    local sql = cell.statement.sql
-    return not cell.context.ending and (sql:find "OR FAIL" or sql:find "RETURNING")
+    local sql, limit = cell.statement.sql, cell.option.max_rows or cell.option.max_result_bytes
+    return not cell.context.ending and (sql:find "OR FAIL" or sql:find "RETURNING %*"
+      or sql:find "RETURNING" and (limit or not cell.is_guarded))
   end },
   { "be prepared", function(cell) return cell.route.prepares and not is_query_or_write(cell) end },
   { "cannot run in a read%-only transaction", function(cell)

@@ -105,6 +105,10 @@ static int check_returning(struct dqn_client *client, sqlite3_stmt *stmt)
   if (!dqn_is_query(client->request.type) ||
       !sqlite3_get_autocommit(client->db) || !has_returning(stmt))
     return SQLITE_OK;
+  /* It may have missed its group only because it could not get the lock. */
+  if (sqlite3_exec(client->db, "BEGIN IMMEDIATE; ROLLBACK", NULL, NULL,
+                   NULL) == SQLITE_BUSY)
+    return dqn_refuse(client, SQLITE_BUSY, sqlite3_errstr(SQLITE_BUSY));
   return dqn_refuse(client, SQLITE_AUTH,
                     "RETURNING works only in a transaction with this version "
                     "of dqlite: wrap the statement in BEGIN and COMMIT");
