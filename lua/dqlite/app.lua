@@ -35,6 +35,7 @@ local phases = require "dqlite.nginx.phases"
 local protection = require "dqlite.util.protection"
 local stats = require "dqlite.app.stats"
 local stores = require "dqlite.store"
+local pool_options = require "dqlite.config.pool_options"
 local tls = require "dqlite.config.tls"
 
 local table, assert, ipairs, pairs, tonumber = table, assert, ipairs, pairs, tonumber
@@ -317,12 +318,12 @@ end
 -- @treturn dqlite.pool|nil
 -- @treturn dqlite.error|nil as from `app:ready` and dqlite.create_pool
 function App:pool(database, opts)
+  local pool_opts = { database = database }
+  for name, value in pairs(pool_options.copy(opts)) do pool_opts[name] = value end
   if can_wait() then
     local ready, err = self:ready()
     if not ready then return nil, err end
   end
-  local pool_opts = { database = database }
-  for name, value in pairs(opts or {}) do pool_opts[name] = value end
   return self:cluster():pool(pool_opts)
 end
 
@@ -426,12 +427,13 @@ App.__close = App.close
 -- @treturn dqlite.error|nil of kind "value" for an invalid address, or "unsupported" if the Lua
 --   interpreter cannot be started
 function apps.new(opts)
-  check.options(opts, OPTIONS)
+  opts = check.options(opts, OPTIONS)
   if not (opts.dir and opts.address) then errors.misuse "an app needs `dir` and `address`" end
   local address, bind = addresses.of_member(opts.address)
   if address then address, bind = addresses.resolve(address, opts.bind_address) end
   if not address then return nil, bind end
   if opts.tls then tls.load() end
+  opts.tls = opts.tls and check.copy(opts.tls, tls.FIELDS)
   local settings = { voters = 3, standbys = 3, slow_statement = 1, stderr = true }
   for name, value in pairs(opts) do settings[name] = value end
   settings.address, settings.bind_address, settings.on_event = address, bind, nil

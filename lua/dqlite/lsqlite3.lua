@@ -20,6 +20,7 @@ local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
 local connection_state = require "dqlite.lsqlite3.connection_state"
+local pool_options = require "dqlite.config.pool_options"
 local sql = require "dqlite.client.statement_info"
 local statements = require "dqlite.lsqlite3.statement"
 
@@ -255,7 +256,7 @@ Database.error_message = Database.errmsg
 
 -- ---- module functions: configure, open, etc. ----
 
-local nodes, options
+local nodes, options, allows_memory
 
 --- Options for `configure`.
 -- @table Options
@@ -267,7 +268,7 @@ local nodes, options
 -- @tparam Where where
 -- @tparam[opt] Options opts
 function lsqlite3.configure(where, opts)
-  nodes, options = where, opts or {}
+  nodes, options, allows_memory = where, pool_options.copy(opts), opts and opts.memory
 end
 
 local function new_pool(name)
@@ -283,7 +284,7 @@ end
 -- Returns a random name for a ":memory:" database. All such names have the same length, because
 -- libdqlite 1.11.1 confuses a name with longer ones that start with it.
 local function memory_name()
-  if not options.memory then
+  if not allows_memory then
     errors.misuse("dqlite has no database in this process: open one by name, or configure the"
       .. " 'memory' option so that \":memory:\" creates a new database in the cluster")
   end

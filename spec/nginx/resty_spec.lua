@@ -74,6 +74,18 @@ describe("resty.dqlite, on one node,", function()
   end)
   teardown(nginx_cluster.stop_all)
 
+  it("connects with the options that a table inherits", function()
+    assert.same({ "0", "1", "nil" }, run [[
+      local function count(defaults)
+        db = resty:new()
+        assert(db:connect(setmetatable({ pool_size = 10 }, { __index = defaults })))
+        local rows = db:query "SELECT 1 FROM sqlite_schema WHERE name = 't'"
+        return rows and #rows
+      end
+      return count(support.at { database = "other" }), count(support.at()),
+        count { path = "/nowhere" }]])
+  end)
+
   describe("a query", function()
     it("that returns rows returns them by name, with ngx.null for NULL", function()
       assert.same({ "2", "a", "1.5", "true", "0", "nil" }, run [[

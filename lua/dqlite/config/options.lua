@@ -62,6 +62,9 @@ CONNECT.row_types, CONNECT.idempotent = nil, nil
 local CLUSTER = { refresh = check.flag }
 for name, each in pairs(CONNECT) do CLUSTER[name] = each end
 
+--- The options of dqlite.connect, and their checks.
+options.CLUSTER = CLUSTER
+
 --- The sorted names of the options that not every call can override.
 options.FIXED = {}
 for name in pairs(CLUSTER) do
@@ -95,6 +98,9 @@ for _, known in pairs { BY_CALL.fetch, BY_CALL.rows, options.CACHED } do
   for name, each in pairs(known) do ANY_CALL[name] = each end
 end
 
+--- The options that any call on a statement has.
+options.ANY_CALL = ANY_CALL
+
 options.TRANSACTION = {
   mode = check.one_of("immediate", "deferred", "exclusive", "read"),
   on_error = check.one_of("rollback", "commit"),
@@ -127,7 +133,7 @@ options.DEFAULTS = {
 -- ---- telling the options of a statement from its parameters ----
 
 -- Decoded request data never has this metatable. src/lua/value/params.c tests for it too.
-local CLASS = "dqlite.options"
+local CLASS = check.OPTIONS_CLASS
 local Options = { __name = CLASS, __metatable = CLASS }
 
 local AMBIGUOUS = "parameter 1: a table is not an SQL value; if it holds both parameters, only"
@@ -138,13 +144,11 @@ function options.new(given)
   if type(given) ~= "table" then errors.misuse(check.problem(given, ANY_CALL)) end
   -- A cached read is so cheap that a loop, which ends LuaJIT's trace, would slow it noticeably.
   local first, max_age = next(given)
-  local copy = setmetatable({ max_age = nil }, Options)
-  if first == "max_age" and next(given, first) == nil and not check.seconds(max_age) then
-    copy.max_age = max_age
-    return copy
+  if first == "max_age" and next(given, first) == nil and not check.seconds(max_age)
+    and not check.may_inherit(given) then
+    return setmetatable({ max_age = max_age }, Options)
   end
-  for name, value in pairs(check.options(given, ANY_CALL)) do copy[name] = value end
-  return copy
+  return setmetatable(check.options(given, ANY_CALL), Options)
 end
 
 --- Returns the options among the arguments that follow a statement, if any, without validation.
@@ -234,28 +238,20 @@ end
 -- The most recent options and their (immutable) settings, since most programs pass the same few
 -- options to every connect. Options that contain tables or functions are not cached, because the
 -- cache would keep those alive.
-local cache = { given = {}, count = 0, settings = nil }
+local cache = { given = nil, settings = nil }
 
 local CACHEABLE_TYPES = { string = true, number = true, boolean = true }
 
 local function is_cached(given)
-  local last, count = cache.given, 0
-  for name, value in pairs(given) do
-    if last[name] ~= value then return false end
-    count = count + 1
-  end
-  local settings = cache.settings
-  return count == cache.count and settings ~= nil and settings.array_mt == default_array_mt()
+  return check.is_same(given, cache.given, CLUSTER)
+    and cache.settings.array_mt == default_array_mt()
 end
 
-local function remember(given, settings)
-  local copied, count = {}, 0
-  for name, value in pairs(given) do
+local function remember(copy, settings)
+  for _, value in pairs(copy) do
     if not (CACHEABLE_TYPES[type(value)] or value == core.null) then return end
-    copied[name] = value
-    count = count + 1
   end
-  cache = { given = copied, count = count, settings = settings }
+  cache = { given = copy, settings = settings }
 end
 
 local NONE = {}
@@ -265,9 +261,10 @@ local NONE = {}
 -- @treturn table all settings, defaults included; must not be changed
 function options.cluster(given)
   given = given or NONE
-  if type(given) == "table" and is_cached(given) then return cache.settings end
-  local settings = build_settings(check.options(given, CLUSTER), options.DEFAULTS)
-  remember(given, settings)
+  if is_cached(given) then return cache.settings end
+  local copy = check.options(given, CLUSTER)
+  local settings = build_settings(copy, options.DEFAULTS)
+  remember(copy, settings)
   return settings
 end
 
@@ -304,10 +301,7 @@ end
 -- @tparam[opt] string call_kind "fetch", "rows" or "pipeline", which take additional options
 -- @treturn table all settings
 function options.call(given, settings, call_kind)
-  local own = setmetatable({}, settings)
-  for name, value in pairs(check.options(given, BY_CALL[call_kind] or CALL)) do
-    own[name] = value
-  end
+  local own = setmetatable(check.options(given, BY_CALL[call_kind] or CALL), settings)
   return given.null ~= nil and set_null(own) or own
 end
 

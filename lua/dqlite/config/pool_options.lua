@@ -23,6 +23,11 @@ local POOL = {
   debug = check.flag,
 }
 
+local WITH_CONNECTIONS = {}
+for _, known in pairs { options.CLUSTER, POOL } do
+  for name in pairs(known) do WITH_CONNECTIONS[name] = true end
+end
+
 local CACHED = options.CACHED
 
 -- Options that do not affect a call's result, so calls that use them can share cached results.
@@ -50,14 +55,21 @@ pool_options.DEFAULTS = {
   debug = false,
 }
 
+--- Returns a plain copy of the options of a pool and its connections, without validation.
+-- @tparam[opt] table given
+-- @treturn table
+function pool_options.copy(given)
+  if type(given) ~= "table" then return check.options(given, POOL) end
+  return check.copy(given, WITH_CONNECTIONS)
+end
+
 --- Splits the user's options into connection options and pool settings. Raises if the pool's
 -- options are invalid.
 -- @tparam[opt] table given
 -- @treturn table the connection options, not yet validated
 -- @treturn table the settings of the pool, defaults included
 function pool_options.split(given)
-  if given == nil then given = {} end
-  if type(given) ~= "table" then check.options(given, POOL) end
+  given = pool_options.copy(given)
   local for_connections, own = {}, {}
   for name, value in pairs(given) do
     local into = POOL[name] and own or for_connections
@@ -104,7 +116,7 @@ pool_options.until_commit = setmetatable({}, { __mode = "k" })
 function pool_options.cached(given, settings)
   local own, is_shareable = {}, true
   local others = { consistency = settings.consistency ~= "leader" and "leader" or nil }
-  for name, value in pairs(given) do
+  for name, value in pairs(check.copy(given, options.ANY_CALL)) do
     if CACHED[name] then
       own[name] = value
     elseif name ~= "consistency" or value ~= "leader" then

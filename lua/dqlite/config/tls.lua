@@ -59,6 +59,9 @@ local FIELDS = {
   key = plain_key,
 }
 
+--- The fields of the option `tls`, and their checks.
+tls.FIELDS = FIELDS
+
 local function check_fields(value)
   local problem = check.problem(value, FIELDS, "tls.")
   if problem or not value.cert == not value.key then return problem end

@@ -14,7 +14,7 @@ local stores = require "dqlite.store"
 local tls = require "dqlite.config.tls"
 
 local table, ipairs, pairs, setmetatable, type = table, ipairs, pairs, setmetatable, type
-local current_process = fork.current
+local current_process, getmetatable = fork.current, getmetatable
 
 local endpoints = {}
 
@@ -73,7 +73,8 @@ end
 -- are left to their own check.
 local function with_database(opts, database)
   if opts and type(opts) ~= "table" then return opts end
-  local all = { database = database }
+  local all = setmetatable({ database = opts and opts.database or database },
+    opts and getmetatable(opts) and { __index = opts } or nil)
   for name, value in pairs(opts or {}) do all[name] = value end
   if type(all.database) ~= "string" then return all end
   local agrees, err = connection_string.check_database(database, all.database)

@@ -1,11 +1,13 @@
 --- A dqlite.luasql environment, which creates connections.
 -- @classmod dqlite.luasql.environment
 
+local check = require "dqlite.util.check"
 local classes = require "dqlite.util.class"
 local connections = require "dqlite.luasql.connection"
 local dqlite = require "dqlite"
 local errors = require "dqlite.error"
 local object = require "dqlite.luasql.class"
+local options = require "dqlite.config.options"
 
 local pairs, select, tostring, type = pairs, select, tostring, type
 
@@ -31,11 +33,11 @@ end
 -- Returns a copy of the options `base`, overridden by each table in `...` and then by `database`.
 -- Other values in `...`, such as LuaSQL's user name and password, are ignored.
 local function with_options(base, database, ...)
-  local settings = {}
-  for name, value in pairs(base) do settings[name] = value end
+  local settings = check.copy(base, options.CLUSTER)
   for i = 1, select("#", ...) do
     local given = select(i, ...)
-    for name, value in pairs(type(given) == "table" and given or {}) do settings[name] = value end
+    given = type(given) == "table" and check.copy(given, options.CLUSTER) or {}
+    for name, value in pairs(given) do settings[name] = value end
   end
   settings.database = database or settings.database
   return settings
@@ -49,7 +51,7 @@ function environment.new(where, opts)
   end
   return object.new(Environment, {
     where = where, -- if nil, each `connect` call names the nodes itself
-    options = opts or {},
+    options = check.copy(opts or {}, options.CLUSTER),
   })
 end
 

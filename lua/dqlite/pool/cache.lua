@@ -14,6 +14,7 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
+local may_inherit = require "dqlite.util.check".may_inherit
 local new_dedicated = require "dqlite.pool.dedicated"
 local options = require "dqlite.config.pool_options"
 local outages = require "dqlite.pool.outage"
@@ -386,7 +387,8 @@ end
 -- @treturn table|nil the entry, whose `value` is the result
 function Cache:find_valid(name, text, params, opts)
   local option, max_age = next(opts)
-  if type(max_age) ~= "number" or option ~= "max_age" or next(opts, option) ~= nil then
+  if type(max_age) ~= "number" or option ~= "max_age" or next(opts, option) ~= nil
+    or may_inherit(opts) then
     return nil
   end
   local group, key = key_of(name, params)

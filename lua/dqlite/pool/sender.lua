@@ -12,13 +12,14 @@
 -- @module dqlite.pool.sender
 
 local atomic = require "dqlite.client.atomic"
+local check = require "dqlite.util.check"
 local checkout = require "dqlite.pool.checkout"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.options"
 local request = require "dqlite.client.request"
 
-local math, pairs, pcall, setmetatable, type = math, pairs, pcall, setmetatable, type
+local math, pairs, pcall, setmetatable = math, pairs, pcall, setmetatable
 local unpack = table.unpack or rawget(_G, "unpack")
 
 local STALL_SECONDS = 0.02 -- an exchange that makes no progress for this long has stalled
@@ -195,21 +196,13 @@ function Sender:is_available()
     and (pool.slots:has_free() or pool.slots:held_by(loops.running()) == 0)
 end
 
-local function is_subset(some, all)
-  for name, value in pairs(some) do
-    if all[name] ~= value then return false end
-  end
-  return true
-end
-
 --- Returns the settings for a call's options. Raises if these are invalid. Successive calls with
 -- equal options get the same table, so that the connection need not be configured for each.
 function Sender:settings_for(opts)
   local last, base = self.last, self.pool.settings
-  if not (last and last.base == base and type(opts) == "table"
-    and is_subset(opts, last.opts) and is_subset(last.opts, opts)) then
-    last = { base = base, settings = options.call(opts, base, "fetch"), opts = {} }
-    for name, value in pairs(opts) do last.opts[name] = value end
+  if not (last and last.base == base and check.is_same(opts, last.opts, options.ANY_CALL)) then
+    last = { base = base, settings = options.call(opts, base, "fetch"),
+      opts = check.copy(opts, options.ANY_CALL) }
     self.last = last
   end
   return last.settings

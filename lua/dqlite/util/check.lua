@@ -4,7 +4,8 @@
 
 local errors = require "dqlite.error"
 
-local table, ipairs, pairs, tostring, type = table, ipairs, pairs, tostring, type
+local table, getmetatable, ipairs, pairs = table, getmetatable, ipairs, pairs
+local pcall, tostring, type = pcall, tostring, type
 
 local check = {}
 
@@ -20,6 +21,52 @@ local MISPLACED = {
   stale = "applies only to a pool's fetch calls, together with max_age",
 }
 
+--- What `getmetatable` returns for the result of dqlite.options.
+check.OPTIONS_CLASS = "dqlite.options"
+
+--- True if a table of options may have fields that `pairs` does not find.
+function check.may_inherit(given)
+  local class = getmetatable(given)
+  return class ~= nil and class ~= check.OPTIONS_CLASS
+end
+
+local function field(given, name) return given[name] end
+
+--- Returns a plain copy of a table of options, without validation. Of the fields that it inherits
+-- through `__index`, only known ones are copied: a parent may also have methods and other settings.
+-- @tparam table given
+-- @tparam table known its keys are the names of the options
+-- @treturn table
+function check.copy(given, known)
+  local copy = {}
+  for name, value in pairs(given) do copy[name] = value end
+  if not check.may_inherit(given) then return copy end
+  for name in pairs(known) do
+    local ok, value = pcall(field, given, name) -- some tables raise for a missing key
+    if ok then copy[name] = value end
+  end
+  return copy
+end
+
+--- True if options are the same as an earlier copy. Their values are compared by identity.
+-- @param given the user's options
+-- @tparam table copy from `check.copy`
+-- @tparam table known as for `check.copy`
+-- @tparam[opt] string list an option whose value is a list, which is compared by its elements
+function check.is_same(given, copy, known, list)
+  if type(given) ~= "table" or type(copy) ~= "table" then return false end
+  if check.may_inherit(given) then given = check.copy(given, known) end
+  for name, value in pairs(copy) do
+    if given[name] ~= value and not (name == list and check.is_same(given[name], value, value)) then
+      return false
+    end
+  end
+  for name in pairs(given) do
+    if copy[name] == nil then return false end
+  end
+  return true
+end
+
 --- Returns an error message for invalid options, or nil if all are valid.
 -- @param given the user's options
 -- @tparam table known maps option names to checks. The check of a nested option table may return a
@@ -30,7 +77,7 @@ function check.problem(given, known, prefix)
   if type(given) ~= "table" then
     return ("options must be a table, such as { timeout = 5 }, not a %s"):format(type(given))
   end
-  for name, value in pairs(given) do
+  for name, value in pairs(check.may_inherit(given) and check.copy(given, known) or given) do
     if not known[name] then
       return (MISPLACED[name] and "option '%s%s' %s" or "unknown option '%s%s'")
         :format(prefix or "", tostring(name), MISPLACED[name])
@@ -44,9 +91,10 @@ end
 --- Validates options, and raises an error at the caller's line if they are invalid.
 -- @param given the user's options; nil for none
 -- @tparam table known as for `problem`
--- @treturn table the options
+-- @treturn table a plain copy of the options
 function check.options(given, known)
   if given == nil then return {} end
+  if type(given) == "table" then given = check.copy(given, known) end
   local problem = check.problem(given, known)
   if problem then errors.misuse(problem) end
   return given

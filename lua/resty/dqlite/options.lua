@@ -9,7 +9,7 @@ local dqlite = require "dqlite"
 local options = require "dqlite.config.options"
 
 local math, pairs, setmetatable, tonumber, type = math, pairs, setmetatable, tonumber, type
-local concat, loaded, unpack = table.concat, package.loaded, table.unpack or rawget(_G, "unpack")
+local loaded = package.loaded
 
 local resty_options = {}
 
@@ -46,11 +46,8 @@ local function check_options(given)
   if type(given) ~= "table" then
     return nil, [[connect takes a table, such as { host = "10.0.0.1", port = 9001 }]]
   end
-  local opts = setmetatable({}, { __index = given }) -- `given` may inherit defaults
-  for name in pairs(NUMERIC) do opts[name] = resty_options.number(given[name]) end
-  for name, value in pairs(given) do
-    if not NUMERIC[name] then opts[name] = value end
-  end
+  local opts = check.copy(given, KNOWN)
+  for name in pairs(NUMERIC) do opts[name] = resty_options.number(opts[name]) end
   local err = check.problem(opts, KNOWN)
   return not err and opts or nil, err
 end
@@ -102,25 +99,14 @@ local function is_list(value)
 end
 
 local function copy(opts)
-  local made, count = {}, 0
-  for name, value in pairs(opts) do
-    made[name], count = is_list(value) and { unpack(value) } or value, count + 1
-  end
-  return made, count
-end
-
-local function is_same_list(a, b)
-  if type(a) ~= "table" or type(b) ~= "table" or #a ~= #b or #b == 0 then return false end
-  return a[1] == b[1] and (#a == 1 or concat(a, " ") == concat(b, " "))
+  local made = check.copy(opts, KNOWN)
+  if is_list(made.cluster) then made.cluster = check.copy(made.cluster, {}) end
+  return made
 end
 
 local function matches(last, opts, seconds)
-  local known, count = last.opts, 0
-  for name, value in pairs(opts) do
-    if value ~= known[name] and not is_same_list(value, known[name]) then return false end
-    count = count + 1
-  end
-  return count == last.count and seconds == last.seconds and loaded.cjson == last.cjson
+  return seconds == last.seconds and loaded.cjson == last.cjson
+    and check.is_same(opts, last.opts, KNOWN, is_list(opts.cluster) and "cluster")
 end
 
 --- Returns the worker's pool for the options. Raises if a value is invalid.
@@ -137,8 +123,7 @@ function resty_options.pool(opts, seconds)
   if not where then return nil, missing end
   local pool, err = accept_strings(clusters.resty_pool)(where, translate(valid, seconds))
   if not pool or pool.manager.only_user or pool.manager.is_private then return pool, err end
-  local copied, count = copy(opts)
-  anchor[1] = { opts = copied, count = count, seconds = seconds, cjson = loaded.cjson, pool = pool }
+  anchor[1] = { opts = copy(opts), seconds = seconds, cjson = loaded.cjson, pool = pool }
   recent[opts.database or ""] = anchor[1]
   return pool
 end
