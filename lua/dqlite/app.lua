@@ -77,6 +77,7 @@ local OPTIONS = {
 local function read_members(given, own)
   local list, invalid = connection_string.expand(given)
   if not list then return nil, invalid end
+  check.list(list, "members")
   local members, seen = {}, {}
   for i, text in ipairs(list) do
     if type(text) ~= "string" then errors.misuse "members must be a list of addresses" end

@@ -7,7 +7,6 @@
 -- @module dqlite.client.atomic
 
 local entries = require "dqlite.client.entries"
-local errors = require "dqlite.error"
 local fallback = require "dqlite.client.atomic_fallback"
 local last_insert_id = require "dqlite.client.last_insert_id"
 local lifecycle = require "dqlite.client.lifecycle"
@@ -16,8 +15,7 @@ local request = require "dqlite.client.request"
 local server_features = require "dqlite.client.server_features"
 local window = require "dqlite.client.window"
 
-local math, ipairs, pairs, setmetatable = math, ipairs, pairs, setmetatable
-local tostring, type = tostring, type
+local math, setmetatable = math, setmetatable
 
 local atomic = {}
 
@@ -32,32 +30,6 @@ local MAX_STATEMENTS, MAX_LIST_BYTES = 100, 256 * 1024
 local MAX_RESULT_BYTES, MAX_RESULT_ROWS = 65536 + 8, 65536 / 16
 
 -- ---- validation ----
-
--- A misspelled `required` would silently remove a condition from the transaction.
-local function check_fields(entry, i)
-  for key, value in pairs(entry) do
-    if key == "required" then
-      if type(value) ~= "boolean" then
-        errors.misuse(("entry %d of %s: the field required must be true or false"):format(i, WHAT))
-      end
-    elseif type(key) ~= "number" and key ~= "n" and key ~= "params" then
-      errors.misuse(("entry %d of %s: unknown field '%s'; the fields are params, n and required")
-        :format(i, WHAT, tostring(key)))
-    end
-  end
-end
-
--- An entry or a condition under a name would be ignored, and the list reported as applied.
-local function check_keys(list)
-  for key, value in pairs(list) do
-    if key == "n" then -- from table.pack
-      if value ~= #list then errors.misuse(WHAT .. " cannot have a hole") end
-    elseif type(key) ~= "number" then
-      errors.misuse(("%s cannot have the field '%s': write { { sql, ... }, { sql, ... } }")
-        :format(WHAT, tostring(key)))
-    end
-  end
-end
 
 -- A result above the call's limits must undo the list, which a group would have committed already.
 local function can_group(batch, settings)
@@ -85,10 +57,6 @@ function atomic.plan(list, opts, settings, conn)
   if opts ~= nil then settings = options.call(opts, settings, "pipeline") end
   local batch, err = entries.read(list, WHAT, conn)
   if not batch then return nil, err end
-  check_keys(list)
-  if batch.has_fields then
-    for i, entry in ipairs(batch.entries) do check_fields(entry, i) end
-  end
   return { entries = batch.entries, texts = batch.texts, counts = batch.counts, infos = batch.infos,
     bytes = batch.bytes, settings = settings, can_group = can_group(batch, settings) }
 end

@@ -12,7 +12,7 @@ local savepoints = require "dqlite.client.savepoint"
 local server_features = require "dqlite.client.server_features"
 local write_lock = require "dqlite.client.write_lock"
 
-local pairs, rawget, select, type = pairs, rawget, select, type
+local rawget, select = rawget, select
 
 local calls = {
   -- The methods that run one statement.
@@ -70,18 +70,6 @@ function calls.refusal(conn, info, ...)
   end
   return calls.check_control(conn, info) or calls.check_reads_only(conn, info)
     or calls.check_params(info, ...)
-end
-
---- Raises if a list has a hole, since the entries after it would be silently ignored.
-function calls.check_list(list, what)
-  local highest, found = 0, 0
-  for key in pairs(list) do
-    if type(key) == "number" then
-      found = found + 1
-      if key > highest then highest = key end
-    end
-  end
-  if found ~= highest then errors.misuse(what .. " cannot have a hole") end
 end
 
 -- ---- running a statement, wrapped in a transaction if necessary ----

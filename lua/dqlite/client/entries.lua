@@ -2,11 +2,12 @@
 -- @module dqlite.client.entries
 
 local calls = require "dqlite.client.calls"
+local check = require "dqlite.util.check"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local examined = require "dqlite.client.statement_info".examined
 
-local getmetatable, ipairs, type = getmetatable, ipairs, type
+local getmetatable, ipairs, pairs, tostring, type = getmetatable, ipairs, pairs, tostring, type
 local unpack = table.unpack or rawget(_G, "unpack")
 
 local entries = {}
@@ -61,6 +62,24 @@ local function form_mistake(info, entry, n)
   end
 end
 
+-- A misspelled `required` would silently remove a condition from the transaction.
+local function field_mistake(key, value, what)
+  if key == "required" then
+    if value and what == "a pipeline" then return "the field required applies only to atomic" end
+    return type(value) ~= "boolean" and "the field required must be true or false"
+  end
+  local is_position = type(key) == "number" and key >= 1 and key % 1 == 0
+  return not (is_position or key == "n" or key == "params")
+    and ("unknown field '%s'; the fields are params, n and required"):format(tostring(key))
+end
+
+local function check_fields(entry, i, what)
+  for key, value in pairs(entry) do
+    local mistake = field_mistake(key, value, what)
+    if mistake then errors.misuse(("entry %d of %s: %s"):format(i, what, mistake)) end
+  end
+end
+
 -- Validates entry `i` and adds its info to the batch. Returns the error, if any.
 local function add_entry(batch, i, what, conn)
   local text, n, info = batch.texts[i], batch.counts[i], batch.infos[i - 1]
@@ -90,7 +109,7 @@ local function raw_list(list, what)
     errors.misuse(what .. " must be a list of entries, not a " .. type(list))
   end
   if not getmetatable(list) then return list end
-  calls.check_list(list, what)
+  check.list(list, what)
   local copy = {}
   for i, entry in ipairs(list) do copy[i] = entry end
   return copy
@@ -109,14 +128,14 @@ function entries.read(list, what, conn)
     counts = new_list(), -- number of parameters of each entry
     infos = new_list(), -- each entry's statement, as classified by dqlite.client.statement_info
     bytes = 0, -- of all texts and blobs among the parameters
-    has_fields = false, -- an entry has a named field other than `n`
   }
   local count, has_fields = core.read_pipeline(batch.entries, batch.texts, batch.counts)
   if not count then errors.misuse(what .. " cannot have a hole") end
-  batch.has_fields = has_fields
+  if has_fields then check.list(batch.entries, what) end
   for i = 1, count do
     local err = add_entry(batch, i, what, conn)
     if err then return nil, err end
+    if has_fields then check_fields(batch.entries[i], i, what) end
   end
   return batch
 end

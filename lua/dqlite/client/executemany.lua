@@ -4,6 +4,7 @@
 -- @module dqlite.client.executemany
 
 local calls = require "dqlite.client.calls"
+local check = require "dqlite.util.check"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local window = require "dqlite.client.window"
@@ -46,6 +47,10 @@ local MAX_BATCH_BYTES = 64 * 1024
 
 -- ---- reading the parameter sets ----
 
+-- The result of `query` can serve as a list of parameter sets.
+local RESULT_FIELDS =
+  { columns = true, types = true, row_types = true, rows_affected = true, last_insert_id = true }
+
 local function call_iterator(list)
   local ok, set = pcall(list)
   if ok then return set end
@@ -56,7 +61,7 @@ end
 -- returns `nil, { raised = value }`.
 local function sets_of(list)
   if type(list) == "table" then
-    calls.check_list(list, "a list of parameter sets")
+    check.list(list, "a list of parameter sets", list.columns and list.types and RESULT_FIELDS)
     local i = 0
     return function()
       i = i + 1

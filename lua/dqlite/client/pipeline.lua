@@ -47,7 +47,7 @@ end
 local function read_entries(conn, list)
   local valid, err = entries.read(list, "a pipeline", conn)
   if not valid then return nil, err end
-  local infos, has_fields, seen = valid.infos, valid.has_fields, {}
+  local infos, seen = valid.infos, {}
   local batch = {
     entries = valid.entries,
     texts = valid.texts,
@@ -62,9 +62,6 @@ local function read_entries(conn, list)
     if not seen[info] then
       seen[info] = true
       add_statement(batch, i, info)
-    end
-    if has_fields and batch.entries[i].required then
-      errors.misuse(("entry %d of a pipeline: the field required applies only to atomic"):format(i))
     end
   end
   return batch

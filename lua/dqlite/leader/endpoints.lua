@@ -136,13 +136,14 @@ end
 
 --- Returns a string that identifies a list of addresses.
 -- @param where the argument of dqlite.connect
--- @treturn string|nil nil for a store, or if an address is not a string
+-- @treturn string|nil nil for a store, or for anything but a list of strings
 function endpoints.key(where)
   local list = list_of(where)
-  for _, address in ipairs(list or {}) do
+  if not (list and members.count(list)) then return nil end
+  for _, address in ipairs(list) do
     if type(address) ~= "string" then return nil end
   end
-  return list and type(where) .. "\n" .. table.concat(list, "\n")
+  return type(where) .. "\n" .. table.concat(list, "\n")
 end
 
 -- Returns the key under which connections share a cluster object, or nil if it must not be shared

@@ -161,6 +161,7 @@ local function members(value)
   if type(value) ~= "table" or #value == 0 then
     return nil, "a list of members"
   end
+  check.list(value, "dqlite.node.recover: members")
   local checked = {}
   for i, member in ipairs(value) do
     local where = string.format("dqlite.node.recover: members[%d]", i)

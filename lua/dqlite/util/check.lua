@@ -100,6 +100,25 @@ function check.options(given, known)
   return given
 end
 
+--- Raises if a list has a hole or a named field, since a loop over it would skip those values.
+-- @tparam table list it may have its length in `n`, as from table.pack
+-- @tparam string what names the list in messages
+-- @tparam[opt] table fields the set of the named fields that are allowed
+function check.list(list, what, fields)
+  local count, highest = 0, 0
+  for key, value in pairs(list) do
+    if type(key) == "number" and key >= 1 and key % 1 == 0 then
+      count, highest = count + 1, key > highest and key or highest
+    elseif key == "n" and type(value) == "number" then
+      if value ~= #list then errors.misuse(what .. " cannot have a hole") end
+    elseif not (fields and fields[key]) then
+      errors.misuse(("%s cannot have the field '%s': its keys must be 1, 2, 3 and so on")
+        :format(what, errors.visible(tostring(key))))
+    end
+  end
+  if count ~= highest then errors.misuse(what .. " cannot have a hole") end
+end
+
 -- ---- value checks: each returns nil if the value is valid, or else what was expected ----
 
 function check.seconds(value)

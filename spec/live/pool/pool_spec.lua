@@ -494,4 +494,27 @@ live.each("a pool", function(server)
     assert.is_false(ok)
     assert.matches("does not belong to a pool", message, 1, true)
   end)
+
+  it("refuses a table with named fields where it expects a list", function()
+    local db, insert = assert(dqlite.create_pool({ server.address }, server:options())),
+      "INSERT INTO keyed VALUES (?)"
+    finally(function() db:close() end)
+    assert(db:execute "CREATE TABLE keyed (a)")
+    for _, call in ipairs {
+      function() db:executemany(insert, { a = { 1 } }) end,
+      function() db:executemany(insert, { { 1 }, n = { 2 } }) end,
+      function() db:executemany(insert, { [0] = { 1 }, [2] = { 2 } }) end,
+      function() db:pipeline { a = { insert, 1 } } end,
+      function() db:pipeline { { insert, 1 }, timeout = 1 } end,
+      function() db:pipeline { { insert, 1, timeout = 1 } } end,
+      function() db:atomic(setmetatable({ a = { insert, 1 } }, {})) end,
+      function() db:once("id", { a = { insert, 1 } }) end,
+    } do
+      assert.error_matches(call, "field '%w+'")
+    end
+    assert.error_matches(function() dqlite.connect { server.address, database = "a" } end, "a list")
+    assert(db:executemany(insert, { { 1 }, n = 1 }))
+    assert(db:executemany(insert, assert(db:query "VALUES (2)")))
+    assert.same({ 1, 2 }, db:fetchcol "SELECT a FROM keyed")
+  end)
 end)

@@ -13,12 +13,15 @@
 #define ENTRY 4
 
 /* Returns the length of the list, or -1 if it has a hole. */
-static int list_length(lua_State *L)
+static int list_length(lua_State *L, int *has_fields)
 {
   lua_Number highest = 0;
   int found = 0;
   for (lua_pushnil(L); lua_next(L, LIST); lua_pop(L, 1)) {
-    if (lua_type(L, -2) != LUA_TNUMBER) continue;
+    if (lua_type(L, -2) != LUA_TNUMBER) {
+      *has_fields = 1;
+      continue;
+    }
     lua_Number key = lua_tonumber(L, -2);
     if (key > highest) highest = key;
     found++;
@@ -69,8 +72,8 @@ static int read_entry(lua_State *L, int i, int *has_fields)
   return 1;
 }
 
-/* read_pipeline(list, texts, counts) -> the length of the list, and whether an
- * entry has a named field other than `n` | nothing if the list has a hole.
+/* read_pipeline(list, texts, counts) -> the length of the list, and whether it
+ * has a named field, or an entry one other than `n` | nothing if it has a hole.
  * Stores each entry's SQL in `texts` and its parameter count in
  * `counts`, or false where one is invalid. Stops at the first entry without
  * SQL. */
@@ -78,7 +81,7 @@ static int read_pipeline(lua_State *L)
 {
   for (int i = LIST; i <= COUNTS; i++) luaL_checktype(L, i, LUA_TTABLE);
   lua_settop(L, COUNTS);
-  int n = list_length(L), has_fields = 0;
+  int has_fields = 0, n = list_length(L, &has_fields);
   if (n < 0) return 0;
   for (int i = 1; i <= n && read_entry(L, i, &has_fields);) i++;
   lua_pushinteger(L, n);
