@@ -134,7 +134,7 @@ end
 -- COMMIT is lost, the id is looked up and the value stored with it is returned. The same happens in
 -- any later call with that id, from any program. The ids are kept in the table `dqlite_once`, which
 -- the first call creates.
--- @tparam string id chosen by the caller, and unique to the request
+-- @tparam string id chosen by the caller, unique to the request, and not empty
 -- @tparam {AtomicEntry,...}|fun(conn:dqlite.connection):... fn a list as for `atomic`, or a
 -- function. That is called with a connection, and returns one value that SQL can store, or nothing;
 -- `nil, err` or `false, err` rolls back. It may run several times, including its side effects

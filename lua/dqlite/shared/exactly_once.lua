@@ -173,6 +173,7 @@ function exactly_once.run(pool, id, fn, opts)
   if type(id) ~= "string" then
     errors.misuse("a request id must be a string, not a " .. type(id))
   end
+  if id == "" then errors.misuse "a request id cannot be empty: give each request its own" end
   local seconds = options.acquire(opts).timeout or pool.settings.timeout
   if type(fn) == "table" then return run_list(pool, id, fn, seconds) end
   if type(fn) ~= "function" then

@@ -260,4 +260,12 @@ live.each("pool:once", function(server)
     assert.equal(elsewhere, err)
     assert.same({ 1, 0 }, { runs, pool:fetchval "SELECT count(*) FROM t" })
   end)
+
+  it("refuses an empty id", function()
+    open(server.address)
+    for _, work in ipairs { insert(1), LIST } do
+      assert.error_matches(function() pool:once("", work) end, "cannot be empty")
+    end
+    assert.equal(0, pool:fetchval "SELECT count(*) FROM t")
+  end)
 end)
