@@ -23,7 +23,7 @@ local function tables()
   return {
     ["dqlite.CallOptions"] = option("CALL"),
     ["dqlite.FetchOptions"] = by_call.fetch,
-    ["dqlite.CachedOptions"] = union(by_call.fetch, option("CACHED", OF_POOL)),
+    ["dqlite.CachedOptions"] = union(by_call.fetch, options.CACHED),
     ["dqlite.StatementOptions"] = option("ANY_CALL"),
     ["dqlite.RowsOptions"] = by_call.rows,
     ["dqlite.PipelineOptions"] = by_call.pipeline,

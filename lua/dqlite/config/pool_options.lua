@@ -28,10 +28,9 @@ for _, known in pairs { options.CLUSTER, POOL } do
   for name in pairs(known) do WITH_CONNECTIONS[name] = true end
 end
 
-local CACHED = options.CACHED
-
 -- Options that do not affect a call's result, so calls that use them can share cached results.
-local RESULT_NEUTRAL = { timeout = true, busy_timeout = true, idempotent = true }
+local RESULT_NEUTRAL =
+  { timeout = true, busy_timeout = true, idempotent = true, consistency = true }
 
 local ACQUIRE = { timeout = check.seconds }
 
@@ -112,20 +111,20 @@ pool_options.until_commit = setmetatable({}, { __mode = "k" })
 -- @tparam table settings those of the pool, whose `consistency` does not apply to such a call
 -- @treturn table the other options, for the call itself
 -- @treturn number the `stale` option in seconds; -1 if it is not given
--- @treturn boolean true if the options allow the result to be cached for other calls
+-- @treturn table|nil the options that affect the result, if there are any
 function pool_options.cached(given, settings)
-  local own, is_shareable = {}, true
-  local others = { consistency = settings.consistency ~= "leader" and "leader" or nil }
-  for name, value in pairs(check.copy(given, options.ANY_CALL)) do
-    if CACHED[name] then
-      own[name] = value
-    elseif name ~= "consistency" or value ~= "leader" then
-      is_shareable = is_shareable and RESULT_NEUTRAL[name] or false
+  given = check.options(given, options.ANY_CALL)
+  local others, shape = { consistency = settings.consistency ~= "leader" and "leader" or nil }, nil
+  for name, value in pairs(given) do
+    if not options.CACHED[name] and (name ~= "consistency" or value ~= "leader") then
       others[name] = value
     end
+    if not (options.CACHED[name] or RESULT_NEUTRAL[name]) then
+      shape = shape or {}
+      shape[name] = value
+    end
   end
-  check.options(own, CACHED)
-  return options.new(others), own.stale or -1, is_shareable
+  return options.new(others), given.stale or -1, shape
 end
 
 --- Returns the settings of `pool:transaction`.

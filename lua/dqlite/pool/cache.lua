@@ -21,7 +21,7 @@ local outages = require "dqlite.pool.outage"
 local retry = require "dqlite.client.retry"
 local volatility = require "dqlite.pool.volatility"
 
-local math, table, error, next, pairs = math, table, error, next, pairs
+local math, table, error, getmetatable, next = math, table, error, getmetatable, next
 local pcall, setmetatable, tostring, type = pcall, setmetatable, tostring, type
 local math_type = math.type -- nil before Lua 5.3
 
@@ -73,28 +73,43 @@ end
 -- same value in SQL.
 local function is_simple(value)
   local kind = type(value)
-  return kind == "string" or kind == "number" and (not math_type or math_type(value) == "integer")
+  if kind ~= "number" then return kind == "string" end
+  if math_type then return math_type(value) == "integer" end
+  return value == value
 end
 
--- Serializes a parameter for use in a key. Returns nil if it cannot be serialized.
+local BOXED = getmetatable(core.real(0))
+
+local function text_of_boxed(value)
+  local bytes = tostring(value)
+  local kind = core.is_list(value) and "list" or value == core.blob(bytes) and "blob"
+    or bytes:find "^-?%d+$" and value == core.int64(bytes) and "int64" or "real"
+  return kind .. #bytes .. ":" .. bytes
+end
+
+-- Numbers for objects, such as the option `array_mt`. Unlike addresses, they are never reused.
+local serials, last_serial = setmetatable({}, { __mode = "k" }), 0
+
+-- Serializes a parameter or an option for use in a key.
 local function text_of(value)
   local kind = type(value)
   if kind == "string" then return #value .. ":" .. value end
   if kind == "number" then
     return math_type and is_simple(value) and "=" .. value or ("%.17g"):format(value)
   end
-  if kind == "boolean" or value == core.null then return tostring(value) end
-  local bytes = kind == "userdata" and tostring(value)
-  if core.is_list(value) then return "l" .. text_of(bytes) end
-  if bytes and value == core.blob(bytes) then return "x" .. text_of(bytes) end
+  if kind == "boolean" or kind == "cdata" then return tostring(value) end
+  if kind == "userdata" and getmetatable(value) == BOXED then return text_of_boxed(value) end
+  if not serials[value] then
+    last_serial = last_serial + 1
+    serials[value] = last_serial
+  end
+  return "#" .. serials[value]
 end
 
-local function text_of_all(params)
+local function text_of_all(values)
   local parts = {}
-  for name, value in pairs(params) do
-    local key, text = type(name) == "number" and name or text_of(name), text_of(value)
-    if not (key and text) then return nil end
-    parts[#parts + 1] = key .. "=" .. text
+  for name, value in next, values do
+    parts[#parts + 1] = (type(name) == "number" and name or text_of(name)) .. "=" .. text_of(value)
   end
   table.sort(parts)
   return table.concat(parts, "\1")
@@ -103,7 +118,7 @@ end
 -- Results are indexed by SQL text, method name and parameter key. A single string or integer
 -- parameter is used directly as the key; any other parameters are serialized to a string.
 -- Serialized keys are stored under these alternative method names, so that they cannot collide with
--- direct keys.
+-- direct keys. Options that affect the result are appended to the name.
 local GROUPS = { fetch = "fetch all", fetchall = "fetchall all", fetchone = "fetchone all",
   fetchval = "fetchval all", fetchcol = "fetchcol all", query = "query all" }
 
@@ -392,7 +407,7 @@ function Cache:find_valid(name, text, params, opts)
     return nil
   end
   local group, key = key_of(name, params)
-  local entry, checked_at = key and find(self, text, group, key), self.checked_at
+  local entry, checked_at = find(self, text, group, key), self.checked_at
   if not (entry and entry.version == self.version and checked_at >= self.written_at) then
     return nil
   end
@@ -411,12 +426,13 @@ end
 -- @treturn dqlite.error|nil the error
 function Cache:call(name, text, params, opts)
   local pool, max_age = self.pool, opts.max_age
+  local others, stale, shape = options.cached(opts, pool.settings)
+  if others.consistency == "linearizable" or not pool:is_open() then
+    return pool[name](pool, text, params, others)
+  end
   local group, key = key_of(name, params)
-  local entry, now = key and find(self, text, group, key), pool.loop.now()
-  local others, stale, is_common = options.cached(opts, pool.settings)
-  local is_cached = key and is_common and pool:is_open()
-  if not is_cached then return pool[name](pool, text, params, others) end
-  entry = entry or new_entry(text, group, key)
+  if shape then group = group .. "\1" .. text_of_all(shape) end
+  local entry, now = find(self, text, group, key) or new_entry(text, group, key), pool.loop.now()
   local seconds = lifecycle.timeout_of(opts, pool.settings)
   local call = { name = name, params = params, opts = others, began = now, deadline = now + seconds,
     since = math.max(self.written_at, now - max_age), stale = stale,

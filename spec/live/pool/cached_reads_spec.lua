@@ -38,6 +38,41 @@ live.each("a cached read", function(server)
     assert.equal(before, queries())
   end)
 
+  it("asks the server once with any option and any type of value", function()
+    local text = "SELECT typeof(?1) AS kind, ?1 AS value, NULL AS absent, x'00' AS bytes"
+    local values = { 1, 0.5, "1", true, dqlite.null, dqlite.blob "1", dqlite.real(1),
+      dqlite.int64(1), dqlite.real(1e300), dqlite.int64 "9223372036854775807",
+      rawget(_G, "jit") and require "ffi".new("int64_t", 1) }
+    local examples = { timeout = { 600 }, busy_timeout = { 0 }, null = { false, { 1 }, { 2 } },
+      int64 = { "number", "string-all" }, blobs = { "wrap" }, dates = { "raw" },
+      array_mt = { {}, {} }, max_rows = { 5 }, max_result_bytes = { 4096 }, row_types = { true },
+      idempotent = { true }, consistency = { "leader" },
+      max_age = {}, stale = {}, arrays = {}, reuse = {} }
+    for name in pairs(require "dqlite.config.options".ANY_CALL) do
+      for _, option in ipairs(examples[name]) do
+        for _, value in ipairs(values) do
+          local expected = assert(pool:fetch(text, { value }, { [name] = option }))
+          local opts = { max_age = 3600, stale = 3600, [name] = option }
+          local first, before = pool:fetch(text, { value }, opts), queries()
+          assert.same(expected, first)
+          assert.equal(getmetatable(expected), getmetatable(first))
+          assert.equal(first, pool:fetch(text, { value }, opts), name)
+          assert.equal(before, queries())
+        end
+      end
+    end
+  end)
+
+  it("applies its limits and checks its options even if a result is cached", function()
+    local text = "SELECT * FROM t"
+    assert(pool:fetch(text, LONG))
+    live.fails("policy", pool:fetch(text, {}, { max_age = 3600, max_rows = 1 }))
+    for _, name in ipairs { "arrays", "reuse" } do
+      local opts = { max_age = 3600, [name] = true }
+      assert.error_matches(function() pool:fetch(text, {}, opts) end, "applies only to rows")
+    end
+  end)
+
   it("fails on a closed pool", function()
     assert.equal(1, pool:fetchval("SELECT 1", {}, LONG))
     pool:close()
