@@ -8,7 +8,7 @@
 -- Prepared statement ids are not checked either: an unknown or finalized id crashes the server.
 -- @module dqlite.session
 
-require "dqlite.util.native".load "dqlite.core" -- first, to explain a broken installation
+local core = require "dqlite.util.native".load "dqlite.core" -- first: explains a bad installation
 
 local channels = require "dqlite.protocol.channel"
 local classes = require "dqlite.util.class"
@@ -17,7 +17,7 @@ local loops = require "dqlite.loop"
 local addresses = require "dqlite.util.address"
 local options = require "dqlite.config.options"
 
-local pcall, setmetatable, type = pcall, setmetatable, type
+local next, pcall, setmetatable, type = next, pcall, setmetatable, type
 
 local session = {}
 
@@ -68,6 +68,14 @@ local WRITES = {
   ASSIGN = true, REMOVE = true, TRANSFER = true, WEIGHT = true,
 }
 
+-- A request is encoded after the connection has been checked, which may wait.
+local function copy_fields(given)
+  if type(given) ~= "table" then return given end
+  local fields = {}
+  for name, value in next, given do fields[name] = core.copy(value) end
+  return fields
+end
+
 local function check_usable(self)
   if self.closed == loops.running() then errors.misuse("the session is closed") end
   return self.channel:check(self.channel.loop.now() + self.timeout)
@@ -90,6 +98,7 @@ end
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error; of kind "value" when the request is refused
 function Session:send(name, fields)
+  fields = copy_fields(fields)
   local usable, err = check_usable(self)
   if usable then usable, err = check_idle(self.channel) end
   if not usable then return nil, err end
@@ -156,6 +165,7 @@ end
 -- @treturn dqlite.wire.Message|nil the message
 -- @treturn dqlite.error|nil the error; a FAILURE is also returned as an error
 function Session:request(name, fields, timeout)
+  fields = copy_fields(fields)
   local usable, lost = check_usable(self)
   if not usable then return nil, lost end
   if self.channel.core:outstanding() > 0 then

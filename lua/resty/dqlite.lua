@@ -41,7 +41,7 @@ local resty = { _VERSION = dqlite._VERSION }
 resty.__name = "resty.dqlite"
 
 local unpack = table.unpack or rawget(_G, "unpack")
-local number = resty_options.number
+local copy_arguments, number = options.copy_arguments, resty_options.number
 local dependencies, examine = statement.dependencies, statement.examine
 local is_row_estimate = statement.is_row_estimate
 
@@ -335,9 +335,8 @@ end
 -- are sent only by `read_result`: those that need another request first (RETURNING, OR FAIL, more
 -- than 255 parameters), those over 32 KiB, and those that begin a transaction or use a savepoint.
 -- @tparam string text one statement
--- @tparam Parameter|Parameters ... parameters: one by one, or as one table (a list or by name),
--- which must not change until the response is read. For a statement without parameters, a single
--- number is ignored
+-- @tparam Parameter|Parameters ... parameters: one by one, or as one table (a list or by name).
+-- For a statement without parameters, a single number is ignored
 -- @treturn int|nil the length of the statement in bytes
 -- @treturn string|nil the error
 -- @treturn int|nil its code
@@ -345,7 +344,8 @@ end
 function resty:send_query(text, ...)
   local info, n = check(self, text, ...)
   if not info then return fail(self, n) end
-  local sent = { name = method_for(self, info), info = info, n = n, ... }
+  local sent = { name = method_for(self, info), info = info, n = n,
+    select(2, copy_arguments(info, ...)) }
   local invalid = calls.check_params(info, unpack(sent, 1, n))
   if invalid then return fail(self, invalid.misuse or invalid) end
   local is_sent, err = false, nil
@@ -389,7 +389,7 @@ function resty:query(text, ...)
   local name = method_for(self, info)
   self.state = READING
   if n == 0 then return finish(self, name, info, protected(run, self, name, info)) end
-  return finish(self, name, info, protected(run, self, name, info, ...))
+  return finish(self, name, info, protected(run, self, name, copy_arguments(info, ...)))
 end
 
 -- Returns the dedicated connection, if any, to the pool, and closes the object.

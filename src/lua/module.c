@@ -190,6 +190,7 @@ int luaopen_dqlite_core(lua_State *L)
   dql_register_scan(L);
   dql_register_insert(L);
   dql_register_params(L);
+  dql_register_copy(L);
   dql_register_pipeline(L);
   dql_register_wire(L);
   dql_register_session(L, session_methods);

@@ -8,6 +8,7 @@
 
 #pragma GCC visibility push(hidden)
 
+void dql_register_copy(lua_State *L);
 void dql_register_pipeline(lua_State *L);
 void dql_register_file(lua_State *L);
 void dql_register_insert(lua_State *L);

@@ -160,7 +160,7 @@ end
 -- @tparam number want what C needs from Lua, such as a wait for the socket (src/lua/call/want.h)
 -- @param first the first value that C returned with `want`
 -- @param second the second such value
--- @param ... the statement, and its parameters as the application passed them
+-- @param ... the statement, and its arguments, from options.copy_arguments
 -- @return the result, or nil and the error
 function calls.resume(conn, name, want, first, second, ...)
   while want == READ or want == WRITE do -- the common case: just wait for the socket
@@ -181,7 +181,7 @@ end
 function calls.perform(conn, name, ...)
   local want, first, second = call[name](conn.core, ...)
   if not want then return first end
-  return calls.resume(conn, name, want, first, second, ...)
+  return calls.resume(conn, name, want, first, second, options.copy_arguments(...))
 end
 
 return calls

@@ -14,6 +14,7 @@ local atomic = require "dqlite.client.atomic"
 local calls = require "dqlite.client.calls"
 local classes = require "dqlite.util.class"
 local connection_state = require "dqlite.client.connection_state"
+local copy_arguments = require "dqlite.config.options".copy_arguments
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local executemany = require "dqlite.client.executemany"
@@ -44,7 +45,7 @@ for _, name in ipairs(calls.NAMES) do
     local conn = states[self] or state_of(self)
     local want, first, second = call(conn.core, ...)
     if not want then return first end
-    return resume(conn, name, want, first, second, ...)
+    return resume(conn, name, want, first, second, copy_arguments(...))
   end
 end
 
@@ -123,7 +124,7 @@ end
 -- call on the connection ends the iterator
 -- @treturn {string,...}|nil the names of the columns, if the `arrays` option is set
 function Connection:rows(text, ...)
-  return rows.open(state_of(self), text, ...)
+  return rows.open(state_of(self), copy_arguments(text, ...))
 end
 
 --- Prepares SELECT, VALUES, WITH, INSERT, REPLACE, UPDATE or DELETE.
@@ -138,14 +139,15 @@ end
 
 --- Runs an INSERT, REPLACE, UPDATE or DELETE once for each set of parameters, atomically: in its
 -- own transaction, or in a savepoint if one is open. A plain INSERT is rewritten as a multi-row
--- INSERT when that has the same effect.
+-- INSERT when that has the same effect. A list of more than 10,000 sets is read during the call,
+-- and must not change until it returns.
 -- @tparam string text one statement
 -- @tparam {Parameters,...}|fun():Parameters? list parameter sets, or an iterator that returns them
 -- @tparam[opt] CallOptions opts `timeout` covers the whole call
 -- @treturn Outcome|nil the total `rows_affected`
 -- @treturn dqlite.error|nil the error; `index` identifies the parameter set
 function Connection:executemany(text, list, opts)
-  return executemany.execute(state_of(self), text, list, opts)
+  return executemany.execute(state_of(self), text, executemany.read(list), opts)
 end
 
 --- Sends several statements without waiting for each response. They do not form a transaction.

@@ -8,7 +8,7 @@ local errors = require "dqlite.error"
 local examined = require "dqlite.client.statement_info".examined
 
 local getmetatable, ipairs, pairs, tostring, type = getmetatable, ipairs, pairs, tostring, type
-local unpack = table.unpack or rawget(_G, "unpack")
+local copy, unpack = core.copy, table.unpack or rawget(_G, "unpack")
 
 local entries = {}
 
@@ -80,8 +80,21 @@ local function check_fields(entry, i, what)
   end
 end
 
--- Validates entry `i` and adds its info to the batch. Returns the error, if any.
-local function add_entry(batch, i, what, conn)
+local NO_PARAMS = {}
+
+-- The application may reuse its tables while the call waits.
+local function copy_entry(given, n)
+  local params, required = given.params, given.required
+  if n == 0 and params == nil and not required then return NO_PARAMS end
+  local entry = copy(given)
+  if n == 1 then entry[2] = copy(entry[2]) end -- it may be a table with the only parameter
+  if params ~= nil then entry.params = copy(params) end
+  if required then entry.required = required end
+  return entry
+end
+
+-- Validates entry `i` and adds a copy to the batch. Returns the error, if any.
+local function add_entry(batch, entry, i, what, conn)
   local text, n, info = batch.texts[i], batch.counts[i], batch.infos[i - 1]
   if not text then
     errors.misuse(("entry %d of %s must be a table whose first value is the statement")
@@ -93,8 +106,10 @@ local function add_entry(batch, i, what, conn)
     if kind then return entry_error(i, kind, reason, info) end
   end
   batch.infos[i] = info
-  local entry = batch.entries[i]
-  if n == 0 and info.params == 0 and entry.params == nil then return nil end
+  if batch.has_fields then check_fields(entry, i, what) end
+  entry = copy_entry(entry, n)
+  batch.entries[i] = entry
+  if entry == NO_PARAMS and info.params == 0 then return nil end
   local mistake = form_mistake(info, entry, n)
   if mistake then errors.misuse(("entry %d of %s: %s"):format(i, what, mistake)) end
   local size, kind, reason = core.check_params(info.numbering, info.text, params_of(info, entry, n))
@@ -110,9 +125,9 @@ local function raw_list(list, what)
   end
   if not getmetatable(list) then return list end
   check.list(list, what)
-  local copy = {}
-  for i, entry in ipairs(list) do copy[i] = entry end
-  return copy
+  local raw = {}
+  for i, entry in ipairs(list) do raw[i] = entry end
+  return raw
 end
 
 --- Validates a list of entries. Raises if it is malformed.
@@ -122,20 +137,22 @@ end
 -- @treturn table|nil a batch, with the fields below
 -- @treturn table|nil the error for an entry that cannot be sent
 function entries.read(list, what, conn)
+  list = raw_list(list, what)
   local batch = {
-    entries = raw_list(list, what),
+    entries = new_list(), -- copies, for `params_of`; they may lack the SQL
     texts = new_list(),
     counts = new_list(), -- number of parameters of each entry
     infos = new_list(), -- each entry's statement, as classified by dqlite.client.statement_info
     bytes = 0, -- of all texts and blobs among the parameters
+    has_fields = false, -- the list or an entry has a named field
   }
-  local count, has_fields = core.read_pipeline(batch.entries, batch.texts, batch.counts)
+  local count, has_fields = core.read_pipeline(list, batch.texts, batch.counts)
   if not count then errors.misuse(what .. " cannot have a hole") end
-  if has_fields then check.list(batch.entries, what) end
+  if has_fields then check.list(list, what) end
+  batch.has_fields = has_fields
   for i = 1, count do
-    local err = add_entry(batch, i, what, conn)
+    local err = add_entry(batch, list[i], i, what, conn)
     if err then return nil, err end
-    if has_fields then check_fields(batch.entries[i], i, what) end
   end
   return batch
 end

@@ -57,21 +57,36 @@ local function call_iterator(list)
   return nil, { raised = set }
 end
 
+-- A copy of a longer list would double a large amount of memory.
+local MAX_COPIED_SETS = 10000
+
+--- Checks the application's parameter sets. Returns a copy, unless they are to be read during the
+-- call: those of an iterator or a very long list.
+function executemany.read(list)
+  if type(list) == "function" then return list end
+  if type(list) ~= "table" then
+    errors.misuse("parameter sets must be a list or an iterator, not a " .. type(list))
+  end
+  local is_result = rawget(list, "columns") and rawget(list, "types")
+  check.list(list, "a list of parameter sets", is_result and RESULT_FIELDS)
+  if list[MAX_COPIED_SETS + 1] ~= nil then return list end
+  local sets, copy = {}, core.copy
+  for i = 1, MAX_COPIED_SETS do
+    sets[i] = copy(list[i])
+    if sets[i] == nil then break end
+  end
+  return sets
+end
+
 -- Returns an iterator over the parameter sets. If the application's own iterator raises, this one
 -- returns `nil, { raised = value }`.
 local function sets_of(list)
-  if type(list) == "table" then
-    check.list(list, "a list of parameter sets", list.columns and list.types and RESULT_FIELDS)
-    local i = 0
-    return function()
-      i = i + 1
-      return list[i]
-    end
+  if type(list) == "function" then return function() return call_iterator(list) end end
+  local i = 0
+  return function()
+    i = i + 1
+    return list[i]
   end
-  if type(list) ~= "function" then
-    errors.misuse("parameter sets must be a list or an iterator, not a " .. type(list))
-  end
-  return function() return call_iterator(list) end
 end
 
 -- Adds `i`, the position of the parameter set that failed, to an error or a misuse message.
@@ -279,7 +294,7 @@ end
 --- See Connection:executemany.
 -- @tparam table conn
 -- @param stmt SQL text or a prepared statement
--- @tparam table|function list
+-- @tparam table|function list from `read`
 -- @tparam[opt] table opts
 function executemany.execute(conn, stmt, list, opts)
   lifecycle.check_usable(conn)

@@ -43,8 +43,11 @@ local function add_statement(batch, i, info)
   if info.params > batch.widest.params then batch.widest = info end
 end
 
--- Validates the entries and returns them as a batch, or nil and the error.
-local function read_entries(conn, list)
+--- Validates and copies a list and its options. The arguments are those of `atomic.plan`.
+-- @treturn table|nil a batch for `perform`, which may be sent more than once
+-- @treturn table|nil the error for an entry that cannot be sent
+function pipeline.plan(list, opts, settings, conn)
+  if opts ~= nil then settings = options.call(opts, settings, "pipeline") end
   local valid, err = entries.read(list, "a pipeline", conn)
   if not valid then return nil, err end
   local infos, seen = valid.infos, {}
@@ -53,6 +56,7 @@ local function read_entries(conn, list)
     texts = valid.texts,
     counts = valid.counts,
     infos = infos,
+    settings = settings,
     first = {}, -- flag in TRAITS -> index of the first entry that has it
     widest = NO_PARAMS, -- the statement with the most parameters
     results = nil, -- for `on_event`
@@ -169,12 +173,12 @@ local function fail_unsent(self)
   end
 end
 
-local function run(conn, settings, batch)
+local function run(conn, batch)
   local max_in_flight, err = window_size(conn, batch)
   if err then return nil, err end
   local self = setmetatable({
     conn = conn,
-    fetch_call = settings.arrays and "fetchall" or "fetch",
+    fetch_call = batch.settings.arrays and "fetchall" or "fetch",
     entries = batch.entries,
     infos = batch.infos,
     counts = batch.counts,
@@ -214,7 +218,7 @@ local CHECKS = {
   is_read = preflight.ensure_consistency,
 }
 
-local function perform(conn, settings, batch)
+local function check_and_run(conn, batch)
   local ready, err = preflight.check(conn, batch.widest)
   for trait, check in pairs(CHECKS) do
     local i = batch.first[trait]
@@ -226,21 +230,25 @@ local function perform(conn, settings, batch)
   if ready and batch.first.writes then ready, err = savepoints.find_open(conn) end
   if ready then ready, err = check_autocommit(conn, batch) end
   if not ready then return nil, err end
-  return run(conn, settings, batch)
+  return run(conn, batch)
+end
+
+--- Runs a batch from `plan` as a call of its own.
+-- @return as Connection:pipeline
+function pipeline.perform(conn, batch)
+  if not batch.infos[1] then return {} end
+  local ready, err = lifecycle.begin_with(conn, batch.widest.text, batch.settings, batch)
+  if not ready then return lifecycle.reject(conn, err) end
+  batch.results, err = check_and_run(conn, batch)
+  return lifecycle.finish(conn, batch.results, err)
 end
 
 --- See Connection:pipeline.
 function pipeline.run(conn, list, opts)
   lifecycle.check_usable(conn)
-  local settings = opts == nil and conn.settings
-    or options.call(opts, conn.settings, "pipeline")
-  local batch, wrong = read_entries(conn, list)
-  if not batch then return lifecycle.reject(conn, wrong) end
-  if not batch.infos[1] then return {} end
-  local ready, err = lifecycle.begin_with(conn, batch.widest.text, settings, batch)
-  if not ready then return lifecycle.reject(conn, err) end
-  batch.results, err = perform(conn, settings, batch)
-  return lifecycle.finish(conn, batch.results, err)
+  local batch, err = pipeline.plan(list, opts, conn.settings, conn)
+  if not batch then return lifecycle.reject(conn, err) end
+  return pipeline.perform(conn, batch)
 end
 
 return pipeline

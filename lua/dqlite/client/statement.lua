@@ -9,6 +9,7 @@
 local calls = require "dqlite.client.calls"
 local classes = require "dqlite.util.class"
 local cleanup = require "dqlite.util.cleanup"
+local copy_arguments = require "dqlite.config.options".copy_arguments
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local executemany = require "dqlite.client.executemany"
@@ -139,7 +140,7 @@ for _, name in ipairs(calls.NAMES) do
     if not stmt then parts_of(self) end
     local want, first, second = call(conn.core, stmt, ...)
     if not want then return first end
-    return resume(conn, name, want, first, second, stmt, ...)
+    return resume(conn, name, want, first, second, copy_arguments(stmt, ...))
   end
 end
 
@@ -149,7 +150,7 @@ end
 -- @treturn {string,...}|nil the names of the columns, if the `arrays` option is set
 function Statement:rows(...)
   local conn, stmt = parts_of(self)
-  return rows.open(conn, stmt, ...)
+  return rows.open(conn, copy_arguments(stmt, ...))
 end
 
 --- Runs the statement once for each set of parameters, atomically. See `conn:executemany`.
@@ -159,7 +160,7 @@ end
 -- @treturn dqlite.error|nil the error; `index` identifies the parameter set
 function Statement:executemany(list, opts)
   local conn, stmt = parts_of(self)
-  return executemany.execute(conn, stmt, list, opts)
+  return executemany.execute(conn, stmt, executemany.read(list), opts)
 end
 
 --- Closes the statement. The server is notified with the connection's next request. Calling `close`

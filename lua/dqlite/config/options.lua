@@ -188,6 +188,15 @@ function options.split(count, ...)
   return first, second
 end
 
+--- Returns a plain copy of a call's options, without validation. Other values are returned as is.
+function options.copy(given)
+  return type(given) == "table" and check.copy(given, ANY_CALL) or given
+end
+
+--- Takes a statement and its arguments, and returns them with copies in place of the tables. A call
+-- must do this before its first wait, during which the application may reuse them.
+options.copy_arguments = core.argument_copier(options.copy)
+
 --- The options of a read that need not be linearizable, whatever its connection's default is.
 options.LEADER_READ = options.new { consistency = "leader" }
 

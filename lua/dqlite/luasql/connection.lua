@@ -4,6 +4,7 @@
 -- @classmod dqlite.luasql.connection
 
 local classes = require "dqlite.util.class"
+local copy_arguments = require "dqlite.config.options".copy_arguments
 local cursors = require "dqlite.luasql.cursor"
 local drop_table = require "dqlite.client.drop_table"
 local object = require "dqlite.luasql.class"
@@ -54,6 +55,10 @@ local function begin_if_pending(self, info)
 end
 
 local function run(self, info, text, ...)
+  if self.begin_pending and not info.problem then
+    local begun, err = begin_if_pending(self, info)
+    if not begun then return object.failed(err) end
+  end
   if info.kind == "change" then self.last_id = nil end
   local query = info.drops_table and not self.foreign_keys and drop_table.run or self.handle.query
   local result, err = query(self.handle, text, ...)
@@ -81,13 +86,9 @@ function Connection:execute(text, ...)
   object.check(Connection, self, "execute")
   text = object.text(text, 1, "execute")
   local info = sql.examine(text)
-  if self.begin_pending and not info.problem then
-    local begun, err = begin_if_pending(self, info)
-    if not begun then return object.failed(err) end
-  end
   -- Extra arguments are ignored because `execute(text:gsub(...))` passes a count after the text.
   if info.params == 0 and type((...)) ~= "table" then return run(self, info, text) end
-  return run(self, info, text, ...)
+  return run(self, info, copy_arguments(text, ...))
 end
 
 --- Doubles the single quotes in a string, for use inside a quoted literal. Also works on a closed

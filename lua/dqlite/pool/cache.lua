@@ -434,8 +434,8 @@ function Cache:call(name, text, params, opts)
   if shape then group = group .. "\1" .. text_of_all(shape) end
   local entry, now = find(self, text, group, key) or new_entry(text, group, key), pool.loop.now()
   local seconds = lifecycle.timeout_of(opts, pool.settings)
-  local call = { name = name, params = params, opts = others, began = now, deadline = now + seconds,
-    since = math.max(self.written_at, now - max_age), stale = stale,
+  local call = { name = name, params = core.copy(params), opts = others, began = now,
+    deadline = now + seconds, since = math.max(self.written_at, now - max_age), stale = stale,
     until_commit = until_commit[opts] }
   if may_be_stale(self, entry, call) then return run_or_stale(self, entry, call) end
   return run(self, entry, call, outages.cutoff(now, seconds))

@@ -6,18 +6,20 @@
 local cache_of = require "dqlite.pool.lifecycle".cache_of
 local atomic = require "dqlite.client.atomic"
 local calls = require "dqlite.client.calls"
+local call_options = require "dqlite.config.options"
 local checkout = require "dqlite.pool.checkout"
 local connection = require "dqlite.client.connection"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local executemany = require "dqlite.client.executemany"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.pool_options"
 local outages = require "dqlite.pool.outage"
+local pipeline = require "dqlite.client.pipeline"
 local pool_slots = require "dqlite.pool.slots"
 local restore_id = require "dqlite.client.last_insert_id".restore
 local retry = require "dqlite.client.retry"
-local split = require "dqlite.config.options".split
 local examined = require "dqlite.client.statement_info".examined
 
 local error, ipairs, pcall, select, type = error, ipairs, pcall, select, type
@@ -28,6 +30,7 @@ local pool_calls = { shortcuts = shortcuts }
 local BEGIN = core.wants.BEGIN -- returned by a C call that needs Lua's setup before it can send
 
 local Connection = connection.Connection
+local copy_arguments, split = call_options.copy_arguments, call_options.split
 local cutoff_of = outages.cutoff
 local go_on, give_ready = calls.resume, checkout.give_ready
 local take_ready, put_ready = pool_slots.take_ready, pool_slots.put_ready
@@ -199,7 +202,8 @@ local function fetch_cached(self, name, text, params, opts)
   if entry then return entry.value end
   local info = examined[text]
   if info.problem or info.kind == "unknown" then -- let the call report what is wrong with the SQL
-    return run(self, new_call(nil, limits_of(self, opts)), nil, Connection[name], text, params)
+    return run(self, new_call(nil, limits_of(self, opts)), nil, Connection[name],
+      copy_arguments(text, params))
   elseif name == "execute" or not info.is_read then
     errors.misuse "option 'max_age' applies only to fetch calls whose statement writes nothing"
   end
@@ -251,15 +255,17 @@ for _, name in ipairs(calls.NAMES) do
     if slots.used_count >= self.multiplex_from and info.can_multiplex
       and self.reads:accepts(info) then
       local now, seconds = self.loop.now(), lifecycle.timeout_of(opts, self.settings)
-      return run_shared(self, self.reads, now + seconds, cutoff_of(now, seconds), name, text, ...)
+      return run_shared(self, self.reads, now + seconds, cutoff_of(now, seconds), name,
+        copy_arguments(text, ...))
     elseif info.can_batch and self.writes and self.writes:is_active() then
-      return enqueue(self, name, text, ...)
+      return enqueue(self, name, copy_arguments(text, ...))
     end
     local conn, slot = take_ready(slots, self.cluster.changes)
-    if not conn then return enqueue(self, name, text, ...) end
+    if not conn then return enqueue(self, name, copy_arguments(text, ...)) end
     local want, result, err = call(conn.core, text, ...)
-    local is_done = not want and info.is_read
-    if not is_done then return complete(self, conn, info, name, want, result, err, text, ...) end
+    if want or not info.is_read then
+      return complete(self, conn, info, name, want, result, err, copy_arguments(text, ...))
+    end
     put_ready(slots, slot, conn)
     return result
   end
@@ -271,39 +277,36 @@ local function run_with(pool, opts, method, ...)
 end
 
 function shortcuts.executemany(self, text, list, opts)
+  errors.check_self(self)
+  list, opts = executemany.read(list), call_options.copy(opts)
   if type(list) ~= "function" then
-    return run_with(self, opts, Connection.executemany, text, list, opts)
+    return run_with(self, opts, executemany.execute, text, list, opts)
   end
   -- An iterator may yield and cannot be restarted, so there is no retry.
   local conn, err = take(self, new_call(opts, limits_of(self, opts)), false)
   if not conn then return nil, err end
-  return pool_calls.with(self, conn, Connection.executemany, conn, text, list, opts)
+  return pool_calls.with(self, conn, executemany.execute, conn, text, list, opts)
 end
 
 -- Runs a pipeline. To trigger a retry, it also returns a statement's error if the connection was
 -- lost and either no write was applied or the pipeline is idempotent.
-local function pipeline(conn, list, opts)
-  local results, err = Connection.pipeline(conn, list, opts)
-  local may_repeat_all = is_idempotent(opts)
+local function run_pipeline(conn, batch)
+  local results, err = pipeline.perform(conn, batch)
+  local may_repeat_all = batch.settings.idempotent
   for i, result in ipairs(results or {}) do
     local failed = result.error
     if retry.is_lost(failed) or may_repeat_all and retry.is_in_doubt(failed) then
       err = err or failed
-    elseif not may_repeat_all and (failed or not examined[list[i][1]].is_read) then
+    elseif not may_repeat_all and (failed or not batch.infos[i].is_read) then
       return results
     end
   end
   return results, err
 end
 
--- The connection reports malformed entries and transaction control, which no pipeline accepts.
-local function check_entries(list)
-  local previous
-  for _, entry in ipairs(list) do
-    local text = type(entry) == "table" and entry[1]
-    local info = text ~= previous and type(text) == "string" and examined[text]
-    if info and info.is_stateful and not info.control then refuse_stateful(info) end
-    previous = text
+local function check_entries(batch)
+  for _, info in ipairs(batch.infos) do
+    if info.is_stateful then refuse_stateful(info) end
   end
 end
 
@@ -314,21 +317,24 @@ local function restore_ids(pool, deadline, results, err)
 end
 
 function shortcuts.pipeline(self, list, opts)
-  if type(list) == "table" then check_entries(list) end
-  return restore_ids(self, nil, run_with(self, opts, pipeline, list, opts))
+  errors.check_self(self)
+  local batch, err = pipeline.plan(list, opts, self.settings)
+  if not batch then return nil, err end
+  check_entries(batch)
+  return restore_ids(self, nil, run_with(self, opts, run_pipeline, batch))
 end
 
 function shortcuts.atomic(self, list, opts)
   errors.check_self(self)
   local plan, err = atomic.plan(list, opts, self.settings)
   if not plan then return nil, err end
-  if not plan.can_group then check_entries(list) end
+  if not plan.can_group then check_entries(plan) end
   if not (plan.can_group and self.writes and self.writes:accepts()) then
     return restore_ids(self, nil, run_with(self, opts, atomic.perform, plan))
   end
   local deadline, cutoff = limits_of(self, opts)
   return restore_ids(self, deadline,
-    run_shared(self, self.writes, deadline, cutoff, "atomic", plan.texts[1], plan, opts))
+    run_shared(self, self.writes, deadline, cutoff, "atomic", plan.texts[1], plan, plan.settings))
 end
 
 -- A script must not leave a transaction open, because the pool would silently roll it back.
@@ -344,7 +350,7 @@ end
 function shortcuts.script(self, text, opts)
   local call = new_call(opts, limits_of(self, opts))
   call.may_repeat = call.once_more
-  return run(self, call, nil, script, text, opts)
+  return run(self, call, nil, script, text, call_options.copy(opts))
 end
 
 function shortcuts.ping(self)

@@ -147,10 +147,10 @@ local function run_list(pool, id, given, seconds)
   if type(meta) == "table" and meta.__call and not given[1] then -- it would pass for an empty list
     errors.misuse "once requires a function or a list of statements, not a callable table"
   end
-  local is_valid, invalid = atomic.plan(given, nil, pool.settings) -- with the caller's indexes
-  if not is_valid then return nil, invalid end
+  local plan, invalid = atomic.plan(given, nil, pool.settings) -- with the caller's indexes
+  if not plan then return nil, invalid end
   local list, is_ambiguous = { { CLAIM, id, core.null, 0, required = true } }, false
-  for i, entry in ipairs(given) do list[i + 1] = entry end
+  for i, entry in ipairs(plan.entries) do list[i + 1] = entry[1] and entry or { plan.texts[i] } end
   pool:bind()
   local deadline = pool.loop.now() + seconds
   local retry_busy_until = deadline - math.min(RESERVE_SECONDS, seconds / 2)

@@ -91,7 +91,9 @@ local function check_list(list)
   if type(list) ~= "table" then
     errors.misuse("migrations must be a list of SQL strings and functions, not a " .. type(list))
   end
+  local copy = {}
   for i, each in pairs(list) do
+    copy[i] = each
     if type(i) ~= "number" or i ~= 1 and list[i - 1] == nil then
       errors.misuse("migrations must be a list without gaps or named fields; for a directory,"
         .. " write migrate(pool, nil, { dir = path })")
@@ -100,7 +102,7 @@ local function check_list(list)
         type(each)))
     end
   end
-  return list, {}
+  return copy, {}
 end
 
 -- ---- foreign keys ----

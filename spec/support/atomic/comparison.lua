@@ -3,6 +3,7 @@
 -- nothing must have the oracle's outcome at some point of its round. This also runs in nginx.
 local database = require "dqlite.cluster.database"
 local difference = require "spec.support.ways".difference
+local atomic = require "dqlite.client.atomic"
 local dqlite = require "dqlite"
 local fallback = require "dqlite.client.atomic_fallback"
 local lists = require "spec.support.atomic.lists"
@@ -169,13 +170,18 @@ end
 
 -- ---- the two paths ----
 
-local run_fallback = fallback.run
+local make_plan, run_fallback = atomic.plan, fallback.run
 
--- Returns a set that receives the first entry of each list that falls back.
+-- Returns a set that receives each list that falls back.
 local function watch_fallbacks()
-  local seen = {}
+  local seen, list_of = {}, {}
+  function atomic.plan(list, ...)
+    local plan, err = make_plan(list, ...)
+    list_of[plan or err] = list
+    return plan, err
+  end
   function fallback.run(conn, plan, ...)
-    seen[plan.entries[1]] = true
+    seen[list_of[plan]] = true
     return run_fallback(conn, plan, ...)
   end
   return seen
@@ -185,7 +191,7 @@ local function check_paths(self, rounds)
   local grouped, fallbacks = 0, 0
   for _, round in ipairs(rounds) do
     for _, call in ipairs(round.calls) do
-      if self.has_fallen_back[call.list[1]] then
+      if self.has_fallen_back[call.list] then
         fallbacks = fallbacks + 1
       elseif call.outcome.results then
         grouped = grouped + 1
@@ -227,7 +233,7 @@ function comparison.run(server, route, seed)
   local self = { server = server, route = route, random = random(seed * 10 + (route.max_size or 0)),
     opened = {}, other_rows = 0, has_fallen_back = watch_fallbacks() }
   local ok, err = pcall(run, self)
-  fallback.run = run_fallback
+  atomic.plan, fallback.run = make_plan, run_fallback
   for _, closable in ipairs(self.opened) do closable:close() end
   if not ok then error(tostring(err), 0) end
 end
