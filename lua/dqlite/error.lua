@@ -7,6 +7,8 @@
 -- @tfield bool retryable the statement was certainly not applied; in a transaction, no part of the
 -- transaction was
 -- @tfield bool ambiguous a write was sent and may have been applied
+-- @tfield[opt] bool partial replaces `retryable` if this statement of a script or pipeline was not
+-- applied, but another one was, or may have been
 -- @tfield[opt] int code SQLite's extended code, or the node's
 -- @tfield[opt] string name the name of the code, such as "SQLITE_CONSTRAINT_UNIQUE"
 -- @tfield[opt] string raw the server's original message, at most 4 KiB

@@ -495,7 +495,9 @@ function calls.wrong(call, server, about, answer, err)
   if err.kind == "busy" and call.busy then return count > 0 and "BUSY, and yet applied" or nil end
   if not about.kinds[err.kind] then return "kind " .. err.kind .. ": " .. tostring(err) end
   if not err.fatal then return "not fatal: " .. tostring(err) end
-  if err.ambiguous == err.retryable then return "ambiguous and retryable: " .. tostring(err) end
+  local is_unapplied = err.retryable or call.partial and err.partial or false
+  if err.ambiguous == is_unapplied then return "ambiguous and retryable: " .. tostring(err) end
+  if err.retryable and count > 0 then return "retryable, and yet applied" end
   if err.ambiguous and not (call.writes or {})[1] and call.lost ~= "doubt" then
     return "ambiguous, and it applies nothing"
   end

@@ -11,6 +11,7 @@ local lifecycle = require "dqlite.client.lifecycle"
 local options = require "dqlite.config.options"
 local preflight = require "dqlite.client.preflight"
 local request = require "dqlite.client.request"
+local retry = require "dqlite.client.retry"
 local savepoints = require "dqlite.client.savepoint"
 local server_features = require "dqlite.client.server_features"
 local sql = require "dqlite.client.statement_info"
@@ -173,6 +174,18 @@ local function fail_unsent(self)
   end
 end
 
+-- Outside a transaction, each write commits on its own, so a second run could repeat it.
+local function mark_partial(self)
+  local has_committed = false
+  for i, info in ipairs(self.infos) do
+    local err = self.results[i].error
+    has_committed = has_committed or info.writes and not info.alters and (not err or err.ambiguous)
+  end
+  for _, result in ipairs(has_committed and self.results or {}) do
+    if result.error then result.error = retry.as_partial(result.error) end
+  end
+end
+
 local function run(conn, batch)
   local max_in_flight, err = window_size(conn, batch)
   if err then return nil, err end
@@ -190,16 +203,18 @@ local function run(conn, batch)
     mistake = nil, -- a misuse error to raise at the end
     stopped = false,
   }, Run)
+  local is_autocommit = not conn.core:transaction()
   last_insert_id.defer_checks(conn)
   -- After "not leader", the later responses show which writes were not applied. A transaction is
   -- lost as a whole.
-  conn:postpone_close(not conn.core:transaction())
+  conn:postpone_close(is_autocommit)
   local broken = window.run(conn, "a pipeline", max_in_flight, self) or self.mistake
   conn:postpone_close(false)
   if broken then return nil, broken end
   last_insert_id.check_ids(conn, request)
   if self.failure then
     fail_unsent(self)
+    if is_autocommit then mark_partial(self) end
     lifecycle.fail_transaction(conn, self.failure)
   end
   return self.results

@@ -23,9 +23,11 @@ end
 
 --- Returns true if a call failed only because its connection was lost, and is safe to retry.
 -- @param err
+-- @tparam[opt] boolean is_idempotent true if the statements that it has applied may run again
 -- @treturn boolean
-function retry.is_lost(err)
-  return is_retryable(err) and err.fatal
+function retry.is_lost(err, is_idempotent)
+  return (is_retryable(err) or is_idempotent and errors.is_error(err) and err.partial or false)
+    and err.fatal
 end
 
 --- Returns true if the connection was lost and the call may have been applied, or may have crashed
@@ -42,6 +44,42 @@ end
 function retry.is_undone(err)
   return is_retryable(err) and (err.fatal or err.code == BUSY_SNAPSHOT)
 end
+
+-- ---- the outcome of several statements or attempts ----
+
+--- Returns the error of a statement whose script or pipeline may have committed another one.
+function retry.as_partial(err)
+  return is_retryable(err) and errors.with(err, { retryable = false, partial = true }) or err
+end
+
+--- Returns the error of an attempt if that may have changed the database, otherwise nil.
+function retry.doubt_of(err)
+  return errors.is_error(err) and (err.ambiguous or err.partial) and err or nil
+end
+
+--- Returns the error of a whole call. It is ambiguous if an earlier attempt may have been applied,
+-- whatever has made the last one fail.
+-- @param problem the error of the last attempt, or the reason that a function has returned
+-- @tparam[opt] table doubt from `doubt_of`, for any earlier attempt
+function retry.final_error(problem, doubt)
+  if not doubt then return problem end
+  local err = errors.is_error(problem) and problem or errors.with(doubt, {
+    message = doubt.message .. "; the retry failed: " .. errors.visible(errors.describe(problem)),
+  })
+  err = errors.with(err, { retryable = false, ambiguous = true })
+  err.partial = nil
+  return err
+end
+
+-- Raises again what the last attempt has raised. A strict connection raises its errors as strings.
+local function raise_final(raised, doubt)
+  local err = doubt and errors.behind(raised)
+  if not err then error(raised, 0) end
+  if err ~= raised then errors.raise(retry.final_error(err, doubt)) end
+  error(retry.final_error(err, doubt), 0)
+end
+
+-- ---- retrying ----
 
 -- True if the deadline had passed before the call began. Only such a timeout is not `fatal`: one
 -- during a call always closes the connection.
@@ -65,23 +103,27 @@ end
 -- @tparam function fn called with the attempt number
 -- @tparam number deadline on the loop's clock
 -- @tparam number retries the maximum number of retries
--- @tparam function should_retry called with the error; returns true to retry
+-- @tparam function should_retry called with the error, and with true if an earlier attempt may have
+-- been applied; returns true to retry
 -- @tparam table observer from dqlite.config.events
 -- @return the results of the last attempt that began before the deadline. If that attempt raised an
--- error, it is raised again
+-- error, it is raised again. Errors pass through `final_error`
 function retry.loop(loop, fn, deadline, retries, should_retry, observer)
-  local tries, previous_error, try = 0, nil, nil
+  local tries, previous_error, doubt, try = 0, nil, nil, nil
   local function after_try(ok, ...)
     local problem, second = ...
     if ok then problem = errors.is_failure(...) and second or nil end
-    if previous_error ~= nil and timed_out_before_start(problem) then return nil, previous_error end
-    if problem ~= nil and tries <= retries and should_retry(problem)
+    if previous_error ~= nil and timed_out_before_start(problem) then
+      return nil, retry.final_error(previous_error, doubt)
+    end
+    if problem ~= nil and tries <= retries and should_retry(problem, doubt ~= nil)
       and retry.pause(loop, tries, deadline) then
-      previous_error = problem
+      previous_error, doubt = problem, doubt or retry.doubt_of(problem)
       observer:retried(problem, tries)
       return try()
     end
-    if not ok then error(problem, 0) end
+    if not ok then raise_final(problem, doubt) end
+    if problem ~= nil and doubt then return nil, retry.final_error(problem, doubt) end
     return ...
   end
   function try()

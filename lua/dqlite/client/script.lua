@@ -6,6 +6,7 @@ local errors = require "dqlite.error"
 local lifecycle = require "dqlite.client.lifecycle"
 local options = require "dqlite.config.options"
 local preflight = require "dqlite.client.preflight"
+local retry = require "dqlite.client.retry"
 local savepoints = require "dqlite.client.savepoint"
 local sql = require "dqlite.client.statement_info"
 
@@ -52,14 +53,19 @@ local function run_one(conn, info, opened)
 end
 
 local function run_all(conn, list)
-  local opened = false
+  local opened, has_committed = false, false
+  local has_written = conn.core:transaction() -- perhaps, before the script
   for i, info in ipairs(list) do
     local err
     opened, err = run_one(conn, info, opened)
     if err then
       if opened and conn.core:transaction() then savepoints.undo(conn, "transaction") end
-      return nil, with_index(i, err)
+      return nil, with_index(i, has_committed and retry.as_partial(err) or err)
     end
+    local _, surely_open = conn.core:transaction()
+    if info.kind == "rollback" and info.control then has_written = false end
+    has_written = has_written or info.writes and not info.control and not info.alters
+    has_committed = has_committed or has_written and not surely_open
   end
   return #list
 end

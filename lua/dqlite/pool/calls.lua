@@ -72,16 +72,15 @@ local function limits_of(pool, opts)
   return now + seconds, cutoff_of(now, seconds)
 end
 
-local function is_idempotent(opts)
-  return type(opts) == "table" and opts.idempotent or false
-end
-
 -- Returns what all attempts of a call have in common.
 local function new_call(opts, deadline, cutoff)
+  local is_idempotent = type(opts) == "table" and opts.idempotent or false
   return {
     deadline = deadline, cutoff = cutoff,
     may_repeat = true, -- retry if it was definitely not applied
-    once_more = is_idempotent(opts), -- also retry once if the outcome is unknown
+    is_idempotent = is_idempotent, -- also retry if it was partly applied
+    once_more = is_idempotent, -- also retry once if the outcome is unknown
+    doubt = false, -- see retry.final_error
     is_read = false, -- it will not wait for the write lock
     is_reported = false, -- the queue reports it to `on_event`
   }
@@ -109,8 +108,10 @@ local function run(pool, call, err, method, ...)
   local tries, was_lost, result = err and 1 or 0, err ~= nil, nil
   while true do
     if err then
-      local again = was_lost and call.may_repeat and retry.is_lost(err) or use_once_more(call, err)
+      local again = was_lost and call.may_repeat and retry.is_lost(err, call.is_idempotent)
+        or use_once_more(call, err)
       if not (again and retry.pause(pool.loop, tries, call.deadline)) then break end
+      call.doubt = call.doubt or retry.doubt_of(err)
       pool.observer:retried(err, tries)
     end
     local conn, refused
@@ -124,7 +125,7 @@ local function run(pool, call, err, method, ...)
     end
   end
   if result ~= nil then return result end
-  return nil, err
+  return nil, retry.final_error(err, call.doubt)
 end
 
 -- ---- pool:fetch, pool:execute, etc.: borrow a connection for one call ----
@@ -321,7 +322,12 @@ function shortcuts.pipeline(self, list, opts)
   local batch, err = pipeline.plan(list, opts, self.settings)
   if not batch then return nil, err end
   check_entries(batch)
-  return restore_ids(self, nil, run_with(self, opts, run_pipeline, batch))
+  local call = new_call(opts, limits_of(self, opts))
+  local results, failed = run(self, call, nil, run_pipeline, batch)
+  for i, result in ipairs(call.doubt and results or {}) do
+    if result.error then results[i] = { error = retry.final_error(result.error, call.doubt) } end
+  end
+  return restore_ids(self, nil, results, failed)
 end
 
 function shortcuts.atomic(self, list, opts)
@@ -365,8 +371,8 @@ end
 -- @tparam function fn called with the connection; runs a transaction
 -- @tparam number seconds the timeout for all attempts together
 -- @tparam number retries the maximum number of retries
--- @tparam function should_retry called with the error, and with true if an outage makes the call
--- fail fast
+-- @tparam function should_retry called with the error, with true if an outage makes the call fail
+-- fast, and with true if an earlier attempt may have been applied
 -- @return what `fn` returns
 function pool_calls.transact(pool, fn, seconds, retries, should_retry)
   pool:bind()
@@ -380,7 +386,9 @@ function pool_calls.transact(pool, fn, seconds, retries, should_retry)
     if not conn then return nil, err end
     return pool_calls.with(pool, conn, fn, conn)
   end
-  local function may_repeat(problem) return has_connected and should_retry(problem, is_rejected) end
+  local function may_repeat(problem, is_ambiguous)
+    return has_connected and should_retry(problem, is_rejected, is_ambiguous)
+  end
   return retry.loop(loop, try, call.deadline, retries, may_repeat, pool.observer)
 end
 

@@ -13,6 +13,7 @@ local core = require "dqlite.core"
 local entries = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
 local options = require "dqlite.config.options"
+local retry = require "dqlite.client.retry"
 local until_commit = require "dqlite.config.pool_options".until_commit
 
 local math, setmetatable, tonumber, tostring, type = math, setmetatable, tonumber, tostring, type
@@ -229,6 +230,8 @@ local function remove(self, text, params)
   if count == 0 and not self.pool.slots.all_confirm then
     count, err = self.pool:fetchval("SELECT 1", LINEARIZABLE)
     if count then count, err = entries.write(self.pool, text, params, self.write_options) end
+    -- If the first DELETE was retried, an attempt whose response was lost may have been applied.
+    err = retry.final_error(err, self.write_options and err)
   end
   if not count then return nil, err end
   return true

@@ -79,10 +79,6 @@ local function is_missing(err)
   return err.code == 1 and err.raw == "no such table: dqlite_once"
 end
 
-local function as_ambiguous(err)
-  return errors.with(err, { retryable = false, ambiguous = true })
-end
-
 --- Retries a transaction until its outcome is known. The function must itself detect that an
 -- earlier attempt was applied, and do nothing in that case.
 -- @tparam table pool
@@ -95,7 +91,6 @@ end
 -- unknown
 function exactly_once.until_known(pool, fn, seconds, should_retry, prepare)
   local applied = false -- the last attempt reached its COMMIT
-  local is_ambiguous = false -- the response to some attempt's COMMIT was lost
   local function try(conn)
     local done, err = fn(conn)
     applied = done ~= nil
@@ -108,16 +103,14 @@ function exactly_once.until_known(pool, fn, seconds, should_retry, prepare)
     end
     return conn:transaction(try)
   end
-  local function may_repeat(problem, is_rejected)
+  local function may_repeat(problem, is_rejected, is_ambiguous)
     if is_rejected then return is_ambiguous end -- in an outage, retry only to resolve a lost COMMIT
     if not errors.is_error(problem) then return false end
     local lost = applied and problem.ambiguous
-    applied, is_ambiguous = false, is_ambiguous or lost
+    applied = false
     return lost or should_retry(problem) or problem.retryable and problem.kind ~= "pool"
   end
   local done, err = pool:transact(run, seconds, math.huge, may_repeat)
-  -- An earlier attempt may have been applied, whatever made the last one fail.
-  if is_ambiguous and errors.is_error(err) then return nil, as_ambiguous(err) end
   if done ~= nil then return done end
   return nil, err
 end
@@ -149,23 +142,21 @@ local function run_list(pool, id, given, seconds)
   end
   local plan, invalid = atomic.plan(given, nil, pool.settings) -- with the caller's indexes
   if not plan then return nil, invalid end
-  local list, is_ambiguous = { { CLAIM, id, core.null, 0, required = true } }, false
+  local list = { { CLAIM, id, core.null, 0, required = true } }
   for i, entry in ipairs(plan.entries) do list[i + 1] = entry[1] and entry or { plan.texts[i] } end
   pool:bind()
   local deadline = pool.loop.now() + seconds
   local retry_busy_until = deadline - math.min(RESERVE_SECONDS, seconds / 2)
-  local function may_repeat(problem) -- the pool has already retried what was certainly not applied
+  -- The pool has already retried what was certainly not applied.
+  local function may_repeat(problem, is_ambiguous)
     if not errors.is_error(problem) then return false end
-    is_ambiguous = is_ambiguous or problem.ambiguous
-    if not is_ambiguous then
+    if not (is_ambiguous or problem.ambiguous) then
       return problem.kind == "busy" and pool.loop.now() < retry_busy_until
     end
     return problem.ambiguous or problem.retryable and problem.kind ~= "pool"
   end
-  local done, err = retry.loop(pool.loop, function() return apply_list(pool, list, deadline) end,
+  return retry.loop(pool.loop, function() return apply_list(pool, list, deadline) end,
     deadline, math.huge, may_repeat, pool.observer)
-  if done then return done end
-  return nil, is_ambiguous and as_ambiguous(err) or err
 end
 
 --- See Pool:once.

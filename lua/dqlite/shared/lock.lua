@@ -22,6 +22,7 @@ local entries = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.options"
+local retry = require "dqlite.client.retry"
 
 local math, table, ipairs, setmetatable, type = math, table, ipairs, setmetatable, type
 
@@ -130,14 +131,16 @@ end
 -- so one more follows even after the deadline. A final "busy" error is reported as "timeout", since
 -- it occurs while the holder is in a transaction.
 local function take(self, listener, began, deadline)
-  local was_late = false
+  local was_late, doubt = false, nil
   while true do
     local generation = listener.generation
     local is_taken, err = try(self, began, deadline)
     if is_taken then return true end
-    if err and not (err.retryable or err.ambiguous) then return nil, err end
+    doubt = err and (doubt or retry.doubt_of(err)) -- without an error, another caller has the lock
     local left = deadline - self.loop.now()
-    if left <= 0 and (was_late or not (err and err.ambiguous)) then
+    if err and not (err.retryable or err.ambiguous)
+      or left <= 0 and (was_late or not (err and err.ambiguous)) then
+      if doubt then return nil, retry.final_error(err, doubt) end
       return nil, err and err.kind ~= "busy" and err or "timeout"
     end
     was_late = left <= 0

@@ -167,8 +167,8 @@ hostile.describe("servers that read nothing", function()
       for i, result in ipairs(results) do
         local err = result.error
         hostile.fails({ fatal = true }, nil, err)
-        if i % 2 == 0 then assert.is_true(err.retryable) end
-        assert.equal(err.retryable, not err.ambiguous)
+        if i % 2 == 0 then assert.is_true(err.partial) end
+        assert.same({ false, not err.partial }, { err.retryable, err.ambiguous })
       end
       assert.is_true(results[1].error.ambiguous)
       assert.equal("timeout", results[1].error.kind)

@@ -33,8 +33,8 @@ local function check_between(ending)
   end, function(case)
     local conn = talks.connect(case.talk)
     local err = hostile.fails({ kind = "closed", fatal = true }, case.talk.call(conn))
-    assert.equal(err.retryable, not err.ambiguous)
-    if case.outcome == "again" or case.outcome == "later" then assert.is_true(err.retryable) end
+    assert.equal(err.partial or err.retryable, not err.ambiguous)
+    if case.outcome == "again" or case.outcome == "later" then assert.is_false(err.ambiguous) end
     talks.check_lost(case.talk, conn)
   end)
 end

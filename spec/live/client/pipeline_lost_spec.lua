@@ -43,7 +43,8 @@ describe("a pipeline whose node dies", function()
         local is_sent = err.message:find("not sent", 1, true) == nil
         if is_sent then lost = lost + 1 else unsent = unsent + 1 end
         assert.equal(is_sent and ambiguous, err.ambiguous)
-        assert.equal(not err.ambiguous, err.retryable)
+        assert.equal(not ambiguous, err.retryable)
+        assert.equal(ambiguous and not is_sent or nil, err.partial)
         if is_sent then assert.equal(0, unsent) end
       end
     end

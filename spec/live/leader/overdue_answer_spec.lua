@@ -98,6 +98,7 @@ local function is_overtaken(name, err, successor, expected)
   assert.is_true(err.fatal, name)
   assert.equal(expected == "ambiguous", err.ambiguous, name)
   assert.equal(expected == "retryable", err.retryable, name)
+  assert.equal(expected == "partial" or nil, err.partial, name)
 end
 
 describe("a call", function()
@@ -211,7 +212,7 @@ describe("a call", function()
       end)
       assert.equal(2, #call.result)
       is_overtaken("its write", call.result[1].error, successor, "ambiguous")
-      is_overtaken("its read", call.result[2].error, successor, "retryable")
+      is_overtaken("its read", call.result[2].error, successor, "partial")
     end)
 
     it_undisturbed("ends a transaction, which can be repeated", function()

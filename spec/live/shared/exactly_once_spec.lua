@@ -203,6 +203,15 @@ live.each("pool:once", function(server)
     assert.equal(1, pool:fetchval "SELECT count(*) FROM t")
   end)
 
+  it("keeps an idempotent transaction ambiguous if a strict call raises in its retry", function()
+    open_losing_a_commit()
+    local _, raised = pcall(pool.transaction, pool, function(conn)
+      conn:strict():execute "INSERT INTO t (rowid) VALUES (1)"
+    end, { idempotent = true })
+    local err = dqlite.error_behind(raised)
+    assert.same({ "constraint", true }, { err.kind, err.ambiguous })
+  end)
+
   it("stays ambiguous if the attempts after a lost COMMIT fail for another reason", function()
     local timeout, is_over = watchdog.SECONDS / 2, false
     open_losing_a_commit(function(event)

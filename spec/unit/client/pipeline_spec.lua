@@ -278,6 +278,7 @@ describe("a pipeline whose connection is lost", function()
       local err = result.error
       list[i] = not err and "ok" or (err.fatal and "fatal" or "alive")
         .. (err.retryable and " retryable" or "") .. (err.ambiguous and " ambiguous" or "")
+        .. (err.partial and " partial" or "")
     end
     return list
   end
@@ -290,7 +291,7 @@ describe("a pipeline whose connection is lost", function()
     for i = 1, 2 do
       local conn, server = fake.open()
       server:on("SELECT b FROM lost", ANSWERS[i])
-      assert.same({ "ok", "ok", "fatal retryable", "fatal ambiguous", "fatal retryable" },
+      assert.same({ "ok", "ok", "fatal partial", "fatal ambiguous", "fatal partial" },
         shown(assert(conn:pipeline(LIST))))
       assert.is_false(conn:is_open())
     end
@@ -300,7 +301,7 @@ describe("a pipeline whose connection is lost", function()
     for i = 3, #ANSWERS do
       local conn, server = fake.open()
       server:on("SELECT b FROM lost", ANSWERS[i])
-      assert.same({ "ok", "ok", "fatal retryable", "ok", "ok" }, shown(assert(conn:pipeline(LIST))))
+      assert.same({ "ok", "ok", "fatal partial", "ok", "ok" }, shown(assert(conn:pipeline(LIST))))
       assert.is_false(conn:is_open())
     end
   end)
@@ -328,7 +329,8 @@ describe("a pipeline whose connection is lost", function()
     end
     for i = 2, 1000 do
       local err = results[i].error
-      assert.same({ sent[i] or false, not sent[i] }, { err.ambiguous, err.retryable }, i)
+      assert.same({ sent[i] or false, false, not sent[i] or nil },
+        { err.ambiguous, err.retryable, err.partial }, i)
     end
     assert.is_nil(sent[1000])
   end)
@@ -388,7 +390,7 @@ describe("a pipeline whose connection is lost", function()
     while not results[first].error do first = first + 1 end
     assert.same({ "timeout", true }, { results[first].error.kind, results[first].error.ambiguous })
     local last = results[2000].error
-    assert.same({ true, true, false }, { last.fatal, last.retryable, last.ambiguous })
+    assert.same({ true, true, false }, { last.fatal, last.partial, last.ambiguous })
     assert.is_true(server.time - started < 2.1)
   end)
 end)

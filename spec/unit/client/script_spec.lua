@@ -155,14 +155,17 @@ describe("a script that fails", function()
     for text, expected in pairs {
       ["SELECT 1; DELETE FROM lost"] = { 2, false, true },
       ["SELECT 1; BEGIN; DELETE FROM lost; COMMIT"] = { 3, true, false },
-      ["DELETE FROM t; SELECT a FROM lost"] = { 2, true, false },
+      ["DELETE FROM t; SELECT a FROM lost"] = { 2, false, false, true },
+      ["BEGIN; DELETE FROM t; COMMIT; SELECT a FROM lost"] = { 4, false, false, true },
+      ["BEGIN; DELETE FROM t; ROLLBACK; SELECT a FROM lost"] = { 4, true, false },
+      ["PRAGMA foreign_keys = ON; BEGIN; COMMIT; SELECT a FROM lost"] = { 4, true, false },
     } do
       local conn, server = fake.open()
       server:on("DELETE FROM lost", { "close" })
       server:on("SELECT a FROM lost", { "close" })
       local count, err = conn:script(text)
       assert.is_nil(count)
-      assert.same(expected, { err.index, err.retryable, err.ambiguous }, text)
+      assert.same(expected, { err.index, err.retryable, err.ambiguous, err.partial }, text)
       assert.is_false(conn:is_open())
     end
   end)
