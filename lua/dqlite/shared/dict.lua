@@ -33,6 +33,8 @@ local NEVER, WEAK = math.huge, { __mode = "v" }
 local GET = sql [[SELECT value, type, flags, iif(expires IS NULL, 9e999, expires - NOW) AS ttl
   FROM dqlite_dict WHERE dict = '%s' AND key = ?]]
 local KEYS = sql "SELECT key FROM dqlite_dict WHERE dict = ? AND LIVE LIMIT ?"
+local ADD = entries.SET .. sql " WHERE NOT LIVE"
+local HAS_MARK = "SELECT 1 FROM dqlite_dict WHERE dict = ? AND key = ? AND mark = ?"
 local REPLACE = sql [[UPDATE dqlite_dict SET (value, type, flags, expires, mark)
   = (?3, ?4, ?5, iif(?6 > 0, NOW + ?6, NULL), ?7) WHERE dict = ?1 AND key = ?2 AND LIVE]]
 local INCR = "UPDATE dqlite_dict SET value = value + ?3, mark = ?4 WHERE dict = ?1 AND key = ?2"
@@ -237,11 +239,28 @@ local function remove(self, text, params)
   return true
 end
 
+-- Like entries.write, but looks for its own entry after a lost response. The statement cannot be
+-- sent again: the entry may have been added, and then changed or deleted by another caller.
+local function add(self, params)
+  local pool = self.pool
+  pool:bind()
+  local deadline = pool.loop.now() + pool.settings.timeout
+  local count, err = entries.write(pool, ADD, params)
+  if not (err and err.ambiguous) then return count, err end
+  local function find()
+    local seconds = deadline - pool.loop.now()
+    if seconds <= 0 then return nil end
+    return pool:fetchval(HAS_MARK, params[1], params[2], params[7],
+      options.new { timeout = seconds, consistency = "leader" })
+  end
+  return retry.loop(pool.loop, find, deadline, math.huge, retry.is_lost, pool.observer) and 1, err
+end
+
 local TYPES = { string = true, number = true, boolean = true }
 
 -- Implements set, add, replace and delete by running the statement `text`. If that changes no row,
 -- returns false and `refusal`, such as "exists".
-local function store(self, text, opts, refusal, key, value, exptime, flags)
+local function store(self, text, refusal, key, value, exptime, flags)
   local param, err = key_of(self, key)
   exptime = check_number("exptime", exptime or 0, 0)
   flags = flags_of(flags)
@@ -251,8 +270,12 @@ local function store(self, text, opts, refusal, key, value, exptime, flags)
   if value == nil then
     count, err = remove(self, DELETE, { self.name, param })
   elseif TYPES[kind] and value == value then -- SQLite has no NaN
-    count, err = entries.write(self.pool, text,
-      { self.name, param, param_of(value), kind, flags, param_of(exptime), random() }, opts)
+    local params = { self.name, param, param_of(value), kind, flags, param_of(exptime), random() }
+    if text == ADD then
+      count, err = add(self, params)
+    else
+      count, err = entries.write(self.pool, text, params, self.write_options)
+    end
   else
     err = "bad value type"
   end
@@ -270,11 +293,12 @@ end
 -- @treturn string|dqlite.error|nil the error
 -- @treturn false ngx.shared.DICT's `forcible`; always false, as no entries are evicted to make room
 function Dict:set(key, value, exptime, flags)
-  return store(self, entries.SET, self.write_options, nil, key, value, exptime, flags)
+  return store(self, entries.SET, nil, key, value, exptime, flags)
 end
 
 --- Sets the value of a key only if it has none. If there are several concurrent callers, only one
--- succeeds. If the response is lost, the call is retried and recognizes its own entry.
+-- succeeds. If the response is lost, the call looks for its own entry, and returns an `ambiguous`
+-- error unless it finds that unchanged.
 -- @param key
 -- @tparam string|number|boolean value
 -- @tparam[opt=0] number exptime as for `set`
@@ -282,7 +306,7 @@ end
 -- @treturn boolean|nil
 -- @treturn string|dqlite.error|nil "exists" after false, or the error
 function Dict:add(key, value, exptime, flags)
-  return store(self, entries.ADD, entries.IDEMPOTENT, "exists", key, value, exptime, flags)
+  return store(self, ADD, "exists", key, value, exptime, flags)
 end
 
 --- Sets the value of a key only if it has one.
@@ -293,7 +317,7 @@ end
 -- @treturn boolean|nil
 -- @treturn string|dqlite.error|nil "not found" after false, or the error
 function Dict:replace(key, value, exptime, flags)
-  return store(self, REPLACE, self.write_options, "not found", key, value, exptime, flags)
+  return store(self, REPLACE, "not found", key, value, exptime, flags)
 end
 
 --- Deletes a key, if it exists.
@@ -301,7 +325,7 @@ end
 -- @treturn true|nil
 -- @treturn string|dqlite.error|nil the error
 function Dict:delete(key)
-  return store(self, DELETE, self.write_options, nil, key, nil)
+  return store(self, DELETE, nil, key, nil)
 end
 
 local function increment(self, conn, key, value, init, init_ttl)

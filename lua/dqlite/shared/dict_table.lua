@@ -48,11 +48,6 @@ entries.SET = entries.sql [[
 INSERT INTO dqlite_dict VALUES (?1, ?2, ?3, ?4, ?5, iif(?6 > 0, NOW + ?6, NULL), ?7)
 ON CONFLICT DO UPDATE SET (value, type, flags, expires, mark) = (?3, ?4, ?5, excluded.expires, ?7)]]
 
---- Like SET, but does nothing if the key has an unexpired entry from another write. Safe to retry:
--- if an earlier attempt was applied, the row has the same random `mark`, and the retry succeeds
--- too.
-entries.ADD = entries.SET .. entries.sql " WHERE NOT LIVE OR mark = ?7"
-
 --- The options for a call that is safe to retry.
 entries.IDEMPOTENT = options.new { idempotent = true }
 

@@ -164,12 +164,19 @@ live.each("pool:dict", function(server)
       assert.is_true(sum == 3 or err.ambiguous)
     end)
 
-    it("repeats add, which knows its own entry from an equal one", function()
+    it("never repeats add, which knows its own entry from an equal one", function()
       lose("^INSERT", function() assert.is_false(other:add("new", 1)) end)
       assert.is_true(pool:dict "d":add("new", 1))
       assert.equal(1, other:get "new")
-      lose("^INSERT", function() assert(other:delete "next" and other:add("next", 1)) end)
-      assert.same({ false, "exists", false }, { pool:dict "d":add("next", 1) })
+      for key, case in pairs {
+        deleted = { function(key) return other:delete(key) end },
+        replaced = { function(key) return other:delete(key) and other:add(key, 1) end, 1 },
+        incremented = { function(key) return other:incr(key, 1) end, 2 },
+      } do
+        lose("^INSERT", function() assert(case[1](key)) end)
+        local added, err = pool:dict("d", { idempotent = true }):add(key, 1)
+        assert.same({ nil, true, case[2] }, { added, err.ambiguous, other:get(key) }, key)
+      end
     end)
   end)
 end)
