@@ -188,6 +188,7 @@ local function examine(text, scanned)
     temporary = effect == "define" and (scanned.temporary or scanned.verb == "VACUUM"),
     disables_foreign_keys = sets_foreign_keys(scanned) and not is_on(scanned.value),
     sets_foreign_keys = sets_foreign_keys(scanned),
+    lasts_for_transaction = scanned.pragma == "defer_foreign_keys", -- and no longer
     limits_pages = scanned.pragma == "max_page_count" and scanned.setter,
     drops_table = effect == "define" and scanned.drops == "table", -- may cascade to other tables
     is_read = false, -- yields rows and writes nothing, so the option `consistency` applies

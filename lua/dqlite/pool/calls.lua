@@ -136,6 +136,7 @@ local function refuse_stateful(info)
   local subject = info.kind == "define" and info.verb .. " on a temporary object" or info.verb
   errors.misuse(subject .. " cannot run through a pool, where the next statement may use another"
     .. " connection: " .. (info.control and "use pool:transaction"
+      or info.lasts_for_transaction and "use pool:atomic or pool:transaction"
       or "use the pool's `init` option for all connections, or pool:with for one"))
 end
 
@@ -305,9 +306,11 @@ local function run_pipeline(conn, batch)
   return results, err
 end
 
-local function check_entries(batch)
+local function check_entries(batch, is_transaction)
   for _, info in ipairs(batch.infos) do
-    if info.is_stateful then refuse_stateful(info) end
+    if info.is_stateful and not (is_transaction and info.lasts_for_transaction) then
+      refuse_stateful(info)
+    end
   end
 end
 
@@ -334,7 +337,7 @@ function shortcuts.atomic(self, list, opts)
   errors.check_self(self)
   local plan, err = atomic.plan(list, opts, self.settings)
   if not plan then return nil, err end
-  if not plan.can_group then check_entries(plan) end
+  if not plan.can_group then check_entries(plan, true) end
   if not (plan.can_group and self.writes and self.writes:accepts()) then
     return restore_ids(self, nil, run_with(self, opts, atomic.perform, plan))
   end
