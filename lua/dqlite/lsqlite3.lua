@@ -186,9 +186,7 @@ end
 -- is unknown in that case.
 -- @treturn int
 function Database:last_insert_rowid()
-  return connection_state.of(self).last_id
-    or errors.misuse("last_insert_rowid is not known after RETURNING: add the id to the RETURNING"
-      .. " clause")
+  return connection_state.of(self):last_insert_rowid()
 end
 
 --- Returns the error of the last statement, as a `dqlite` error value. lsqlite3 has no such method.

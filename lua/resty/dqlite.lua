@@ -42,8 +42,7 @@ resty.__name = "resty.dqlite"
 
 local unpack = table.unpack or rawget(_G, "unpack")
 local copy_arguments, number = options.copy_arguments, resty_options.number
-local dependencies, examine = statement.dependencies, statement.examine
-local is_row_estimate = statement.is_row_estimate
+local examine, is_row_estimate = statement.examine, statement.is_row_estimate
 
 -- The states of an object. Their values appear in error messages.
 local NEW, CLOSED = "not initialized", "closed"
@@ -211,8 +210,7 @@ local function check(self, text, ...)
   local info, bad = examine(text)
   if not info then return nil, bad end
   if info.problem then return nil, calls.refuse(info.problem, info.reason, info) end
-  local dependency = dependencies[info]
-  if dependency and not (self.is_pinned and self.has_run[dependency]) then
+  if info.depends_on and not (self.is_pinned and self.has_run[info.depends_on]) then
     return nil, statement.NEEDS_OWN_WRITE
   end
   if is_row_estimate(info, n, (...)) then return info, 0 end
@@ -228,9 +226,7 @@ end
 local function finish(self, name, info, result, err)
   if self.state == READING then self.state = IDLE end
   if self.conn then
-    local has_run = self.has_run
-    has_run.inserts = has_run.inserts or result and info.inserts
-    has_run.counts = has_run.counts or result and info.counts
+    if result then sql.note_effects(self.has_run, info) end
     release_if_clean(self)
   end
   if result == nil then return fail(self, err) end

@@ -21,6 +21,8 @@ struct scan {
   uint8_t trigger; /* enum trigger */
   uint8_t virtual_table;
   uint8_t returning;
+  uint8_t creates_table;
+  uint8_t fills_table; /* past the AS of CREATE TABLE ... AS SELECT */
   uint8_t in_body; /* past the name of the object that is defined */
   /* The next token could be a table name in a FROM or JOIN clause. */
   uint8_t at_table;
@@ -156,10 +158,28 @@ static void check_function(struct scan *scan, struct dqc_token name)
   *(only_reads ? &scan->read_refusal : &scan->sql->refusal) = refusal;
 }
 
+/* Finds the functions that report on earlier statements. They take no
+ * arguments, which tells them from a table with a list of columns. */
+static void track_counters(struct scan *scan)
+{
+  struct dqc_sql *sql = scan->sql;
+  struct dqc_token name = scan->before[1];
+  uint8_t kind = scan->token.kind;
+  if (sql->kind == DQC_SQL_DEFINE && !scan->fills_table) return;
+  if (kind != DQC_TOKEN_CLOSE && kind != DQC_TOKEN_STAR && !is(scan, "ALL") &&
+      !is(scan, "DISTINCT"))
+    return;
+  if (dqc_token_names(name, "last_insert_rowid")) sql->reads_rowid = 1;
+  if (dqc_token_names(name, "changes") ||
+      dqc_token_names(name, "total_changes"))
+    sql->reads_changes = 1;
+}
+
 static void track_definition(struct scan *scan)
 {
   if (scan->sql->kind != DQC_SQL_DEFINE || scan->in_body) return;
   scan->sql->temporary_object = scan->sql->temporary;
+  scan->fills_table = scan->creates_table && is(scan, "AS");
   scan->in_body = scan->depth > 0 || is(scan, "AS") || is(scan, "WHEN") ||
                   is(scan, "BEGIN");
 }
@@ -171,6 +191,7 @@ static void inspect_token(struct scan *scan)
   uint8_t kind = scan->token.kind;
   if (kind == DQC_TOKEN_OPEN) scan->depth++;
   if (kind == DQC_TOKEN_OPEN) check_function(scan, last);
+  if (last.kind == DQC_TOKEN_OPEN) track_counters(scan);
   if (kind == DQC_TOKEN_CLOSE && scan->depth > 0) scan->depth--;
   if (kind == DQC_TOKEN_STAR && precedes_star(last)) sql->star = 1;
   if (kind == DQC_TOKEN_COMMA && ++scan->commas == DQC_SQL_WIDE - 1) {
@@ -288,6 +309,7 @@ static void read_create(struct scan *scan)
     scan->sql->temporary = 1;
     advance(scan);
   }
+  if (is(scan, "TABLE")) scan->creates_table = 1;
   if (is(scan, "TRIGGER")) scan->trigger = IN_TRIGGER;
   if (is(scan, "VIRTUAL")) scan->virtual_table = 1;
 }

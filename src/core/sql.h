@@ -52,6 +52,9 @@ struct dqc_sql {
   /* Has OR FAIL, ON CONFLICT FAIL or RAISE(FAIL), so rows changed before an
    * error are not rolled back. */
   uint8_t fails;
+  /* Calls last_insert_rowid(); calls changes() or total_changes(). A trigger,
+   * view or column default only stores such a call, and sets neither. */
+  uint8_t reads_rowid, reads_changes;
   uint8_t setter; /* PRAGMA with a value: = or ( follows its name */
   uint8_t temporary; /* CREATE TEMP, or a name in the schema temp */
   /* `temporary` applies to the object that is defined or dropped, and not just

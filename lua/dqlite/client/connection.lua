@@ -171,7 +171,7 @@ end
 -- @treturn int|nil the number of statements
 -- @treturn dqlite.error|nil the error; `index` and `sql` identify the statement
 function Connection:script(text, opts)
-  return script.run(state_of(self), text, opts)
+  return script.run(state_of(self), text, script.read(text), opts)
 end
 
 -- ---- transactions ----

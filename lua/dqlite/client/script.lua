@@ -70,14 +70,18 @@ local function run_all(conn, list)
   return #list
 end
 
---- See Connection:script.
-function script.run(conn, text, opts)
-  lifecycle.check_usable(conn)
+--- Splits a script into the infos of its statements. Raises unless it is a string.
+function script.read(text)
   if type(text) ~= "string" then
     errors.misuse("a script must be a string, not a " .. type(text))
   end
+  return sql.split(text)
+end
+
+--- See Connection:script. `list` is from `read`.
+function script.run(conn, text, list, opts)
+  lifecycle.check_usable(conn)
   local settings = opts == nil and conn.settings or options.call(opts, conn.settings)
-  local list = sql.split(text)
   local wrong = check(conn, list)
   if wrong then return lifecycle.reject(conn, wrong) end
   local ready, err = lifecycle.begin_with(conn, text, settings)

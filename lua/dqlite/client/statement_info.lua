@@ -165,6 +165,10 @@ local function examine(text, scanned)
     makes_fail = scanned.fails and effect == "define", -- defines a table or trigger with FAIL
     counts = changes, -- its result includes rows_affected
     inserts = inserts and changes, -- its result includes last_insert_id
+    -- What an earlier statement must have done on the connection: "inserts" for
+    -- last_insert_rowid(), "counts" for changes() and total_changes(), otherwise false.
+    depends_on = not scanned.explain
+      and (scanned.reads_rowid and "inserts" or scanned.reads_changes and "counts"),
     writes = may_write(scanned), -- may write, so a lost response leaves the outcome unknown
     control = CONTROL[effect] or false,
     begins = BEGINS[effect] or false,
@@ -215,6 +219,31 @@ function statement_info.contains(text, ...)
   for kind, value in core.tokens(text) do values[#values + 1] = kind == "string" and "" or value end
   local function join(list) return "\0" .. table.concat(list, "\0") .. "\0" end
   return join(values):find(join { ... }, 1, true) ~= nil
+end
+
+--- Records a statement in `done`, the set of the values of `depends_on` that are satisfied.
+function statement_info.note_effects(done, info)
+  done.inserts, done.counts = done.inserts or info.inserts, done.counts or info.counts
+end
+
+local ALTERNATIVES = {
+  inserts = { "last_insert_rowid()", "last_insert_id" },
+  counts = { "changes() or total_changes()", "rows_affected" },
+}
+
+--- Raises if one of a pool call's statements would read what an earlier call has left behind.
+-- @tparam {table,...} infos in the order in which they run on one connection
+function statement_info.check_independent(infos)
+  local done = {}
+  for i = 1, #infos do
+    local effect = infos[i].depends_on
+    if effect and not done[effect] then
+      errors.misuse(("%s cannot run through a pool, where it may refer to another caller's write:"
+        .. " use the write's %s or RETURNING, or put both statements in pool:atomic or"
+        .. " pool:transaction"):format(ALTERNATIVES[effect][1], ALTERNATIVES[effect][2]))
+    end
+    if infos[i].counts then statement_info.note_effects(done, infos[i]) end
+  end
 end
 
 --- Marks a read as suspected of crashing a node, because the node closed the connection while

@@ -14,6 +14,7 @@ local loops = require "dqlite.loop"
 local pool_slots = require "dqlite.pool.slots"
 local sql = require "dqlite.client.statement_info"
 
+local tostring = tostring
 local ipairs, ngx, setmetatable, type = ipairs, rawget(_G, "ngx"), setmetatable, type
 
 local NULL = core.null
@@ -51,6 +52,7 @@ function connection_state.of(db)
     db = db,
     is_per_coroutine = key ~= db,
     conn = false, -- the pinned connection, if any
+    has_run = {}, -- the effects of the statements on it, see statement_info.note_effects
     has_begun = false, -- a transaction is open on the pinned connection
     status = OK, -- of the last call: an error object, or OK, ROW or DONE
     runs = 0, -- how many statements it has run
@@ -106,8 +108,41 @@ end
 local function count(self, info, result)
   local changes = result and result.rows_affected or 0
   self.changes, self.total_changes = changes, self.total_changes + changes
+  if self.conn and changes > 0 then sql.note_effects(self.has_run, info) end
   if info.inserts and changes > 0 then
     self.last_id = not info.returning and (result.last_insert_id or self.last_id)
+  end
+end
+
+--- Returns the rowid of the last inserted row. Raises if the node has not reported it.
+function State:last_insert_rowid()
+  return self.last_id or errors.misuse("last_insert_rowid is not known after RETURNING: add the id"
+    .. " to the RETURNING clause")
+end
+
+local COUNTERS = { last_insert_rowid = true, changes = true, total_changes = true }
+
+-- Replaces the calls of SQL functions that would report on another caller's write by this state's
+-- values. The sum keeps ORDER BY from taking one for the number of a column.
+local function with_own_counters(self, text)
+  local tokens = {}
+  for kind, value, first, last in core.tokens(text) do
+    tokens[#tokens + 1] = { kind = kind, value = value, first = first, last = last }
+  end
+  for i = #tokens - 2, 1, -1 do
+    local name, close = tokens[i].value, tokens[i + 2]
+    if COUNTERS[name] and tokens[i + 1].kind == "(" and close.kind == ")" then
+      local value = name == "last_insert_rowid" and self:last_insert_rowid() or self[name]
+      text = ("%s(0 + %s /*%s*/)%s"):format(text:sub(1, tokens[i].first - 1),
+        tostring(core.int64(value)), name, text:sub(close.last + 1))
+    end
+  end
+  return text
+end
+
+local function restore_names(columns)
+  for i, name in ipairs(columns) do
+    columns[i] = name:gsub("%(0 %+ %-?%d+ /%*([%a_]+)%*/%)", "%1()")
   end
 end
 
@@ -120,6 +155,8 @@ function State:run(text, ...)
   local result, err
   self.runs = self.runs + 1
   if info.kind == "begin" and info.control and not info.mode then text = "BEGIN IMMEDIATE" end
+  local is_emulated = info.depends_on and not self.has_run[info.depends_on]
+  if is_emulated then text = with_own_counters(self, text) end
   if info.drops_table and not wants_foreign_keys[self.db] then
     result, err = call_pinned(self, info, drop_table.run, text, ...)
   elseif self.conn or info.is_stateful then
@@ -133,6 +170,7 @@ function State:run(text, ...)
   self.status = err or OK
   -- SQLITE_ERROR means that the statement never ran, so the counters keep their values.
   if info.counts and self:code() ~= ERROR then count(self, info, result) end
+  if result and is_emulated then restore_names(result.columns) end
   if result then to_sqlite_values(result) end
   return result
 end
@@ -148,7 +186,7 @@ end
 --- Returns the pinned connection to the pool. An open transaction is rolled back.
 function State:release()
   if self.conn then self.conn:release() end
-  self.conn = false
+  self.conn, self.has_run = false, {}
 end
 
 -- ---- the last error ----

@@ -20,7 +20,8 @@ local pipeline = require "dqlite.client.pipeline"
 local pool_slots = require "dqlite.pool.slots"
 local restore_id = require "dqlite.client.last_insert_id".restore
 local retry = require "dqlite.client.retry"
-local examined = require "dqlite.client.statement_info".examined
+local script = require "dqlite.client.script"
+local statement_info = require "dqlite.client.statement_info"
 
 local error, ipairs, pcall, select, type = error, ipairs, pcall, select, type
 
@@ -30,6 +31,7 @@ local pool_calls = { shortcuts = shortcuts }
 local BEGIN = core.wants.BEGIN -- returned by a C call that needs Lua's setup before it can send
 
 local Connection = connection.Connection
+local check_independent, examined = statement_info.check_independent, statement_info.examined
 local copy_arguments, split = call_options.copy_arguments, call_options.split
 local cutoff_of = outages.cutoff
 local go_on, give_ready = calls.resume, checkout.give_ready
@@ -245,6 +247,7 @@ for _, name in ipairs(calls.NAMES) do
     local slots = self.slots or errors.check_self(self)
     local info, params, opts = examined[text], ...
     if info.is_stateful then refuse_stateful(info) end
+    if info.depends_on then check_independent { info } end
     local count = info.params
     if (opts ~= nil or count ~= 1 and (count > 1 or params)) -- spares most calls the next tests
       and (type(params) == "table" or select(count + 1, ...)) then
@@ -280,6 +283,7 @@ end
 
 function shortcuts.executemany(self, text, list, opts)
   errors.check_self(self)
+  check_independent { examined[text] }
   list, opts = executemany.read(list), call_options.copy(opts)
   if type(list) ~= "function" then
     return run_with(self, opts, executemany.execute, text, list, opts)
@@ -307,6 +311,7 @@ local function run_pipeline(conn, batch)
 end
 
 local function check_entries(batch, is_transaction)
+  check_independent(batch.infos)
   for _, info in ipairs(batch.infos) do
     if info.is_stateful and not (is_transaction and info.lasts_for_transaction) then
       refuse_stateful(info)
@@ -337,7 +342,7 @@ function shortcuts.atomic(self, list, opts)
   errors.check_self(self)
   local plan, err = atomic.plan(list, opts, self.settings)
   if not plan then return nil, err end
-  if not plan.can_group then check_entries(plan, true) end
+  check_entries(plan, true)
   if not (plan.can_group and self.writes and self.writes:accepts()) then
     return restore_ids(self, nil, run_with(self, opts, atomic.perform, plan))
   end
@@ -347,8 +352,8 @@ function shortcuts.atomic(self, list, opts)
 end
 
 -- A script must not leave a transaction open, because the pool would silently roll it back.
-local function script(conn, text, opts)
-  local done, err = Connection.script(conn, text, opts)
+local function run_script(conn, ...)
+  local done, err = script.run(conn, ...)
   if done and conn:in_transaction() then
     errors.misuse "the script leaves a transaction open, which is rolled back: end it with COMMIT"
   end
@@ -357,9 +362,12 @@ end
 
 -- A failed script may have been partly applied, so it is retried only if it is idempotent.
 function shortcuts.script(self, text, opts)
+  errors.check_self(self)
+  local list = script.read(text)
+  check_independent(list)
   local call = new_call(opts, limits_of(self, opts))
   call.may_repeat = call.once_more
-  return run(self, call, nil, script, text, call_options.copy(opts))
+  return run(self, call, nil, run_script, text, list, call_options.copy(opts))
 end
 
 function shortcuts.ping(self)

@@ -6,6 +6,7 @@
 -- @module dqlite.shared.exactly_once
 
 local atomic = require "dqlite.client.atomic"
+local check_independent = require "dqlite.client.statement_info".check_independent
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local options = require "dqlite.config.pool_options"
@@ -142,6 +143,7 @@ local function run_list(pool, id, given, seconds)
   end
   local plan, invalid = atomic.plan(given, nil, pool.settings) -- with the caller's indexes
   if not plan then return nil, invalid end
+  check_independent(plan.infos)
   local list = { { CLAIM, id, core.null, 0, required = true } }
   for i, entry in ipairs(plan.entries) do list[i + 1] = entry[1] and entry or { plan.texts[i] } end
   pool:bind()

@@ -5,8 +5,7 @@
 local resty_options = require "resty.dqlite.options"
 local statement_info = require "dqlite.client.statement_info"
 
-local setmetatable, type = setmetatable, type
-local contains = statement_info.contains
+local type = type
 
 local statement = {}
 
@@ -35,19 +34,5 @@ end
 -- connection. Requests share connections, so the result could come from another request's write.
 statement.NEEDS_OWN_WRITE = "last_insert_rowid() and changes() would refer to another request here:"
   .. " use the result's insert_id and affected_rows, or write in the same transaction first"
-
---- Caches, by statement info, what must have run earlier on the same connection: "inserts" (an
--- INSERT) if the SQL calls last_insert_rowid(), "counts" (a statement that counts changed rows) if
--- it calls changes(), otherwise false. The strings are the names of flags in the earlier
--- statement's info.
-statement.dependencies = setmetatable({}, {
-  __mode = "k",
-  __index = function(known, info)
-    local text = info.kind ~= "define" and info.text or ""
-    known[info] = contains(text, "last_insert_rowid", "(") and "inserts"
-      or (contains(text, "changes", "(", ")") or contains(text, "total_changes", "(")) and "counts"
-    return known[info]
-  end,
-})
 
 return statement

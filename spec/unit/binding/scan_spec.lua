@@ -31,7 +31,7 @@ describe("scan", function()
       kind = "read", verb = "SELECT", explain = false, fails = false, with = false,
       returning = false, wide = false,
       star = false, rollback = false, setter = false, temporary = false, more = false,
-      misnumbered = false, temporary_object = false,
+      misnumbered = false, temporary_object = false, reads_rowid = false, reads_changes = false,
       text = "SELECT 1", next = 9, params = 0, numbering = 0,
     }, core.scan "SELECT 1")
   end)

@@ -135,7 +135,7 @@ static void set_text(lua_State *L, const struct dqc_sql *sql,
 static void push_scanned(lua_State *L, const struct dqc_sql *sql,
                          struct dqc_bytes text, size_t skipped)
 {
-  lua_createtable(L, 0, 18);
+  lua_createtable(L, 0, 20);
   set_string(L, "kind", kind_name((enum dqc_sql_kind)sql->kind));
   set_string(L, "verb", sql->verb);
   set_string(L, "refusal", sql->refusal);
@@ -146,6 +146,8 @@ static void push_scanned(lua_State *L, const struct dqc_sql *sql,
   set_flag(L, "wide", sql->wide);
   set_flag(L, "rollback", sql->rollback);
   set_flag(L, "fails", sql->fails);
+  set_flag(L, "reads_rowid", sql->reads_rowid);
+  set_flag(L, "reads_changes", sql->reads_changes);
   set_flag(L, "setter", sql->setter);
   set_flag(L, "temporary", sql->temporary);
   set_flag(L, "temporary_object", sql->temporary_object);
