@@ -311,10 +311,10 @@ live.each("a value", function(server)
       end)
     end
 
-    it("is NULL if the text is empty, or \"\" with dates = \"raw\"", function()
+    it("keeps an empty text on a guarded node, and elsewhere with dates = \"raw\"", function()
       stored("DATE", "")
       assert.equal("text", conn:fetchval "SELECT typeof(t) FROM times")
-      assert.is_nil((conn:fetchval "SELECT t FROM times"))
+      assert.equal(live.is_guarded(conn) and "" or nil, (conn:fetchval "SELECT t FROM times"))
       assert.equal("", conn:fetchval("SELECT t FROM times", {}, { dates = "raw" }))
     end)
   end)

@@ -118,6 +118,10 @@ local SQL = {
       luadqlite sql shop "CREATE TABLE u (a INTEGER, b, d)"
       luadqlite sql shop --insert-into u $HOME/csv
       luadqlite sql shop "SELECT * FROM u" --format csv | cmp - $HOME/csv]], "3 rows inserted\n" },
+  { [[luadqlite sql shop "CREATE TABLE blank (a, d DATE)"
+      printf 'a,d\n1,""\n2,' | luadqlite sql shop --insert-into blank -
+      luadqlite sql shop "SELECT * FROM blank" --format csv
+      luadqlite sql shop "DROP TABLE blank"]], '2 rows inserted\na,d\n1,""\n2,\n' },
   { [[printf 'a,c\n4,true\n5,maybe' | luadqlite sql shop --insert-into t -]],
     "luadqlite: -, line 3: column c is declared BOOLEAN, and 'maybe' would crash unguarded nodes."
       .. " Rows inserted so far: 0\nstatus 1\n" },

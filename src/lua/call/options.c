@@ -68,7 +68,9 @@ static int session_configure(lua_State *L)
   lua_pop(L, 1);
   s->conversion.int64 = int64_field(L);
   s->conversion.wrap_blobs = (uint8_t)is_field(L, "blobs", "wrap");
-  s->conversion.raw_dates = (uint8_t)is_field(L, "dates", "raw");
+  /* A guarded node sends a NULL date as NULL, so its "" is a real value. */
+  s->conversion.raw_dates =
+      dqc_session_is_guarded(&s->core) || is_field(L, "dates", "raw");
   s->options.timeout = timeout;
   s->options.max_rows = rows;
   s->options.max_bytes =
