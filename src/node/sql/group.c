@@ -7,6 +7,7 @@
 
 #include "node/sql/columns.h"
 #include "node/sql/limits.h"
+#include "node/sql/schema.h"
 #include "node/sql/statement.h"
 
 /* A group takes no further write after this. */
@@ -41,7 +42,11 @@ static sqlite3_stmt *prepare(struct run *run, const char *sql)
   if (i < last && run->statements[i]) return run->statements[i];
   sqlite3_finalize(run->statements[i]);
   run->texts[i] = sql;
-  sqlite3_prepare_v2(run->client->db, sql, -1, &run->statements[i], NULL);
+  sqlite3 *db = run->client->db;
+  if (sqlite3_prepare_v2(db, sql, -1, &run->statements[i], NULL)) {
+    dqn_refresh_schema(db);
+    sqlite3_prepare_v2(db, sql, -1, &run->statements[i], NULL);
+  }
   return run->statements[i];
 }
 

@@ -139,3 +139,10 @@ void dqn_schema_end(sqlite3 *db, int has_written)
   if (has_written)
     sqlite3_exec(db, "PRAGMA writable_schema = RESET", NULL, NULL, NULL);
 }
+
+/* A missing table makes SQLite check its copy of the schema. A real query
+ * would also fix the snapshot of a deferred transaction. */
+void dqn_refresh_schema(sqlite3 *db)
+{
+  sqlite3_exec(db, "SELECT 1 FROM main.sqlite_missing", NULL, NULL, NULL);
+}

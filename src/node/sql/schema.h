@@ -18,6 +18,9 @@ int dqn_begins_with(const char *sql, const char *word);
 int dqn_schema_begin(sqlite3 *db, const char *sql);
 void dqn_schema_end(sqlite3 *db, int has_written);
 
+/* Discards the connection's copy of the schema if that is outdated. */
+void dqn_refresh_schema(sqlite3 *db);
+
 #pragma GCC visibility pop
 
 #endif

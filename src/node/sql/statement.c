@@ -46,6 +46,31 @@ static int prepare_for_reader(struct dqn_client *client, const char *sql,
   return sqlite3_prepare_v2(client->db, "BEGIN", -1, stmt, NULL);
 }
 
+static int prepare_once(struct dqn_client *client, const char *sql, int length,
+                        sqlite3_stmt **stmt, const char **rest)
+{
+  int is_writable = dqn_schema_begin(client->db, sql);
+  int rc = client->access == DQN_READ_ACCESS
+               ? prepare_for_reader(client, sql, length, stmt, rest)
+               : sqlite3_prepare_v2(client->db, sql, length, stmt, rest);
+  if (is_writable) dqn_schema_end(client->db, 0);
+  return rc;
+}
+
+/* SQLite compiles against its copy of the schema, and normally notices a change
+ * when the statement runs. It does not if compiling has failed, or has already
+ * produced the result, as for EXPLAIN and PRAGMA index_list(t). */
+static int may_be_outdated(const struct dqn_client *client, int rc,
+                           sqlite3_stmt *stmt)
+{
+  if (client->request.refusal || client->transaction.rollback_reason) return 0;
+  if (rc) return (rc & 0xFF) == SQLITE_ERROR;
+  if (sqlite3_column_count(stmt) == 0) return 0;
+  const char *sql = sqlite3_sql(stmt);
+  return sqlite3_stmt_isexplain(stmt) ||
+         (dqn_begins_with(sql, "PRAGMA") && strpbrk(sql, "(="));
+}
+
 static int prepare_v2(sqlite3 *db, const char *sql, int length,
                       sqlite3_stmt **stmt, const char **rest)
 {
@@ -55,11 +80,13 @@ static int prepare_v2(sqlite3 *db, const char *sql, int length,
   if (dqn_check_killed(client)) return SQLITE_AUTH;
   if (client->request.forced_code)
     return dqn_refuse(client, SQLITE_AUTH, "the previous statement failed");
-  int is_writable = dqn_schema_begin(db, sql);
-  int rc = client->access == DQN_READ_ACCESS
-               ? prepare_for_reader(client, sql, length, stmt, rest)
-               : sqlite3_prepare_v2(db, sql, length, stmt, rest);
-  if (is_writable) dqn_schema_end(db, 0);
+  int rc = prepare_once(client, sql, length, stmt, rest);
+  if (may_be_outdated(client, rc, *stmt)) {
+    sqlite3_finalize(*stmt);
+    *stmt = NULL;
+    dqn_refresh_schema(db);
+    rc = prepare_once(client, sql, length, stmt, rest);
+  }
   if (rc || !*stmt) return rc;
   dqn_note_text(client, sqlite3_sql(*stmt));
   rc = dqn_check_column_names(client, *stmt);
