@@ -182,8 +182,8 @@ function Database:total_changes()
   return connection_state.of(self).total_changes
 end
 
---- Returns the rowid of the last inserted row. Raises after INSERT with RETURNING, since the rowid
--- is unknown in that case.
+--- Returns the rowid of the last inserted row. Raises if that is unknown, as after an upsert or an
+-- INSERT with RETURNING for which the node has reported no id.
 -- @treturn int
 function Database:last_insert_rowid()
   return connection_state.of(self):last_insert_rowid()

@@ -40,6 +40,15 @@
 #define DQC_CONFIRMS 0x464E4F43 /* "CONF" */
 #define DQC_CONFIRM_READ 1
 
+/* libdqlite repeats the last rowid after a statement that has inserted none. A
+ * client that sends DQC_REPORT_ROWIDS at DQC_EXTRA of its OPEN request gets one
+ * of two flags with the last frame of each result. They take the upper two bits
+ * of the version, which other clients compare as a whole. With DQC_NEW_ROWID, a
+ * ROWS frame ends with that rowid instead of DQC_ROWS_DONE. */
+#define DQC_REPORT_ROWIDS 1
+#define DQC_NEW_ROWID 4
+#define DQC_NO_NEW_ROWID 8
+
 /* Flags in the schema byte of a statement that belongs to an atomic list
  * (docs/internals/group-commit.md). A guarded node runs the whole list in a
  * group, or refuses each of its statements. Other servers may ignore the schema

@@ -86,9 +86,20 @@ static const char *decode_error_text(const struct dqc_frame *frame,
          "fewer columns, or give them shorter names with AS";
 }
 
+/* Restores the usual end of a ROWS frame in the input buffer (frame.h). */
+static void take_rowid(struct dqc_session *session, struct dqc_bytes body)
+{
+  uint8_t *end = (uint8_t *)body.ptr + body.len - DQC_WORD;
+  session->rowid = (int64_t)dqc_load64(end);
+  dqc_store64(end, DQC_ROWS_DONE);
+}
+
 static int decode(struct dqc_session *session, const struct dqc_frame *frame,
                   struct dqc_reply *reply)
 {
+  if (frame->type == DQC_RESPONSE_ROWS &&
+      dqc_session_rowid_flag(session) == DQC_NEW_ROWID)
+    take_rowid(session, frame->body);
   int rc = dqc_message_decode(frame, DQC_TO_CLIENT, &reply->message);
   if (rc)
     return dqc_session_fail(session, rc,

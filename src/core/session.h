@@ -73,6 +73,7 @@ struct dqc_session {
   /* The last two header bytes of the latest reply, in which a guarded node
    * identifies itself (see DQC_EXTRA in core/frame.h). */
   uint16_t extra;
+  int64_t rowid; /* from the latest ROWS frame with DQC_NEW_ROWID */
   /* How many bytes of the current dummy LEADER request have been sent (see
    * dqc_session_filler); 0 if none is in progress. */
   uint8_t filler_bytes;
@@ -153,6 +154,14 @@ void dqc_session_sent(struct dqc_session *session, size_t n);
  * node/install.h, which keep clients from crashing it. Valid after the first
  * reply. */
 int dqc_session_is_guarded(const struct dqc_session *session);
+
+/* Returns DQC_NEW_ROWID or DQC_NO_NEW_ROWID for the latest reply, or 0 if the
+ * server does not tell. */
+static inline int dqc_session_rowid_flag(const struct dqc_session *session)
+{
+  int flag = session->extra & (DQC_NEW_ROWID | DQC_NO_NEW_ROWID);
+  return flag && dqc_session_is_guarded(session) ? flag : 0;
+}
 
 /* Returns a filler byte to send immediately, so that it carries our kernel's
  * TCP acknowledgement. Unguarded servers do not set TCP_NODELAY: their next

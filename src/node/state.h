@@ -146,6 +146,7 @@ enum dqn_access { DQN_FULL_ACCESS, DQN_WRITE_ACCESS, DQN_READ_ACCESS };
 struct dqn_request_state {
   int type;
   sqlite3_stmt *writer; /* the running statement, if that can write */
+  int has_new_rowid; /* the latest write has inserted a row that has one */
   int has_committed; /* even though the statement may have failed */
   uint64_t commit_began_ns; /* of uv_hrtime, or 0 */
   const char *exceeded_limit; /* a message for the log, or NULL */
@@ -191,6 +192,8 @@ struct dqn_client {
   /* its max_page_count while the node has set one, or 0 */
   int64_t own_max_pages;
   struct dqn_changes changes;
+  int64_t previous_rowid; /* while a write runs (sql/changes.c) */
+  int wants_rowids; /* DQC_REPORT_ROWIDS */
   /* These keep its writes from running on another connection. */
   int has_own_settings, has_temp_objects;
 

@@ -55,8 +55,9 @@ end
 -- @table Outcome
 -- @tfield[opt] int rows_affected for INSERT, REPLACE, UPDATE and DELETE; with RETURNING, the number
 -- of rows returned
--- @tfield[opt] int|string last_insert_id for INSERT and REPLACE without RETURNING, if a row was
--- assigned an id. Without a pool, it can also be absent if the connection was lost right afterwards
+-- @tfield[opt] int|string last_insert_id for INSERT and REPLACE, if a row was assigned an id. With
+-- nodes that are unguarded or older than 2.1, it can be absent after an upsert, with RETURNING, or
+-- if a connection outside a pool was lost right afterwards
 
 --- The result of `query`: a list of rows by position, with these fields.
 -- @table Result

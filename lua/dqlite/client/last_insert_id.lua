@@ -1,6 +1,6 @@
 --- Verifies that an INSERT's `last_insert_id` belongs to that INSERT. Servers return the
 -- connection's most recent rowid, which is stale if the target is a view or a WITHOUT ROWID table,
--- or if ON CONFLICT updated an existing row.
+-- or if ON CONFLICT updated an existing row. Our nodes say so themselves since 2.1.
 -- @module dqlite.client.last_insert_id
 
 local core = require "dqlite.core"
@@ -28,6 +28,9 @@ end
 -- Results whose id was removed only because it could not be checked -> { id, insert, deadline }
 local unverified = setmetatable({}, { __mode = "k" })
 
+--- The set of the results that lack an id although their statement may have assigned one.
+last_insert_id.unknown = setmetatable({}, { __mode = "k" })
+
 --- Removes `last_insert_id` from a result if the statement did not assign a rowid.
 -- @tparam table conn a connection with a call in progress
 -- @tparam table request the module dqlite.client.request
@@ -45,6 +48,7 @@ function last_insert_id.check_id(conn, request, stmt, result)
     unverified[result] = { id = result.last_insert_id, insert = insert, deadline = deadline }
   end
   if not sets_id then result.last_insert_id = nil end
+  if sets_id == nil or insert.updates then last_insert_id.unknown[result] = true end
   if sets_id ~= nil and not insert.updates and conn.channel.stream then
     conn.core:set_assigns_id(stmt, sets_id)
   end

@@ -13,6 +13,7 @@ local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
 local pool_slots = require "dqlite.pool.slots"
 local sql = require "dqlite.client.statement_info"
+local unknown_ids = require "dqlite.client.last_insert_id".unknown
 
 local tostring = tostring
 local ipairs, ngx, setmetatable, type = ipairs, rawget(_G, "ngx"), setmetatable, type
@@ -110,14 +111,15 @@ local function count(self, info, result)
   self.changes, self.total_changes = changes, self.total_changes + changes
   if self.conn and changes > 0 then sql.note_effects(self.has_run, info) end
   if info.inserts and changes > 0 then
-    self.last_id = not info.returning and (result.last_insert_id or self.last_id)
+    self.last_id = result.last_insert_id
+      or not (info.returning or unknown_ids[result]) and self.last_id
   end
 end
 
 --- Returns the rowid of the last inserted row. Raises if the node has not reported it.
 function State:last_insert_rowid()
-  return self.last_id or errors.misuse("last_insert_rowid is not known after RETURNING: add the id"
-    .. " to the RETURNING clause")
+  return self.last_id or errors.misuse("last_insert_rowid is not known after this statement: get"
+    .. " the id with a RETURNING clause")
 end
 
 local COUNTERS = { last_insert_rowid = true, changes = true, total_changes = true }

@@ -52,7 +52,8 @@ live.each("dqlite.lsqlite3", function(server)
       assert.same({ { a = 3 } }, all(db:nrows "INSERT INTO t (b) VALUES (3) RETURNING a"))
       assert.same({}, all(db:nrows "UPDATE t SET b = 0 WHERE a = 99 RETURNING a"))
       assert.equal(0, db:changes())
-      assert_raises("add the id to the RETURNING clause", function() db:last_insert_rowid() end)
+      if live.is_guarded(server:connect()) then return assert.equal(3, db:last_insert_rowid()) end
+      assert_raises("get the id with a RETURNING clause", function() db:last_insert_rowid() end)
     end)
 
     it("and raises SQLite's message", function()

@@ -128,7 +128,9 @@ local function counts_of(step, sqlite, previous_id, has_rows)
   if not step.counts then return not has_rows and {} or nil end
   local changes, id = sqlite:counts()
   local is_new = id ~= previous_id or step.sql:find "^REPLACE"
-  return { rows_affected = changes, last_insert_id = is_new and not has_rows and id or nil }
+    or changes > 0 and step.sql:find "^INSERT" and not step.sql:find "DO UPDATE"
+  local is_reported = not has_rows or step.cell.is_guarded
+  return { rows_affected = changes, last_insert_id = is_new and is_reported and id or nil }
 end
 
 local function expect(step, sqlite)

@@ -51,7 +51,7 @@ local function run(conn, sql)
   if not rows then return outcome.of_error(code_of(message), message) end
   if outcome.has_rows(sql) then return outcome.of_rows(rows) end
   local result = outcome.of_count(sql, counters(conn))
-  result.has_new_id = result.id ~= nil and result.id ~= previous_id and not sql:find "DO UPDATE"
+  result.has_new_id = result.id ~= nil and result.id ~= previous_id
   return result
 end
 

@@ -44,8 +44,8 @@ function outcome.of_error(code, message)
   return { text = ("error %s: %s"):format(tostring(code), message), is_error = true }
 end
 
---- Compares the outcome on a node with that on plain SQLite. The client leaves out an id that may
--- not be the statement's own.
+--- Compares the outcome on a node with that on plain SQLite. The latter cannot tell whether a
+-- repeated id is the statement's own.
 function outcome.matches(actual, expected)
   return actual.text == expected.text
     and (actual.id == expected.id or actual.id == nil and not expected.has_new_id)

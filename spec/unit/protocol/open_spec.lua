@@ -35,6 +35,7 @@ describe("a session that is opened in one call", function()
         return wants_members and session:send("CLUSTER", { format = 1 })
           or session:send("OPEN", { database = "shop" })
       end)
+      expected = expected:gsub("%z(%zshop)", "\1%1") -- DQC_REPORT_ROWIDS
       assert.equal(expected, bytes_of(function(session)
         return session:open("shop", wants_members)
       end))

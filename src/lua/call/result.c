@@ -16,7 +16,7 @@
  * the previous id (docs/internals/protocol.md 2.4). So a changed id is always
  * reported. One that may be a repeat is reported if the table is known to
  * assign rowids, omitted if it is known not to, and otherwise flagged with
- * id_in_doubt for Lua to resolve. */
+ * id_in_doubt for Lua to resolve. Nodes since 2.1 say whether it is new. */
 static int record_insert_id(struct dql_session *s, uint32_t flags, int64_t id)
 {
   int may_be_old =
@@ -24,6 +24,8 @@ static int record_insert_id(struct dql_session *s, uint32_t flags, int64_t id)
   s->effects.last_insert_id = id;
   s->effects.is_id_current = 1;
   if (!(flags & DQL_INSERTS)) return 0;
+  int flag = dqc_session_rowid_flag(&s->core);
+  if (flag) return flag == DQC_NEW_ROWID;
   if (!may_be_old || flags & DQL_ASSIGNS_ID) return 1;
   if (flags & DQL_ASSIGNS_NO_ID) return 0;
   s->result.id_in_doubt = 1;
@@ -44,6 +46,16 @@ static void set_counts(lua_State *L, struct dql_session *s, uint32_t flags,
   lua_setfield(L, -2, "rows_affected");
   if (!has_id) return;
   dql_push_result_integer(L, id, s->conversion.int64);
+  lua_setfield(L, -2, "last_insert_id");
+}
+
+/* The same for the last frame of a statement with RETURNING. */
+static void set_returned_counts(lua_State *L, struct dql_session *s)
+{
+  lua_pushinteger(L, (lua_Integer)s->result.rows);
+  lua_setfield(L, -2, "rows_affected");
+  if (dqc_session_rowid_flag(&s->core) != DQC_NEW_ROWID) return;
+  dql_push_result_integer(L, s->core.rowid, s->conversion.int64);
   lua_setfield(L, -2, "last_insert_id");
 }
 
@@ -89,10 +101,7 @@ static int count_rows(lua_State *L, struct dql_session *s, uint32_t flags)
   if (rc || !s->reply.last) return rc;
   lua_pop(L, 1);
   lua_createtable(L, 0, 1);
-  if (flags & DQL_RETURNS) {
-    lua_pushinteger(L, (lua_Integer)s->result.rows);
-    lua_setfield(L, -2, "rows_affected");
-  }
+  if (flags & DQL_RETURNS) set_returned_counts(L, s);
   return DQC_DONE;
 }
 
@@ -213,10 +222,7 @@ static int decode_query(lua_State *L, struct dql_session *s, int refs,
                               : append_rows(L, s, refs, &format);
   }
   lua_settop(L, refs + 1);
-  if (!rc && s->reply.last && flags & DQL_RETURNS) {
-    lua_pushinteger(L, (lua_Integer)s->result.rows);
-    lua_setfield(L, -2, "rows_affected");
-  }
+  if (!rc && s->reply.last && flags & DQL_RETURNS) set_returned_counts(L, s);
   return rc;
 }
 

@@ -303,7 +303,7 @@ static int session_node_features(lua_State *L)
   int extra = dql_session_of(L)->core.extra;
   if (!dqc_session_is_guarded(&dql_session_of(L)->core)) return 0;
   lua_pushinteger(L, extra >> DQC_FEATURES_SHIFT & 15);
-  lua_pushinteger(L, extra & 15);
+  lua_pushinteger(L, extra & 3);
   return 2;
 }
 

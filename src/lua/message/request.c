@@ -58,6 +58,7 @@ static int enqueue(struct dql_session *s, uint8_t request,
   memset(message, 0, sizeof *message);
   message->layout = dqc_layout_of(DQC_TO_SERVER, request, 0);
   message->fields[0] = field;
+  if (request == DQC_REQUEST_OPEN) message->extra = DQC_REPORT_ROWIDS;
   return dqc_session_send(&s->core, message);
 }
 

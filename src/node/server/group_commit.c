@@ -230,6 +230,9 @@ int dqn_group_answer(const struct dqn_write *first, struct dqn_client *client,
     if (has_committed) response = dqc_buf_view(&write->response);
     if (has_committed && client->db) note_counts(write, client);
     dqn_sign_response((uint8_t *)response.ptr);
+    dqn_report_rowid(client,
+                     uv_buf_init((char *)response.ptr, (unsigned)response.len),
+                     write->has_new_rowid, write->counts.last_insert_rowid);
     dqn_stream_skip(client->stream, write->request_bytes);
     if (dqc_buf_append(responses, response.ptr, response.len)) return -1;
     write = write->next;

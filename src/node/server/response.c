@@ -174,6 +174,18 @@ void dqn_sign_response(uint8_t *header)
                          dqn_version_range));
 }
 
+void dqn_report_rowid(const struct dqn_client *client, uv_buf_t response,
+                      int is_new, int64_t rowid)
+{
+  int type = dqn_frame_of(response).type;
+  if (!client->wants_rowids ||
+      (type != DQC_RESPONSE_RESULT && type != DQC_RESPONSE_ROWS))
+    return;
+  response.base[DQC_EXTRA] |= is_new ? DQC_NEW_ROWID : DQC_NO_NEW_ROWID;
+  if (is_new && type == DQC_RESPONSE_ROWS)
+    dqc_store64(response.base + response.len - DQC_WORD, (uint64_t)rowid);
+}
+
 uv_buf_t dqn_correct_response(struct dqn_client *client,
                               const struct dqn_request *request,
                               uv_buf_t response, dqn_failure failure)

@@ -26,6 +26,11 @@ struct dqc_frame dqn_frame_of(uv_buf_t response);
 /* Stores the node's features and version in a header (core/frame.h). */
 void dqn_sign_response(uint8_t *header);
 
+/* Tells a client that has asked for it whether a statement has inserted a
+ * rowid. `response` is the statement's last frame, and has been signed. */
+void dqn_report_rowid(const struct dqn_client *client, uv_buf_t response,
+                      int is_new, int64_t rowid);
+
 /* Returns what the client gets instead, which is in the same buffer or in
  * `failure`. */
 uv_buf_t dqn_correct_response(struct dqn_client *client,

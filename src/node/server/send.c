@@ -80,6 +80,9 @@ static uv_buf_t response_for_client(struct dqn_connection *connection,
   uv_buf_t response = dqn_correct_response(client, &connection->request,
                                            original, connection->failure);
   note_response(connection, response);
+  if (client->db && !connection->has_more_rows)
+    dqn_report_rowid(client, response, client->request.has_new_rowid,
+                     sqlite3_last_insert_rowid(client->db));
   return response;
 }
 

@@ -37,6 +37,33 @@ void dqn_note_own_write(struct dqn_client *client, sqlite3_stmt *stmt)
     client->changes.is_set = !dqn_begins_with(sqlite3_sql(stmt), *verb);
 }
 
+/* A new rowid may equal the previous one, which came from another table. So a
+ * write starts with this arbitrary value instead, which SQL never sees. */
+#define NO_ROWID INT64_C(-0x7D3B5A96C1E4F287)
+
+int dqn_step_noting_rowid(struct dqn_client *client, sqlite3_stmt *stmt)
+{
+  sqlite3 *db = client->db;
+  client->previous_rowid = sqlite3_last_insert_rowid(db);
+  sqlite3_set_last_insert_rowid(db, NO_ROWID);
+  int rc = sqlite3_step(stmt);
+  client->request.has_new_rowid = sqlite3_last_insert_rowid(db) != NO_ROWID;
+  if (!client->request.has_new_rowid)
+    sqlite3_set_last_insert_rowid(db, client->previous_rowid);
+  return rc;
+}
+
+static void sql_last_insert_rowid(sqlite3_context *context, int n,
+                                  sqlite3_value **args)
+{
+  const struct dqn_client *client = sqlite3_user_data(context);
+  int64_t rowid = sqlite3_last_insert_rowid(client->db);
+  (void)n;
+  (void)args;
+  sqlite3_result_int64(context,
+                       rowid == NO_ROWID ? client->previous_rowid : rowid);
+}
+
 /* In a group, the error makes the write run again on its own connection. */
 static void return_count(sqlite3_context *context, int is_total)
 {
@@ -72,6 +99,8 @@ void dqn_define_change_functions(struct dqn_client *client)
                           NULL, NULL);
   sqlite3_create_function(client->db, "total_changes", 0, flags, client,
                           sql_total_changes, NULL, NULL);
+  sqlite3_create_function(client->db, "last_insert_rowid", 0, flags, client,
+                          sql_last_insert_rowid, NULL, NULL);
 }
 
 /* libdqlite puts this into every RESULT. */

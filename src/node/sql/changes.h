@@ -15,11 +15,15 @@ struct dqn_counts {
   int64_t last_insert_rowid, changes, total_changes;
 };
 
-/* Replaces the two SQL functions on a database that has just been opened. */
+/* Replaces those two and last_insert_rowid() on a newly opened database. */
 void dqn_define_change_functions(struct dqn_client *client);
 
 struct dqn_counts dqn_get_counts(const struct dqn_client *client);
 void dqn_set_counts(struct dqn_client *client, struct dqn_counts counts);
+
+/* Makes the first step of a write, in which it changes all its rows, and sets
+ * request.has_new_rowid. */
+int dqn_step_noting_rowid(struct dqn_client *client, sqlite3_stmt *stmt);
 
 /* Call this when a statement that can write has run on the client's own
  * connection. */

@@ -190,6 +190,8 @@ static int run_statement(struct run *run, struct dqn_write *write)
   write->counts = (struct dqn_counts){
       sqlite3_last_insert_rowid(db),
       sqlite3_stmt_readonly(stmt) ? DQN_NO_COUNT : sqlite3_changes64(db), 0};
+  write->has_new_rowid =
+      !sqlite3_stmt_readonly(stmt) && run->client->request.has_new_rowid;
   run->response_bytes += dqc_buf_len(&write->response);
   return rc;
 }

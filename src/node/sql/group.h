@@ -37,6 +37,7 @@ struct dqn_write {
   enum dqn_outcome outcome;
   struct dqc_buf response; /* a whole frame */
   struct dqn_counts counts; /* total_changes is that of this write alone */
+  int has_new_rowid;
   uint8_t bytes[];
 };
 

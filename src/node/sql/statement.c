@@ -114,7 +114,7 @@ static int first_step(struct dqn_client *client, sqlite3_stmt *stmt)
     dqn_reset_transaction(client);
   dqn_limit_growth(client, is_first);
   int is_writable = dqn_schema_begin(client->db, sqlite3_sql(stmt));
-  int rc = sqlite3_step(stmt);
+  int rc = dqn_step_noting_rowid(client, stmt);
   if (is_writable) dqn_schema_end(client->db, rc == SQLITE_DONE);
   return rc;
 }
