@@ -530,6 +530,8 @@ on_pairs() {
 
 long_on_server() {
   local nodes
+  with ONLY_SERVER=ours DQLITE_LOOP=luv SEEDS="$(size 3 30)" suite live 'callers and fault pairs' \
+    "$(with_servers lua5.4 "$(files live many_callers fault_pairs)")"
   for nodes in $(sample 3 5); do with STRICT=1 HISTORY_S=600 NODES="$nodes" histories "$nodes nodes"; done
   with DATABASES="$(size 150 1000)" round_trips
   with CELLS="$(size 5 1000)" matrix

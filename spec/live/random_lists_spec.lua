@@ -1,19 +1,8 @@
 -- `atomic` must give the results, errors and tables of BEGIN and COMMIT. SEEDS=n SEED=n runs more
 -- lists, and MIXED=/path/to/checkout adds a node of that version, which must predate `atomic`.
 local comparison = require "spec.support.atomic.comparison"
-local dqlite = require "dqlite"
 local live = require "spec.support.live"
 local servers = require "spec.support.atomic.servers"
-
-local function run_in_turn(jobs)
-  for _, job in ipairs(jobs) do job() end
-end
-
-local function run_concurrently(jobs)
-  local tasks = {}
-  for i, job in ipairs(jobs) do tasks[i] = dqlite.spawn(pcall, job) end
-  for _, task in ipairs(tasks) do assert(task:wait()) end
-end
 
 for _, kind in ipairs(servers.KINDS) do
   describe("random atomic lists on " .. kind.name, function()
@@ -21,7 +10,7 @@ for _, kind in ipairs(servers.KINDS) do
 
     lazy_setup(function()
       server, cluster = servers.start(kind)
-      server.run_all = live.is_concurrent and run_concurrently or run_in_turn
+      server.run_all = live.run_all
     end)
     lazy_teardown(function() cluster:stop() end)
 

@@ -63,6 +63,7 @@ end
 -- * `WATCHDOG`: the seconds for a call that is expected to succeed
 -- * `HOUR`: a timeout that the chunk must not wait for; if it does, the watchdog ends the spec
 -- * `await(fn)`: waits until `fn` returns a true value
+-- * `run_all(jobs)`: runs a list of functions in light threads
 -- * `gate()`: waits for nginx_cluster.at_gate
 local PATH = "/-/inside"
 
@@ -80,6 +81,12 @@ local env = setmetatable({
 
 function env.await(fn)
   while not fn() do ngx.sleep(0.002) end
+end
+
+function env.run_all(jobs)
+  local threads = {}
+  for i, job in ipairs(jobs) do threads[i] = ngx.thread.spawn(job) end
+  for _, thread in ipairs(threads) do assert(ngx.thread.wait(thread)) end
 end
 
 -- A file is used, since another request would change how a worker treats its first one.

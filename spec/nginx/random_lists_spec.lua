@@ -7,11 +7,7 @@ local servers = require "spec.support.atomic.servers"
 
 local RUN = [[
   local comparison, server = require "spec.support.atomic.comparison", cjson.decode(%q)
-  function server.run_all(jobs)
-    local threads = {}
-    for i, job in ipairs(jobs) do threads[i] = ngx.thread.spawn(job) end
-    for _, thread in ipairs(threads) do assert(ngx.thread.wait(thread)) end
-  end
+  server.run_all = run_all
   comparison.run(server, comparison.ROUTES[%d], %d)]]
 
 local function start_nginx(server)

@@ -45,6 +45,15 @@ function live.database()
   return ("spec_%s_%d_"):format(RUN, databases)
 end
 
+--- Runs a list of functions, concurrently if the loop can. Raises if one of them does.
+function live.run_all(jobs)
+  local tasks = {}
+  for i, job in ipairs(jobs) do
+    if live.is_concurrent then tasks[i] = dqlite.spawn(pcall, job) else job() end
+  end
+  for _, task in ipairs(tasks) do assert(task:wait()) end
+end
+
 -- ---- time ----
 
 local function with_defaults(opts, defaults)
