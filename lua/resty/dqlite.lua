@@ -226,7 +226,9 @@ end
 local function finish(self, name, info, result, err)
   if self.state == READING then self.state = IDLE end
   if self.conn then
-    if result then sql.note_effects(self.has_run, info) end
+    local has_run = self.has_run
+    has_run.inserts = has_run.inserts or result and info.inserts
+    has_run.counts = has_run.counts or result and info.counts
     release_if_clean(self)
   end
   if result == nil then return fail(self, err) end

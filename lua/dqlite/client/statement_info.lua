@@ -221,28 +221,24 @@ function statement_info.contains(text, ...)
   return join(values):find(join { ... }, 1, true) ~= nil
 end
 
---- Records a statement in `done`, the set of the values of `depends_on` that are satisfied.
-function statement_info.note_effects(done, info)
-  done.inserts, done.counts = done.inserts or info.inserts, done.counts or info.counts
-end
-
 local ALTERNATIVES = {
-  inserts = { "last_insert_rowid()", "last_insert_id" },
+  inserts = { "last_insert_rowid()", "last_insert_id or RETURNING rowid" },
   counts = { "changes() or total_changes()", "rows_affected" },
 }
 
 --- Raises if one of a pool call's statements would read what an earlier call has left behind.
 -- @tparam {table,...} infos in the order in which they run on one connection
 function statement_info.check_independent(infos)
-  local done = {}
+  local has_changed = false
   for i = 1, #infos do
     local effect = infos[i].depends_on
-    if effect and not done[effect] then
+    if effect == "inserts" or effect and not has_changed then
       errors.misuse(("%s cannot run through a pool, where it may refer to another caller's write:"
-        .. " use the write's %s or RETURNING, or put both statements in pool:atomic or"
-        .. " pool:transaction"):format(ALTERNATIVES[effect][1], ALTERNATIVES[effect][2]))
+        .. " use the write's %s, or put both statements in pool:atomic or pool:transaction")
+        :format(ALTERNATIVES[effect][1], ALTERNATIVES[effect][2]))
     end
-    if infos[i].counts then statement_info.note_effects(done, infos[i]) end
+    if infos[i].inserts then return end
+    has_changed = has_changed or infos[i].counts
   end
 end
 

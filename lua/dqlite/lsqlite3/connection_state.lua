@@ -53,7 +53,6 @@ function connection_state.of(db)
     db = db,
     is_per_coroutine = key ~= db,
     conn = false, -- the pinned connection, if any
-    has_run = {}, -- the effects of the statements on it, see statement_info.note_effects
     has_begun = false, -- a transaction is open on the pinned connection
     status = OK, -- of the last call: an error object, or OK, ROW or DONE
     runs = 0, -- how many statements it has run
@@ -77,7 +76,7 @@ end
 -- Calls a method on `self.conn`, first taking a connection from the pool if there is none. If a
 -- newly taken connection turns out to be lost, another one is tried. Afterwards the connection is
 -- released, unless later statements need it.
-local function call_pinned(self, info, method, text, ...)
+local function call_pinned(self, info, method, ...)
   local tries = self.conn and 1 or MAX_ATTEMPTS
   local result, err
   repeat
@@ -88,7 +87,7 @@ local function call_pinned(self, info, method, text, ...)
     self.conn = conn
     -- Lets the pool reclaim the connection if the coroutine dies.
     if self.is_per_coroutine then pool_slots.mark_scoped(conn.lease) end
-    result, err = method(conn, text, ...)
+    result, err = method(conn, ...)
     if not must_stay_pinned(self, conn, info) then self:release() end
     tries = tries - 1
   until result or tries == 0 or not (err.fatal and err.retryable)
@@ -109,7 +108,6 @@ end
 local function count(self, info, result)
   local changes = result and result.rows_affected or 0
   self.changes, self.total_changes = changes, self.total_changes + changes
-  if self.conn and changes > 0 then sql.note_effects(self.has_run, info) end
   if info.inserts and changes > 0 then
     self.last_id = result.last_insert_id
       or not (info.returning or unknown_ids[result]) and self.last_id
@@ -122,31 +120,51 @@ function State:last_insert_rowid()
     .. " the id with a RETURNING clause")
 end
 
-local COUNTERS = { last_insert_rowid = true, changes = true, total_changes = true }
+-- ---- last_insert_rowid(), changes() and total_changes() in SQL ----
 
--- Replaces the calls of SQL functions that would report on another caller's write by this state's
--- values. The sum keeps ORDER BY from taking one for the number of a column.
-local function with_own_counters(self, text)
-  local tokens = {}
+local COUNTERS = { "last_insert_rowid", "changes", "total_changes" }
+local READ_COUNTERS = "SELECT last_insert_rowid() || '', changes() || '', total_changes() || ''"
+
+-- Returns the SQL to use instead of each function whose value on the connection, in `found`, is due
+-- to another caller. A statement that inserts several rows still sees its own rowids.
+local function substitutes_for(self, found)
+  local own, substitutes = { self.last_id, self.changes, self.total_changes }, {}
+  for i, name in ipairs(COUNTERS) do
+    local value = own[i] and tostring(core.int64(own[i]))
+    substitutes[name] = value and value ~= found[i]
+      and ("coalesce(nullif(%s(), %s), %s)"):format(name, found[i], value)
+  end
+  return substitutes
+end
+
+-- Returns the text with the substitutes, and what each of them has replaced.
+local function substitute(text, substitutes)
+  local tokens, originals = {}, {}
   for kind, value, first, last in core.tokens(text) do
     tokens[#tokens + 1] = { kind = kind, value = value, first = first, last = last }
   end
   for i = #tokens - 2, 1, -1 do
-    local name, close = tokens[i].value, tokens[i + 2]
-    if COUNTERS[name] and tokens[i + 1].kind == "(" and close.kind == ")" then
-      local value = name == "last_insert_rowid" and self:last_insert_rowid() or self[name]
-      text = ("%s(0 + %s /*%s*/)%s"):format(text:sub(1, tokens[i].first - 1),
-        tostring(core.int64(value)), name, text:sub(close.last + 1))
+    local name, close, new = tokens[i], tokens[i + 2], substitutes[tokens[i].value]
+    if new and tokens[i + 1].kind == "(" and close.kind == ")" then
+      originals[new] = text:sub(name.first, close.last)
+      text = text:sub(1, name.first - 1) .. new .. text:sub(close.last + 1)
     end
   end
-  return text
+  return text, originals
 end
 
-local function restore_names(columns)
-  for i, name in ipairs(columns) do
-    columns[i] = name:gsub("%(0 %+ %-?%d+ /%*([%a_]+)%*/%)", "%1()")
+local function query_with_own_counters(conn, info, self, ...)
+  local found, err = conn:fetchall(READ_COUNTERS)
+  if not found then return nil, err end
+  local text, originals = substitute(info.text, substitutes_for(self, found[1]))
+  local result, failed = conn:query(text, ...)
+  for i, name in ipairs(result and result.columns or {}) do
+    result.columns[i] = name:gsub("coalesce%(nullif%b(), %-?%d+%)", originals)
   end
+  return result, failed
 end
+
+-- ---- running a statement ----
 
 --- Runs a statement.
 -- @tparam string text
@@ -157,10 +175,11 @@ function State:run(text, ...)
   local result, err
   self.runs = self.runs + 1
   if info.kind == "begin" and info.control and not info.mode then text = "BEGIN IMMEDIATE" end
-  local is_emulated = info.depends_on and not self.has_run[info.depends_on]
-  if is_emulated then text = with_own_counters(self, text) end
+  if info.depends_on == "inserts" and not self.conn then self:last_insert_rowid() end -- or raise
   if info.drops_table and not wants_foreign_keys[self.db] then
     result, err = call_pinned(self, info, drop_table.run, text, ...)
+  elseif info.depends_on and not info.problem then
+    result, err = call_pinned(self, info, query_with_own_counters, info, self, ...)
   elseif self.conn or info.is_stateful then
     result, err = call_pinned(self, info, Connection.query, text, ...)
   else
@@ -172,7 +191,6 @@ function State:run(text, ...)
   self.status = err or OK
   -- SQLITE_ERROR means that the statement never ran, so the counters keep their values.
   if info.counts and self:code() ~= ERROR then count(self, info, result) end
-  if result and is_emulated then restore_names(result.columns) end
   if result then to_sqlite_values(result) end
   return result
 end
@@ -188,7 +206,7 @@ end
 --- Returns the pinned connection to the pool. An open transaction is rolled back.
 function State:release()
   if self.conn then self.conn:release() end
-  self.conn, self.has_run = false, {}
+  self.conn = false
 end
 
 -- ---- the last error ----

@@ -78,9 +78,12 @@ live.each("the state of a pooled connection", function(server)
     assert.equal(lsqlite3.OK, mine:exec(ORDER))
     assert.equal(lsqlite3.OK, other:exec "INSERT INTO orders VALUES (7), (8)")
     local rows = {}
-    for row in mine:nrows "SELECT last_insert_rowid(), changes() AS n" do rows[#rows + 1] = row end
-    assert.same({ { ["last_insert_rowid()"] = 1, n = 1 } }, rows)
+    for row in mine:nrows "SELECT LAST_INSERT_ROWID(), changes() AS n" do rows[#rows + 1] = row end
+    assert.same({ { ["LAST_INSERT_ROWID()"] = 1, n = 1 } }, rows)
     assert.equal(lsqlite3.OK, mine:exec(("BEGIN; %s; %s; %s; COMMIT"):format(ITEM, ORDER, ITEM)))
     assert.same({ 1, 9 }, pool:fetchcol "SELECT order_id FROM items")
+    assert.equal(lsqlite3.OK, other:exec [[BEGIN; INSERT OR IGNORE INTO orders VALUES (1);
+      INSERT INTO orders VALUES (last_insert_rowid() + 10), (last_insert_rowid() + 10); COMMIT]])
+    assert.same({ 18, 28 }, pool:fetchcol "SELECT id FROM orders WHERE id > 9")
   end)
 end)
