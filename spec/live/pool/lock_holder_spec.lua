@@ -113,46 +113,6 @@ live.each("the holder of the write lock", function(server)
     end, { mode = "deferred" }))
   end)
 
-  if not is_concurrent then return end
-
-  it("does not lose the idle extra connection to a writer", function()
-    open { max_size = 1 }
-    local tasks = {}
-    assert(pool:transaction(function()
-      assert.equal(0, read_on(pool))
-      tasks[1] = dqlite.spawn(write_on, pool)
-      tasks[2] = dqlite.spawn(pool.with, pool, write_on)
-      await("waiting", 2)
-      assert.same({ 0, 1 }, { read_on(pool), pool:stats().in_use })
-    end))
-    for _, task in ipairs(tasks) do assert(task:wait()) end
-  end)
-
-  for name, read in pairs { shared = read_on, cached = read_cached } do
-    it(("joins a %s read that was waiting before it took the lock"):format(name), function()
-      open { max_size = 1 }
-      local conn, earlier = assert(pool:acquire()), dqlite.spawn(read, pool)
-      await("waiting", 1)
-      assert(conn:begin())
-      assert.same({ 0, 0 }, { read(pool), earlier:wait() })
-      conn:release()
-    end)
-  end
-
-  it("waits for another reader on the extra connection, even if the backlog is full", function()
-    local is_slow = false
-    open { max_size = 1, backlog = 0, setup = function()
-      if is_slow then await("waiting", 1) end
-      is_slow = false
-    end }
-    assert(pool:transaction(function()
-      is_slow = true
-      local other = dqlite.spawn(read_on, pool)
-      await("in_use", 2)
-      assert.same({ 0, 0 }, { read_on(pool), other:wait() })
-    end))
-  end)
-
   local LOCKERS = setmetatable({
     ["a deferred transaction"] = function(_, fn)
       return pool:transaction(fn, { mode = "deferred" })
@@ -191,5 +151,45 @@ live.each("the holder of the write lock", function(server)
   it("cannot write through the pool from the iterator of executemany", function()
     open { busy_timeout = 2 }
     assert(pool:executemany(WRITE, assert_cannot_write))
+  end)
+
+  if not is_concurrent then return end
+
+  it("does not lose the idle extra connection to a writer", function()
+    open { max_size = 1 }
+    local tasks = {}
+    assert(pool:transaction(function()
+      assert.equal(0, read_on(pool))
+      tasks[1] = dqlite.spawn(write_on, pool)
+      tasks[2] = dqlite.spawn(pool.with, pool, write_on)
+      await("waiting", 2)
+      assert.same({ 0, 1 }, { read_on(pool), pool:stats().in_use })
+    end))
+    for _, task in ipairs(tasks) do assert(task:wait()) end
+  end)
+
+  for name, read in pairs { shared = read_on, cached = read_cached } do
+    it(("joins a %s read that was waiting before it took the lock"):format(name), function()
+      open { max_size = 1 }
+      local conn, earlier = assert(pool:acquire()), dqlite.spawn(read, pool)
+      await("waiting", 1)
+      assert(conn:begin())
+      assert.same({ 0, 0 }, { read(pool), earlier:wait() })
+      conn:release()
+    end)
+  end
+
+  it("waits for another reader on the extra connection, even if the backlog is full", function()
+    local is_slow = false
+    open { max_size = 1, backlog = 0, setup = function()
+      if is_slow then await("waiting", 1) end
+      is_slow = false
+    end }
+    assert(pool:transaction(function()
+      is_slow = true
+      local other = dqlite.spawn(read_on, pool)
+      await("in_use", 2)
+      assert.same({ 0, 0 }, { read_on(pool), other:wait() })
+    end))
   end)
 end)
