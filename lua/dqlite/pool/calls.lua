@@ -299,11 +299,11 @@ end
 local function run_pipeline(conn, batch)
   local results, err = pipeline.perform(conn, batch)
   local may_repeat_all = batch.settings.idempotent
-  for i, result in ipairs(results or {}) do
+  for _, result in ipairs(results or {}) do
     local failed = result.error
     if retry.is_lost(failed) or may_repeat_all and retry.is_in_doubt(failed) then
       err = err or failed
-    elseif not may_repeat_all and (failed or not batch.infos[i].is_read) then
+    elseif failed and not may_repeat_all then
       return results
     end
   end

@@ -226,11 +226,15 @@ live.each("a pool that loses a connection", function(server)
     assert.equal(0, (retries_of(pool.script, pool, "SELECT 2")))
   end)
 
-  it("does not repeat a pipeline that has committed a write", function()
+  it("does not repeat a pipeline that has committed a write, or that has another error", function()
     make_table()
     local results = assert(pool:pipeline { { WRITE }, { READ } })
     assert.equal(6, pool:fetchval "SELECT a FROM t")
     assert.same({ 1, true }, { results[1].rows_affected, results[2].error.fatal })
+    function on_event(event)
+      if event.name == "retry" then live.advance_clock(live.FOREVER) end
+    end
+    assert.equal(0, (retries_of(pool.pipeline, pool, { { "SELECT missing" }, { READ } })))
   end)
 
   -- Each new connection starts with the same data_version.
