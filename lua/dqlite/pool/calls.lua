@@ -221,6 +221,12 @@ local function enqueue(pool, name, text, ...)
   return run_until(pool, deadline, cutoff, name, text, ...)
 end
 
+local function multiplex(pool, seconds, ...)
+  if not pool.reads:is_available() then return enqueue(pool, ...) end
+  local now = pool.loop.now()
+  return run_shared(pool, pool.reads, now + seconds, cutoff_of(now, seconds), ...)
+end
+
 -- Completes a call that C has begun on the fast path, and retries it if that is safe.
 local function complete(pool, conn, info, name, want, result, err, ...)
   if want == BEGIN and not loops.can_wait(pool.loop) then
@@ -258,10 +264,9 @@ for _, name in ipairs(calls.NAMES) do
       if opts and params ~= ... then return shortcuts[name](self, text, params, opts) end
     end
     if slots.used_count >= self.multiplex_from and info.can_multiplex
-      and self.reads:accepts(info) then
-      local now, seconds = self.loop.now(), lifecycle.timeout_of(opts, self.settings)
-      return run_shared(self, self.reads, now + seconds, cutoff_of(now, seconds), name,
-        copy_arguments(text, ...))
+      and self.reads:pays_off(info) then
+      local seconds = lifecycle.timeout_of(opts, self.settings)
+      return multiplex(self, seconds, name, copy_arguments(text, ...))
     elseif info.can_batch and self.writes and self.writes:is_active() then
       return enqueue(self, name, copy_arguments(text, ...))
     end
@@ -344,9 +349,9 @@ function shortcuts.atomic(self, list, opts)
   if not plan then return nil, err end
   check_entries(plan, true)
   if not (plan.can_group and self.writes and self.writes:accepts()) then
-    return restore_ids(self, nil, run_with(self, opts, atomic.perform, plan))
+    return restore_ids(self, nil, run_with(self, plan.settings, atomic.perform, plan))
   end
-  local deadline, cutoff = limits_of(self, opts)
+  local deadline, cutoff = limits_of(self, plan.settings)
   return restore_ids(self, deadline,
     run_shared(self, self.writes, deadline, cutoff, "atomic", plan.texts[1], plan, plan.settings))
 end

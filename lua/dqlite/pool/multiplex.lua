@@ -36,14 +36,18 @@ function multiplex.new(pool)
   }, Reads)
 end
 
-function Reads:accepts(info)
+--- True if the load and the statement call for multiplexing. Unlike `accepts`, it never yields.
+function Reads:pays_off(info)
   local exchange, slots = self.exchange, self.pool.slots
   if (not exchange or exchange.is_idle) and slots.size - slots.idle_count < self.min_in_use then
     return false
   end
   local now, slow_until, off_until = self.pool.loop.now, self.slow[info], self.off_until
-  if slow_until and now() < slow_until or off_until and now() < off_until then return false end
-  return self:is_available()
+  return not (slow_until and now() < slow_until or off_until and now() < off_until)
+end
+
+function Reads:accepts(info)
+  return self:pays_off(info) and self:is_available()
 end
 
 --- True if a call that was sent is stuck behind a slow one, or its exchange has ended without

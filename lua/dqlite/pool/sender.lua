@@ -188,6 +188,7 @@ end
 
 --- True if the running coroutine may leave its statement to this sender. It must not if `setup` is
 -- to run for each call, or if it may hold what the sender would wait for: a connection or a lock.
+-- Under nginx this may yield.
 function Sender:is_available()
   local pool = self.pool
   if pool.options.setup or pool.slots.closed or not loops.can_wait(pool.loop) then return false end
