@@ -22,6 +22,9 @@ return {
     return not cell.context.ending and (sql:find "OR FAIL" or sql:find "RETURNING %*"
       or sql:find "RETURNING" and (limit or not cell.is_guarded))
   end },
+  { "would take this server down: run PRAGMA temp_store", function(cell)
+    return not cell.is_guarded and (cell.context.ending or cell.call.name == "atomic")
+  end },
   { "be prepared", function(cell) return cell.route.prepares and not is_query_or_write(cell) end },
   { "cannot run in a read%-only transaction", function(cell)
     return cell.context.mode == "read" and not is_read(cell)
