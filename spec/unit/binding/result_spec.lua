@@ -201,3 +201,20 @@ describe("limits", function()
     assert.equal(1, conn:fetchval "SELECT 1")
   end)
 end)
+
+describe("the rows of RETURNING", function()
+  it("end with the rowid only if a guarded node says so", function()
+    local frame = one_row[1]
+    local function insert(extra, last_word)
+      local answer = frame:sub(1, 6) .. extra .. frame:sub(9, -9) .. (last_word or frame:sub(-8))
+      local conn, server = fake.open "1.18.6"
+      server:on("INSERT INTO t VALUES (1) RETURNING a", { answer })
+      return assert(conn:execute "INSERT INTO t VALUES (1) RETURNING a")
+    end
+    local NEW_ROWID, NO_NEW_ROWID, UNGUARDED = "\247\217", "\251\217", "\4\0" -- src/core/frame.h
+    assert.same({ rows_affected = 1, last_insert_id = 7 }, insert(NEW_ROWID, "\7\0\0\0\0\0\0\0"))
+    assert.same({ rows_affected = 1, last_insert_id = -1 }, insert(NEW_ROWID))
+    assert.same({ rows_affected = 1 }, insert(NO_NEW_ROWID))
+    assert.same({ rows_affected = 1 }, insert(UNGUARDED))
+  end)
+end)
