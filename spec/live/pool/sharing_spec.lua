@@ -141,9 +141,9 @@ live.each("reads that share a connection", function(server)
   it("fail in time if the server does not answer", function()
     local between = proxy.start(server.address)
     finally(function() between:stop() end)
-    open({ min_size = 0, max_size = 8, timeout = 0.3,
+    open({ min_size = 0, max_size = 8, timeout = 0.1,
       translate = function() return between.address end }, between.address)
-    -- After a pause, the pool may detect the outage first, and report that instead.
+    -- After 0.2 s, which a pause can add up to, the pool reports an outage instead.
     attempts.until_undisturbed(function()
       between:pass()
       await_answer()
@@ -160,7 +160,7 @@ live.each("reads that share a connection", function(server)
         local err = failures[i]
         assert.is_true(err.kind == "timeout" or err.kind == "pool", tostring(err))
       end
-    end, { margin = 0.1 })
+    end, { margin = 0.05 })
     between:pass()
     await_answer()
   end)
