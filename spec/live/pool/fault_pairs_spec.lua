@@ -123,15 +123,19 @@ end
 
 local function faulty_stream(case, stream)
   local methods = { core_socket = false }
+  local function cut() -- for good, since the library would otherwise drain the connection
+    methods.send, methods.recv = cut, cut
+    return nil, "closed", "injected"
+  end
   function methods.send(_, session, deadline)
-    if session:is_busy() and before_request(case, session) then return nil, "closed", "injected" end
+    if session:is_busy() and before_request(case, session) then return cut() end
     return stream:send(session, deadline)
   end
   function methods.recv(_, session, deadline)
     local done, kind, reason = stream:recv(session, deadline)
     if not (case.loses_response and session:is_busy()) then return done, kind, reason end
     case.loses_response = false
-    return nil, "closed", "injected"
+    return cut()
   end
   return setmetatable(methods, { __index = function(_, name)
     return stream[name] and function(_, ...) return stream[name](stream, ...) end
