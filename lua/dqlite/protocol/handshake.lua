@@ -137,11 +137,13 @@ end
 function handshake.direct(address, settings, deadline)
   local loop = channels.loop(settings)
   deadline = deadline or loop.now() + settings.timeout
-  local pause = MIN_BACKOFF_SECONDS
+  local pause, previous = MIN_BACKOFF_SECONDS, nil
   while true do
     local channel, err = attempt(loop, address, settings, deadline)
-    if channel or err.kind ~= "no_leader" then return channel, err end
-    pause = math.min(pause * 2, MAX_BACKOFF_SECONDS)
+    if channel then return channel, err end
+    -- An attempt that the deadline has cut short says nothing new about the node.
+    if err.kind ~= "no_leader" then return nil, loop.now() >= deadline and previous or err end
+    previous, pause = err, math.min(pause * 2, MAX_BACKOFF_SECONDS)
     if not loops.back_off(loop, pause, deadline) then return nil, err end
   end
 end

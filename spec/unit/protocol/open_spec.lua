@@ -251,3 +251,14 @@ describe("options of connect", function()
     assert.has_error(function() dqlite.connect(9001) end)
   end)
 end)
+
+describe("a direct connection to a node that knows no leader", function()
+  it("reports that, even if the deadline cuts its last attempt short", function()
+    local server = fake.server()
+    function server.answers.LEADER()
+      return server.connects == 1 and { fake.frame("SERVER", { id = "0", address = "" }) } or {}
+    end
+    local _, err = dqlite.connect(fake.ADDRESS, { loop = server.loop, direct = true, timeout = 1 })
+    assert.same({ 2, "no_leader" }, { server.connects, err.kind })
+  end)
+end)
