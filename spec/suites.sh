@@ -555,18 +555,18 @@ long() {
   luas=$(sample $luas) ONLY_SHARES=$(sample {1..8}) each valgrind 8 --run=unit
   long_on_server
   on_other_releases long_on_server
+  label=', TLS' luas=$(sample $luas) with DQLITE_TLS=1 each hostile blocking
   long_on_luas
   on_other_releases node
   with ROUNDS="$(size 100 500)" FLIPS="$(size 40 200)" COPIES="$(size 40 200)" crash
   with SEEDS="$(size 3 50)" lists
   with APPS=1 HISTORY_S=60 histories apps
   upgrade
-  label=', TLS' luas=$(sample $luas) with DQLITE_TLS=1 each hostile blocking
   with EVERYWHERE=1 names
   RELEASES=${RELEASES:-$(sample bookworm trixie)} debs
   MACHINES=${MACHINES:-$(sample musl arm64 armhf s390x)} cross
   compile BUILD="$build" "$build/sanitize/spec/core/sqlite_test"
-  suite cpu 'scanner, 2,000,000' "$build/sanitize/spec/core/sqlite_test 2000000 $SEED"
+  suite cpu scanner "$build/sanitize/spec/core/sqlite_test $(size 500000 2000000) $SEED"
   suite cpu installation 'make check-install EVERYWHERE=1'
   coverage
   schedules
