@@ -84,7 +84,7 @@ struct dqn_node {
     uint64_t offered_term; /* of the last entry in the latest message */
     uint64_t leader_term, leader_index; /* the most that a leader has sent */
     void (*snapshot_stored)(void *, int); /* set while raft writes its own */
-  } log; /* compat/all_versions.c and raft/peer.c */
+  } log; /* compat/raft_all_versions.c and raft/peer.c */
   struct dqn_progress *progress;
   struct dqn_failover *failover; /* NULL before the first raft message */
   struct dqn_reconnect *reconnects; /* a list of those in progress */

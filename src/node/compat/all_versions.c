@@ -1,25 +1,16 @@
 /* Workarounds for the internals of every libdqlite so far. They run in
  * whichever thread libdqlite uses. Each names its entry in
  * docs/internals/server-hazards.md. */
-#define _GNU_SOURCE /* madvise, memmem */
+#define _GNU_SOURCE /* madvise */
 
 #include <stdlib.h>
-#include <string.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include <dqlite.h>
-
-#include "node/compat/raft_io.h"
 #include "node/sql/columns.h"
 #include "node/state.h"
-#include "node/storage/snapshot_policy.h"
 
 #define MIN_BUFFER_BYTES 4096 /* libdqlite's smallest response buffer */
-#define PAGE_BYTES 4096
-#define DEFAULT_THRESHOLD_ENTRIES 1024
-#define DEFAULT_TRAILING_ENTRIES 8192
-#define MAX_IO_VERSION 9 /* tells a struct io from a linked list */
 
 /* Hazard: "A row of 33 columns or more"
  *
@@ -69,156 +60,11 @@ static void unregister_freed_vfs(sqlite3_vfs *first, sqlite3_vfs *second)
   sqlite3_mutex_leave(mutex);
 }
 
-/* A dqlite_node is searched below, so it must have no uninitialized bytes. It
- * is allocated before any thread works for the node. Pages are left out. */
-static void *allocate_zeroed(int size)
-{
-  void *memory = sqlite3_malloc(size);
-  if (memory && size != PAGE_BYTES && !dqn_thread_node)
-    memset(memory, 0, (size_t)sqlite3_msize(memory));
-  return memory;
-}
-
-/* Returns the only place in a dqlite_node that has these numbers, or NULL. */
-static unsigned *find_numbers(dqlite_node *engine, const unsigned *numbers,
-                              size_t size)
-{
-  char *start = (char *)engine, *end = start + sqlite3_msize(engine);
-  char *found = memmem(start, (size_t)(end - start), numbers, size);
-  if (!found || (uintptr_t)found % sizeof *numbers != 0 ||
-      memmem(found + 1, (size_t)(end - found - 1), numbers, size))
-    return NULL;
-  return (void *)found;
-}
-
-/* Hazard: "counts entries, whatever their size"
- *
- * libdqlite accepts no new settings once a node runs, and hides raft's
- * setters. So the variables are found by their values. If that fails, they
- * keep libdqlite's defaults. */
-static void find_raft_settings(struct dqn_node *node)
-{
-  static const unsigned marks[] = {0x5a17e001, 0x5a17e002};
-  static const unsigned timeouts_ms[] = {
-      3000, 500, 30000}; /* the last is for snapshots */
-  dqlite_node *engine = node->engine;
-  dqlite_node_set_snapshot_params(engine, marks[0], marks[1]);
-  unsigned *counts = find_numbers(engine, marks, sizeof marks);
-  unsigned *timeouts = find_numbers(engine, timeouts_ms, sizeof timeouts_ms);
-  dqlite_node_set_snapshot_params(engine, DEFAULT_THRESHOLD_ENTRIES,
-                                  DEFAULT_TRAILING_ENTRIES);
-  if (counts)
-    node->snapshot_policy->raft = (struct dqn_raft_settings){
-        &counts[0], &counts[1], timeouts ? &timeouts[2] : NULL};
-}
-
-/* Hazard: "A truncation during a snapshot is forgotten"
- *
- * These wrappers only observe the log. raft/peer.c holds back the messages
- * that could truncate it. */
-
-static struct io original; /* the same functions for all nodes */
-static size_t io_offset; /* in a dqlite_node */
-
-/* Raft starts before the loop does. Returns NULL if the node is not running. */
-static struct dqn_node *node_of(struct io *io)
-{
-  return dqn_loop_node ? dqn_loop_node : dqn_find_node((char *)io - io_offset);
-}
-
-static int load(struct io *io, void *term, void *vote,
-                struct snapshot **snapshot, uint64_t *first_index,
-                struct entry **entries, size_t *n)
-{
-  struct dqn_node *node = node_of(io);
-  int rc = original.load(io, term, vote, snapshot, first_index, entries, n);
-  if (node && rc == 0) node->log.max_index = *first_index + *n - 1;
-  return rc;
-}
-
-static int append(struct io *io, void *request, const struct entry *entries,
-                  unsigned n, callback *stored)
-{
-  struct dqn_node *node = node_of(io);
-  if (node) {
-    node->log.max_index += n;
-    node->log.min_term = *(const uint64_t *)entries;
-    /* A follower appends the entries of a message, which may span terms. */
-    if (node->log.min_term < node->log.offered_term)
-      node->log.min_term = node->log.offered_term;
-  }
-  return original.append(io, request, entries, n, stored);
-}
-
-static void on_snapshot_stored(void *request, int status)
-{
-  callback *stored = dqn_loop_node->log.snapshot_stored;
-  dqn_loop_node->log.snapshot_stored = NULL;
-  stored(request, status);
-}
-
-static int snapshot_put(struct io *io, unsigned trailing, void *request,
-                        struct snapshot *snapshot, callback *stored)
-{
-  struct dqn_node *node = node_of(io);
-  if (node && trailing == 0) node->log.max_index = *(const uint64_t *)snapshot;
-  if (!node || trailing == 0)
-    return original.snapshot_put(io, trailing, request, snapshot, stored);
-  node->log.snapshot_stored = stored;
-  int rc = original.snapshot_put(io, trailing, request, snapshot,
-                                 on_snapshot_stored);
-  if (rc) node->log.snapshot_stored = NULL;
-  return rc;
-}
-
-/* A dqlite_node contains both a struct raft and its struct io, which point to
- * each other. Returns NULL if there is no such pair. */
-static struct io *find_io(dqlite_node *engine)
-{
-  struct raft_start {
-    void *data, *tracer, *io;
-  } raft;
-  size_t end = (size_t)sqlite3_msize(engine) - sizeof(struct io);
-  for (size_t offset = 0; offset <= end; offset += sizeof(void *)) {
-    struct io *io = (void *)((char *)engine + offset);
-    if ((unsigned)io->version > MAX_IO_VERSION ||
-        (uintptr_t)io->raft - (uintptr_t)engine > end)
-      continue;
-    memcpy(&raft, io->raft, sizeof raft);
-    if (raft.io == io) return io;
-  }
-  return NULL;
-}
-
-/* Nodes are created one at a time (lua/handle.c). */
-static void observe_log(struct dqn_node *node)
-{
-  struct io *io = find_io(node->engine);
-  if (!io) return;
-  if (!original.load) {
-    original = *io;
-    io_offset = (size_t)((char *)io - (char *)node->engine);
-  }
-  io->load = load;
-  io->append = append;
-  io->snapshot_put = snapshot_put;
-}
-
-static void attach_to_raft(struct dqn_node *node)
-{
-  if (!(dqn_features & DQN_INTERNALS)) return;
-  find_raft_settings(node);
-  observe_log(node);
-}
-
-static const struct dqn_hook hooks[] = {{"sqlite3_malloc", allocate_zeroed},
-                                        {"malloc", allocate},
-                                        {"realloc", resize},
-                                        {NULL, NULL}};
+static const struct dqn_hook hooks[] = {
+    {"malloc", allocate}, {"realloc", resize}, {NULL, NULL}};
 
 const struct dqn_compat dqn_all_versions = {
     .hooks = hooks,
-    .on_create = attach_to_raft,
     .on_create_error = unregister_freed_vfs,
     .on_buffer_unused = release_pages,
 };
