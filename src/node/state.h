@@ -267,6 +267,9 @@ struct dqn_compat {
   int returning_needs_transaction;
   int max_message_bytes; /* that raft can receive without DQN_INTERNALS */
 
+  /* compat/all_versions.c calls this once. */
+  void (*override_file_methods)(sqlite3_io_methods *methods);
+
   /* lua/handle.c calls these. */
   void (*on_create)(struct dqn_node *node);
   void (*before_destroy)(struct dqn_node *node);

@@ -11,6 +11,7 @@
 #include "node/state.h"
 
 #define MIN_BUFFER_BYTES 4096 /* libdqlite's smallest response buffer */
+#define MAX_CORE_OPCODE 100 /* higher file controls belong to extensions */
 
 /* Hazard: "A row of 33 columns or more"
  *
@@ -60,8 +61,53 @@ static void unregister_freed_vfs(sqlite3_vfs *first, sqlite3_vfs *second)
   sqlite3_mutex_leave(mutex);
 }
 
-static const struct dqn_hook hooks[] = {
-    {"malloc", allocate}, {"realloc", resize}, {NULL, NULL}};
+/* ---- the methods of database files, which are the same for all nodes ---- */
+
+static int (*original_open)(sqlite3_vfs *, const char *, sqlite3_file *, int,
+                            int *);
+/* Protects setting the next two. */
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+static const sqlite3_io_methods *original;
+static sqlite3_io_methods methods;
+
+/* Hazard: "reports success for file controls that it does not know" */
+static int file_control(sqlite3_file *file, int opcode, void *argument)
+{
+  if (opcode > MAX_CORE_OPCODE) return SQLITE_NOTFOUND;
+  return original->xFileControl(file, opcode, argument);
+}
+
+static int open_file(sqlite3_vfs *vfs, const char *name, sqlite3_file *file,
+                     int flags, int *result)
+{
+  int rc = original_open(vfs, name, file, flags, result);
+  if (rc || !name || !(flags & SQLITE_OPEN_MAIN_DB)) return rc;
+  pthread_mutex_lock(&lock);
+  if (!original) {
+    original = file->pMethods;
+    methods = *original;
+    methods.xFileControl = file_control;
+    DQN_FOR_EACH_COMPAT (compat, override_file_methods)
+      compat->override_file_methods(&methods);
+  }
+  pthread_mutex_unlock(&lock);
+  file->pMethods = &methods;
+  return SQLITE_OK;
+}
+
+/* Nodes are created one at a time (lua/handle.c). */
+static int register_vfs(sqlite3_vfs *vfs, int is_default)
+{
+  if (!original_open) original_open = vfs->xOpen;
+  if (dqn_features & DQN_INTERNALS && vfs->xOpen == original_open)
+    vfs->xOpen = open_file;
+  return sqlite3_vfs_register(vfs, is_default);
+}
+
+static const struct dqn_hook hooks[] = {{"malloc", allocate},
+                                        {"realloc", resize},
+                                        {"sqlite3_vfs_register", register_vfs},
+                                        {NULL, NULL}};
 
 const struct dqn_compat dqn_all_versions = {
     .hooks = hooks,

@@ -198,48 +198,24 @@ static void on_checkpoint(sqlite3 *db, int rc)
 
 /* Hazard: "asserts that the regions of the WAL index are mapped in order"
  *
- * This replaces one method of libdqlite's files. All nodes have the same
- * methods. */
-static int (*original_open)(sqlite3_vfs *, const char *, sqlite3_file *, int,
-                            int *);
-/* Protects setting the next two. */
-static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-static const sqlite3_io_methods *original;
-static sqlite3_io_methods methods;
+ * All nodes have the same methods. */
+static int (*original_map)(sqlite3_file *, int, int, int, volatile void **);
 
 static int map_in_order(sqlite3_file *file, int region, int size, int extend,
                         volatile void **memory)
 {
   int rc = SQLITE_OK;
   for (int i = 0; i <= region && !rc; i++) {
-    rc = original->xShmMap(file, i, size, extend, memory);
+    rc = original_map(file, i, size, extend, memory);
     if (!rc && !*memory) break; /* past the end of the WAL index */
   }
   return rc;
 }
 
-static int open_file(sqlite3_vfs *vfs, const char *name, sqlite3_file *file,
-                     int flags, int *result)
+static void override_map(sqlite3_io_methods *methods)
 {
-  int rc = original_open(vfs, name, file, flags, result);
-  if (rc || !name || !(flags & SQLITE_OPEN_MAIN_DB)) return rc;
-  pthread_mutex_lock(&lock);
-  if (!original) {
-    original = file->pMethods;
-    methods = *original;
-    methods.xShmMap = map_in_order;
-  }
-  pthread_mutex_unlock(&lock);
-  file->pMethods = &methods;
-  return SQLITE_OK;
-}
-
-/* Nodes are created one at a time (lua/handle.c). */
-static int register_vfs(sqlite3_vfs *vfs, int is_default)
-{
-  if (!original_open) original_open = vfs->xOpen;
-  if (vfs->xOpen == original_open) vfs->xOpen = open_file;
-  return sqlite3_vfs_register(vfs, is_default);
+  original_map = methods->xShmMap;
+  methods->xShmMap = map_in_order;
 }
 
 /* Hazard: "all threads wait for one lock whenever SQLite allocates"
@@ -249,11 +225,9 @@ static int register_vfs(sqlite3_vfs *vfs, int is_default)
  * up. */
 static int install(const void *library)
 {
-  static const struct dqn_hook vfs_hooks[] = {
-      {"sqlite3_vfs_register", register_vfs}, {NULL, NULL}};
-  if (!(dqn_features & DQN_INTERNALS)) return 0;
-  sqlite3_config(SQLITE_CONFIG_MEMSTATUS, 0);
-  return dqn_install_hooks(library, vfs_hooks);
+  (void)library;
+  if (dqn_features & DQN_INTERNALS) sqlite3_config(SQLITE_CONFIG_MEMSTATUS, 0);
+  return 0;
 }
 
 static const struct dqn_hook hooks[] = {
@@ -268,6 +242,7 @@ static const struct dqn_hook hooks[] = {
 const struct dqn_compat dqn_since_1_18_2 = {
     .hooks = hooks,
     .install = install,
+    .override_file_methods = override_map,
     .on_open_request = check_descriptors,
     .on_rows_written = hide_write_error,
     .before_destroy = close_idle,
