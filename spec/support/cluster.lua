@@ -173,6 +173,12 @@ function Cluster:assign(node, role)
   node.role = role
 end
 
+--- Removes a member, which keeps running.
+function Cluster:remove(node)
+  change(self, "REMOVE", { id = node.id })
+  node.role = nil
+end
+
 local function launch(self, id, role)
   local first = self.nodes[1]
   local node = cluster_node.start {
@@ -231,6 +237,34 @@ function Cluster:drop(node)
   for i, each in ipairs(self.nodes) do
     if each == node then return table.remove(self.nodes, i) end
   end
+end
+
+-- ---- leadership and snapshots ----
+
+--- Makes a voter the leader.
+function Cluster:transfer_to(node)
+  eventually("node " .. node.id .. " leads", function()
+    local leader = self:leader()
+    if leader == node then return true end
+    return nil, select(2, ask(leader.address, "TRANSFER", { id = node.id }))
+  end)
+end
+
+--- Writes to a database of its own until a node has taken three more snapshots. With
+-- `snapshot_entries`, these replace all entries that its log has now.
+-- @tparam[opt] table node the leader by default
+function Cluster:compact_log(node)
+  node = node or self:leader()
+  local conn, version = self:leader():connect { database = "padding" }, 0
+  for _ = 1, 3 do -- the first may have begun earlier
+    local before = node:snapshot().index
+    eventually("node " .. node.id .. " has taken a snapshot", function()
+      version = version + 1
+      assert(conn:execute("PRAGMA user_version = " .. version))
+      return node:snapshot().index > before
+    end)
+  end
+  conn:close()
 end
 
 -- ---- observers ----

@@ -4,6 +4,7 @@ local ask = require "spec.support.ask"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
+local files = require "dqlite.node.files"
 local leashed = require "spec.support.leashed"
 local patient = require "spec.support.patient"
 local ports = require "spec.support.ports"
@@ -17,6 +18,7 @@ local watchdog = require "spec.support.watchdog"
 local HOST = "127.0.0.1"
 
 local quote, lua_command = subprocess.quote, subprocess.lua_command
+local unpack = unpack or table.unpack
 
 local cluster_node = {}
 
@@ -31,10 +33,24 @@ end
 
 local NODE = { ending = "end" }
 
+-- The system's own dynamic linker runs its Lua with its libraries, without any privileges.
+local function release_command(release, ...)
+  local root = ('"${XDG_CACHE_HOME:-$HOME/.cache}"/lua-dqlite/%s'):format(release)
+  local modules = ("%s/debian/%s/lua5.4/?.so"):format(os.getenv "BUILD" or "build", release)
+  local libraries = root .. "/usr/lib/*-linux-gnu*"
+  local words = { ... }
+  for i, word in ipairs(words) do words[i] = quote(word) end
+  return ("env LUA_CPATH=%s %s/ld-linux* --library-path %s %s/usr/bin/lua5.4 %s"):format(
+    quote(modules), libraries, libraries, root, table.concat(words, " "))
+end
+
 function NODE.command(self)
   local bind = self.inner ~= self.address and self.inner or nil
-  local command = lua_command("spec/support/node_process.lua", self.dir, self.address, self.id,
-    tostring(self.latency), bind)
+  local words = { "spec/support/node_process.lua", self.dir, self.address, self.id,
+    tostring(self.latency), bind }
+  local command = self.release and release_command(self.release, unpack(words))
+    or lua_command(unpack(words))
+  command = "env REPORT_STOP=1 " .. command
   if not self.guarded then command = "env DQLITE_GUARD=0 " .. command end
   if self.snapshot_entries then
     command = ("env SNAPSHOT_ENTRIES=%d %s"):format(self.snapshot_entries, command)
@@ -133,6 +149,7 @@ function cluster_node.start(fields)
     faulty = fields.faulty,
     guarded = fields.guarded ~= false, -- does it survive harmful statements?
     snapshot_entries = fields.snapshot_entries,
+    release = nil, -- of Debian, whose libdqlite its next start uses; spec/suites.sh builds for it
     join = fields.join,
     process = nil, -- the current or last one
     pid = nil,
@@ -195,6 +212,22 @@ function Node:restart()
   if self:is_running() then self:stop() end
   try_start(self)
   await(self)
+end
+
+--- Returns its newest complete snapshot as in dqlite.node.files, or one with the index 0.
+function Node:snapshot()
+  local newest = { index = 0 }
+  for _, each in ipairs(files.list(self.dir).snapshots) do
+    if each.has_data and each.has_meta then newest = each end
+  end
+  return newest
+end
+
+--- Stops it, and raises if it has crashed or failed, or does so while it stops.
+function Node:assert_stops()
+  self:stop()
+  local output, errors = self.process:output()
+  assert(output:find "stopped\n", ("node %s has crashed: %s"):format(self.id, errors))
 end
 
 -- ---- clients ----

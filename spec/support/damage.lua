@@ -1,5 +1,7 @@
 --- Changes the files of a node that is not running, as bad disks and bugs do.
 local files = require "dqlite.node.files"
+local pages = require "dqlite.node.pages"
+local raft_wire = require "spec.support.raft_wire"
 local scratch = require "spec.support.scratch"
 local storage = require "dqlite.node_core".storage
 
@@ -66,6 +68,25 @@ function damage.forge(path, offset, bytes)
       end
     end
   end
+end
+
+--- Replaces a snapshot by an uncompressed one, which has no checksum, and changes a database in it.
+-- @tparam string path
+-- @tparam[opt] string database
+-- @tparam[opt] function change maps the database's pages, with its WAL applied, to the new ones
+function damage.rewrite_snapshot(path, database, change)
+  local snapshot, pages_of, names = { path = path }, {}, {}
+  pages.read({ snapshot = snapshot, segments = {} }, function(name, number, page)
+    if not pages_of[name] then pages_of[name], names[#names + 1] = {}, name end
+    pages_of[name][number] = page
+  end)
+  local parts = { raft_wire.words(files.FORMAT, #names) }
+  for _, name in ipairs(names) do
+    local file = table.concat(pages_of[name])
+    if name == database then file = change(file) end
+    parts[#parts + 1] = name .. ("\0"):rep(8 - #name % 8) .. raft_wire.words(#file, 0) .. file
+  end
+  scratch.write(path, table.concat(parts))
 end
 
 --- Returns the names and checksums of all files in a directory and below, as text.

@@ -4,7 +4,7 @@
 -- once it serves clients, and stops when its standard input ends. LATENCY is in seconds. BIND is
 -- the address to listen on if it differs from ADDRESS. If the node cannot start or stop, the exit
 -- status is 1 and the error is on standard error. SNAPSHOT_ENTRIES=n makes a snapshot every n
--- entries, and keeps as many.
+-- entries, and keeps as many. With REPORT_STOP=1, it prints "stopped" after a clean stop.
 
 local node = require "dqlite.node"
 
@@ -37,3 +37,4 @@ while io.read(4096) do end
 
 ok, err = server:stop()
 if not ok then fail(err) end
+if os.getenv "REPORT_STOP" then print "stopped" end

@@ -7,15 +7,15 @@ local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
 local files = require "dqlite.node.files"
 local patient = require "spec.support.patient"
+local raft_wire = require "spec.support.raft_wire"
 local scratch = require "spec.support.scratch"
 local source = require "dqlite.cluster.restore_source"
 local subprocess = require "spec.support.subprocess"
-local wire = require "dqlite.wire"
 
 local SNAPSHOT_ENTRIES = 16
 local ELECTION_SECONDS = 3.5 -- longer than any election timeout of these nodes
 local NEW_MEMBER = { id = "9", address = "127.0.0.9:9" }
-local APPEND_ENTRIES, REQUEST_VOTE = 1, 3
+local APPEND_ENTRIES, REQUEST_VOTE = raft_wire.APPEND_ENTRIES, raft_wire.REQUEST_VOTE
 local LATER_TERM, LATER_INDEX = 50, 200
 
 local nodes, sent
@@ -86,19 +86,6 @@ end
 
 local function count_members(node)
   return #assert(ask(node.address, "CLUSTER", { format = 1 })).servers
-end
-
--- Sends Raft messages in the name of a node. Each is a list of words below 256: the type, the size
--- of the header, and the header (src/node/raft/message.c).
-local function send_raft(from, to, ...)
-  local bytes = wire.HANDSHAKE .. wire.encode("CONNECT", { id = from.id, address = from.address })
-  for _, words in ipairs { ... } do
-    for _, word in ipairs(words) do bytes = bytes .. string.char(word, 0, 0, 0, 0, 0, 0, 0) end
-  end
-  local path = nodes.scratch:fresh "raft"
-  scratch.write(path, bytes)
-  assert.equal("", subprocess.output_of(("bash -c '(cat %s; sleep 0.5) >/dev/tcp/%s' 2>&1")
-    :format(path, (to.address:gsub(":", "/")))))
 end
 
 -- Ends a node's disk fault once the others have been silent for an election timeout.
@@ -341,7 +328,7 @@ describe("a cluster", function()
     assert(execute(leader, "INSERT INTO t VALUES ('second')"))
     await_fault(slow)
     finish_write_alone(slow, function()
-      send_raft(other, slow, { REQUEST_VOTE, 40, LATER_TERM, tonumber(other.id), 1, 1, 1 })
+      raft_wire.send(other, slow, { REQUEST_VOTE, 40, LATER_TERM, tonumber(other.id), 1, 1, 1 })
     end)
     assert_recovers(slow, "first,second")
   end)
@@ -423,7 +410,7 @@ describe("a cluster", function()
     send(old, "INSERT INTO t VALUES ('second')")
     eventually("the entry is stored", function() return has_stored(old, "second") end)
     local heartbeat = { APPEND_ENTRIES, 40, LATER_TERM, 0, 0, LATER_INDEX, 0 }
-    send_raft(followers[1], old, heartbeat, heartbeat)
+    raft_wire.send(followers[1], old, heartbeat, heartbeat)
     assert.is_true(old:is_running())
     reader:close()
     for _, each in ipairs(followers) do each:set_fault "plan" end
