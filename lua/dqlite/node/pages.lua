@@ -194,6 +194,7 @@ end
 
 local function reader_of(file)
   return function(n)
+    if n == 0 then return "" end -- file:read(0) fails at the end of a file
     local bytes, reason = file:read(n)
     if bytes and #bytes == n then return bytes end
     error(reason or "one of its files is truncated", 0)
