@@ -21,6 +21,7 @@
 #include <string.h>
 #include <uv.h>
 
+#include "node/io/work.h"
 #include "node/raft/message.h"
 #include "node/state.h"
 #include "node/storage/configuration.h"
@@ -61,6 +62,9 @@ static __thread struct {
   struct change *changes; /* a list, newest first */
   uint64_t hidden_change; /* raft's uncommitted_change, during a message */
   uv_prepare_t *monitor;
+  int has_truncated;
+  uv_timer_t closing;
+  io_callback *closed; /* raft's own callback */
   void *timeout_now_request[2]; /* a raft_io_send without a callback */
 } node;
 
@@ -235,6 +239,7 @@ static void receive_entries(struct raft *raft, struct message *message)
 static int truncate_log(struct io *io, uint64_t index)
 {
   struct raft *raft = io->raft;
+  node.has_truncated = 1;
   int rc = original.truncate(io, index);
   if (rc || !node.changes || node.changes->index < index) return rc;
   forget_changes(&node.changes, index);
@@ -264,10 +269,26 @@ static int put_own_snapshot(struct io *io, unsigned trailing, void *request,
   return rc;
 }
 
+/* ---- closing ---- */
+
+/* Hazard: "A stop frees a truncation that is still running" */
+static void close_when_idle(uv_timer_t *timer)
+{
+  if (dqn_loop_node->workers->n_disk_work > 0) return;
+  uv_close((uv_handle_t *)timer, NULL);
+  original.close(node.io, node.closed);
+}
+
 static void close_io(struct io *io, io_callback *closed)
 {
   forget_changes(&node.changes, 0);
-  original.close(io, closed);
+  if (!node.has_truncated) {
+    original.close(io, closed);
+    return;
+  }
+  node.closed = closed;
+  uv_timer_init(dqn_loop_node->workers->wakeup.loop, &node.closing);
+  uv_timer_start(&node.closing, close_when_idle, 0, 1);
 }
 
 /* ---- as a leader ---- */

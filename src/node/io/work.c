@@ -60,6 +60,8 @@ struct dqn_work *dqn_work_new(uv_work_t *request, uv_work_cb run,
   work->run = run;
   work->after = after;
   work->surround = NULL;
+  work->may_use_disk = work->node && dqn_work_kinds(run) <= DQN_WORK_HAS_RUN;
+  if (work->may_use_disk) work->node->workers->n_disk_work++;
   return work;
 }
 
@@ -84,6 +86,7 @@ static void run_work(struct dqn_work *work)
 
 void dqn_work_finish(struct dqn_work *work)
 {
+  if (work->may_use_disk) work->node->workers->n_disk_work--;
   if (work->surround) work->surround(work->node, 1);
   work->after(work->request, 0);
   if (work->surround) work->surround(work->node, 0);

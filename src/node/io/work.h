@@ -19,6 +19,7 @@ struct dqn_work {
   uv_work_cb run;
   uv_after_work_cb after;
   dqn_surround_cb *surround; /* or NULL */
+  int may_use_disk;
   uv_work_t pooled;
 };
 
@@ -26,6 +27,7 @@ struct dqn_workers {
   uv_async_t wakeup; /* keeps the loop alive while work is pending */
   struct dqn_work *due; /* to be finished by the next wakeup; loop thread */
   int n_pending; /* work items not yet passed to dqn_work_hand_back */
+  int n_disk_work; /* unfinished work that may use the disk; loop thread */
   uv_mutex_t lock; /* Protects the next two. Never held while work runs. */
   struct dqn_work *finished;
   int n_threads;
