@@ -84,12 +84,7 @@ local function failed(message, code, where)
   }
 end
 
--- Runs `check(dir, where)` on a node's files. Returns true, or nil and an error if the check
--- reports damage or raises.
-local function examine(check, dir, where)
-  local ok, damage = pcall(check, dir, where)
-  if not ok then return failed(tostring(damage), nil, where) end
-  if not damage then return true end
+local function damaged(dir, damage)
   return nil, errors.new {
     kind = "connect",
     message = ("the files in %s are damaged: %s"):format(errors.visible(dir), damage),
@@ -97,6 +92,23 @@ local function examine(check, dir, where)
     name = "SQLITE_CORRUPT",
     raw = damage,
   }
+end
+
+-- Returns true, or nil and the error that has stopped the node or kept it from starting.
+local function check_fatal(self)
+  local message, is_damage = self._handle:fatal_error()
+  if not message then return true end
+  if is_damage then return damaged(self.dir, errors.visible(message)) end
+  return failed(message, nil, self.address)
+end
+
+-- Runs `check(dir, where)` on a node's files. Returns true, or nil and an error if the check
+-- reports damage or raises.
+local function examine(check, dir, where)
+  local ok, damage = pcall(check, dir, where)
+  if not ok then return failed(tostring(damage), nil, where) end
+  if not damage then return true end
+  return damaged(dir, damage)
 end
 
 -- Returns nil and the error for a failed start. libdqlite's messages do not distinguish damage from
@@ -176,11 +188,24 @@ local function apply(handle, calls)
   return true
 end
 
+local function match_compression(self)
+  local snapshot = not library.detects_compression and files.newest_snapshot(files.list(self.dir))
+  if not snapshot then return true end
+  local is_compressed = files.is_compressed(snapshot)
+  local value = is_compressed and "1" or "0"
+  if (self._compression or value) == value then
+    return self._handle:set("snapshot_compression", value)
+  end
+  return nil, ("this libdqlite cannot change snapshot_compression once a node has a snapshot:"
+    .. " remove the option, or set it to %s"):format(tostring(is_compressed))
+end
+
 local function bring_up(self)
   local handle = self._handle
   local ok, message, code = handle:create(self.id, self.address, self.dir)
   if not ok then return nil, message, code end
   ok, message, code = apply(handle, self._calls)
+  if ok then ok, message, code = match_compression(self) end
   if not ok then return nil, message, code end
   local bound
   bound, message, code = handle:bind(self._bind, self._endpoint)
@@ -207,6 +232,8 @@ local function start_locked(self)
   if ready then ready, err = examine(drop_stale_identity, self.dir, self.address) end
   if not ready then return nil, err end
   local bound, message, code = bring_up(self)
+  ready, err = check_fatal(self)
+  if not ready then return nil, err end
   if bound then return bound end
   return explain_failure(self.dir, message, code, self._bind)
 end
@@ -273,8 +300,9 @@ local Node = {}
 -- @treturn dqlite.error|nil of kind "busy", "value" or "connect"
 function Node:start()
   fork.check(self._process, "the node", "create one in this process, after the fork")
-  if self._running then errors.misuse "the node is already running" end
-  self._handle:stop() -- in case an earlier start ran out of memory
+  if self._running and check_fatal(self) then errors.misuse "the node is already running" end
+  self._running = false
+  self._handle:stop() -- in case an earlier start ran out of memory, or the node has failed
   local locked, err = lock(self._handle, self.dir, true)
   if not locked then return nil, err end
   local bound
@@ -292,12 +320,25 @@ end
 -- running. A guarded node first answers the requests that it has received, for up to two seconds.
 -- Clients then lose their connections.
 -- @treturn true|nil
--- @treturn dqlite.error|nil of kind "connect"; the node is stopped regardless
+-- @treturn dqlite.error|nil of kind "connect", such as that of `failure`; the node is stopped
+-- regardless
 function Node:stop()
+  local was_running = self._running
   self._running = false
   local ok, message, code = self._handle:stop()
   if not ok then return failed(message, code, self.address) end
+  if was_running then return check_fatal(self) end
   return true
+end
+
+--- Reports whether the node has stopped by itself. A guarded node does so if it cannot install the
+-- leader's snapshot or apply an entry. Poll this, and call `start` to try again. The directory
+-- stays locked until `stop`.
+-- @treturn dqlite.error|nil of kind "connect"; nil if the node has not failed since its last start
+function Node:failure()
+  fork.check(self._process, "the node", "create one in this process, after the fork")
+  local _, err = check_fatal(self)
+  return err
 end
 
 --- Reports whether the node is waiting for its disk. After a failed write it retries until the disk
@@ -322,7 +363,7 @@ end
 
 function Node:__tostring()
   return string.format("dqlite.node %s at %s (%s)", self.id, self.address,
-    self._running and "running" or "stopped")
+    self._running and check_fatal(self) and "running" or "stopped")
 end
 
 Node.__close = Node.stop
@@ -359,7 +400,8 @@ Node.__close = Node.stop
 -- @int[opt=0] opts.target_standbys for role management; since 1.15
 -- @bool[opt=false] opts.auto_recovery start even if files are damaged, and let libdqlite move them
 --   aside. That can lose confirmed writes in the whole cluster; since 1.16
--- @bool[opt] opts.snapshot_compression since 1.16.2
+-- @bool[opt] opts.snapshot_compression since 1.16.2. Since 1.18.3, it cannot be changed once the
+--   node has a snapshot
 -- @number[opt=0] opts.busy_timeout seconds that a write waits in libdqlite's own queue, after any
 --   wait in a guarded node's queue; since 1.18.2
 -- @number[opt] opts.statement_timeout seconds that a statement may run before it produces its next
@@ -403,6 +445,7 @@ function node.new(opts)
     bind_address = nil,
     _bind = bind, -- the address that libdqlite is told to listen on
     _calls = calls, -- setters to call before each start
+    _compression = checked.snapshot_compression,
     _auto_recovery = checked.auto_recovery == "1",
     -- The TLS endpoint. It is created before `_handle`, so that it is finalized after the node
     -- stops.

@@ -1,6 +1,7 @@
 /* The registry of nodes, and the variables of state.h. Runs in any thread. */
 #include "node/state.h"
 
+#include <stdarg.h>
 #include <stdio.h>
 
 __thread struct dqn_node *dqn_thread_node;
@@ -40,6 +41,22 @@ struct dqn_node *dqn_find_node(const void *engine_or_vfs)
     node = node->next;
   pthread_mutex_unlock(&nodes_lock);
   return node;
+}
+
+void dqn_fail_node(struct dqn_node *node, int is_damage, const char *format,
+                   ...)
+{
+  struct dqn_fatal_error *error = &node->fatal_error;
+  va_list arguments;
+  va_start(arguments, format);
+  pthread_mutex_lock(&nodes_lock);
+  if (!dqn_has_failed(node)) {
+    vsnprintf(error->message, sizeof error->message, format, arguments);
+    error->is_damage = is_damage;
+    __atomic_store_n(&error->is_set, 1, __ATOMIC_RELEASE);
+  }
+  pthread_mutex_unlock(&nodes_lock);
+  va_end(arguments);
 }
 
 void dqn_reset_request(struct dqn_client *client)

@@ -41,11 +41,19 @@ struct dqn_stats {
   uint64_t commit_buckets[DQN_COMMIT_BUCKETS]; /* cumulative */
 };
 
+/* Why a node cannot start or go on. It is constant once the flag is set. */
+struct dqn_fatal_error {
+  int is_set; /* atomic */
+  int is_damage; /* the data are at fault */
+  char message[1024];
+};
+
 /* The hooks also see nodes that the host program creates with libdqlite
  * itself. For those, only the fields of the loop thread are set. */
 struct dqn_node {
   /* These are constant while the node runs. */
   struct dqlite_node *engine; /* libdqlite's handle */
+  struct io *raft_io; /* compat/raft_io.h; NULL if it was not found */
   sqlite3_vfs *vfs;
   uint64_t id;
   char address[DQN_ADDRESS_SIZE]; /* by which the cluster knows the node */
@@ -61,6 +69,7 @@ struct dqn_node {
   int is_stopping; /* a flag, set after that drain */
   int n_refusing; /* drains that refuse writes; set by the loop thread */
   int has_other_voters; /* a flag */
+  struct dqn_fatal_error fatal_error;
   struct dqn_identity *identity;
   struct dqn_disk *disk;
   struct dqn_snapshot_policy *snapshot_policy;
@@ -85,6 +94,12 @@ struct dqn_node {
     uint64_t leader_term, leader_index; /* the most that a leader has sent */
     void (*snapshot_stored)(void *, int); /* set while raft writes its own */
   } log; /* compat/raft_all_versions.c and raft/peer.c */
+  struct {
+    void (*finish)(void *, int); /* raft's callback; NULL if none is running */
+    void *request; /* set once the snapshot is on the disk */
+    int64_t deadline; /* of dqn_now, for the sessions to close */
+    int is_cancelled; /* raft is closing */
+  } installation; /* of a leader's snapshot (compat/raft_all_versions.c) */
   struct dqn_progress *progress;
   struct dqn_failover *failover; /* NULL before the first raft message */
   struct dqn_reconnect *reconnects; /* a list of those in progress */
@@ -99,6 +114,16 @@ struct dqn_node {
 void dqn_register_node(struct dqn_node *node);
 void dqn_unregister_node(struct dqn_node *node);
 struct dqn_node *dqn_find_node(const void *engine_or_vfs);
+
+/* Records a fatal error, unless there is one. The node then accepts no more
+ * input, and its watchdog stops it. Takes a format of printf. For any thread. */
+void dqn_fail_node(struct dqn_node *node, int is_damage, const char *format,
+                   ...) __attribute__((format(printf, 3, 4)));
+
+static inline int dqn_has_failed(const struct dqn_node *node)
+{
+  return __atomic_load_n(&node->fatal_error.is_set, __ATOMIC_ACQUIRE);
+}
 
 /* Returns why a drain refuses writes, or NULL if none does. For any thread. */
 const char *dqn_drain_reason(const struct dqn_node *node);
@@ -182,7 +207,7 @@ struct dqn_client {
   const char *certificate; /* its name, or NULL. Ends with the stream. */
   int is_expired; /* the certificate was, when this request was admitted */
   enum dqn_access requested_access; /* for the latest OPEN */
-  int is_killed; /* a flag: by an operator, or since its certificate is revoked */
+  int is_killed; /* a flag: by dqn_kill_client, or by a revocation */
   struct dqn_listener *listener; /* server/notify.c */
 
   sqlite3 *db; /* NULL unless one is open */
@@ -272,7 +297,8 @@ struct dqn_compat {
 
   /* lua/handle.c calls these. */
   void (*on_create)(struct dqn_node *node);
-  void (*before_destroy)(struct dqn_node *node);
+  /* Also called before and after a snapshot is loaded. */
+  void (*close_databases)(struct dqn_node *node);
   /* Gets the first two entries that SQLite's list of VFSs had before the
    * attempt. */
   void (*on_create_error)(sqlite3_vfs *first, sqlite3_vfs *second);
@@ -298,6 +324,9 @@ struct dqn_compat {
   int (*before_internal_open)(const char *name, const char *vfs,
                               sqlite3 **reused);
   void (*on_internal_open)(sqlite3 *db);
+  void (*on_open_error)(const char *name, sqlite3 *db);
+  /* Returns true, and sets `rc`, if it has run a statement for libdqlite. */
+  int (*replace_exec)(sqlite3 *db, const char *sql, int *rc);
   int (*keep_open)(sqlite3 *db); /* returns true if it must not be closed */
   void (*on_checkpoint)(sqlite3 *db, int rc);
   void (*on_open)(struct dqn_client *client);

@@ -172,8 +172,13 @@ function env.report_released(handover_number)
 end
 
 -- Sleeps, or returns early with a command from the parent process. Exits if the parent has closed
--- the command pipe.
+-- the command pipe, or if the node has failed, which may have left it unable to stop.
 function env.pause(seconds)
+  local failure = server and server:failure()
+  if failure then
+    report("waiting", "error", "exit", "the node is restarting: " .. failure.message)
+    os.exit(1)
+  end
   machine_checks:check()
   local command = node_core.command(seconds)
   if command == nil then stop() end

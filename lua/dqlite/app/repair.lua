@@ -50,8 +50,11 @@ local function list_others(env, history)
 end
 
 -- Returns why the repair needs an operator, or nil.
-local function find_manual_problem(dir, history, others, earlier)
-  if not others[1] then
+local function find_manual_problem(dir, damage, history, others, earlier)
+  if not others[1] and damage:find "^database " then -- the files themselves are intact
+    return ("There is no other copy. `luadqlite backup --dir %s` can still save the other"
+      .. " databases"):format(dir)
+  elseif not others[1] then
     return ("There is no other copy. `luadqlite recover --dir %s` shows what can be saved"):format(
       dir)
   elseif earlier and math.abs(os.time() - earlier.time) < DAY_SECONDS then
@@ -123,7 +126,7 @@ function repair.run(env, dir, id, damage)
   local record, history = directory.load_repair(dir), salvage.plan(dir .. "/data")
   local others = list_others(env, history)
   if not record or record.id ~= id then
-    local manual_problem = find_manual_problem(dir, history, others, record)
+    local manual_problem = find_manual_problem(dir, damage, history, others, record)
     if manual_problem then env.give_up("%s%s. Nothing was changed", problem, manual_problem) end
     wait_until_clear(env, problem, function()
       return check_free_space(dir) or check_leader(env, id, others)

@@ -205,6 +205,15 @@ local function read_snapshot_header(snapshot)
     expect(storage.size(snapshot.path)))
 end
 
+--- Returns the snapshot that libdqlite loads: the newest that has both its files, if any.
+-- @tparam table list from `list`
+function files.newest_snapshot(list)
+  for i = #list.snapshots, 1, -1 do
+    local snapshot = list.snapshots[i]
+    if snapshot.has_data and snapshot.has_meta then return snapshot end
+  end
+end
+
 --- Reads the .meta file of a snapshot.
 -- @tparam table snapshot from `list`
 -- @treturn string|nil the configuration; nil if the file is damaged

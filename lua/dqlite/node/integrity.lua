@@ -43,10 +43,8 @@ end
 -- Selects the newest snapshot that has both its files, and verifies it. A .meta file without a data
 -- file is a harmless leftover of a crash, which libdqlite removes itself.
 local function check_snapshot(state)
-  for _, each in ipairs(state.list.snapshots) do
-    if each.has_data and each.has_meta then state.snapshot = each end
-  end
-  local snapshot = state.snapshot
+  local snapshot = files.newest_snapshot(state.list)
+  state.snapshot = snapshot
   if not snapshot then return end
   state.last_index, state.last_term = snapshot.index, snapshot.term
   if not files.snapshot_configuration(snapshot) then return snapshot.name .. ".meta is corrupt" end

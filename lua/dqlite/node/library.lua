@@ -41,6 +41,8 @@ local library = {
   is_tested = is_tested,
   -- The size limit for one Raft message.
   max_message_bytes = max_message_bytes > 0 and max_message_bytes or math.huge,
+  -- Since 1.18.3, a snapshot can be read only with the compression setting that wrote it.
+  detects_compression = oldest < 11803,
   obstacle = "this libdqlite is untested: use dqlite.app, which tests the guard first",
 }
 

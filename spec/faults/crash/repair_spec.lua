@@ -4,6 +4,7 @@
 local damage = require "spec.support.damage"
 local files = require "dqlite.node.files"
 local machine = require "spec.faults.crash.machine"
+local raft_wire = require "spec.support.raft_wire"
 local rigs = require "spec.faults.crash.rig"
 local scratch = require "spec.support.scratch"
 
@@ -39,6 +40,21 @@ end
 
 describe("a damaged node", function()
   after_each(rigs.close_all)
+
+  it("restarts after a snapshot that it cannot install, and then gets a new copy", function()
+    start(3)
+    local leader = rig:leader()
+    local node, term = rig:others(leader)[1], 100
+    local members = files.snapshot_configuration(files.newest_snapshot(files.list(node.data)))
+    local data = raft_wire.words(files.FORMAT, 1, "first\0\0\0", 4096, 0)
+    raft_wire.send({ id = rig:id_of(leader), address = leader.address }, node,
+      { raft_wire.INSTALL_SNAPSHOT, 48 + #members, term, 100000, term, 1, #members, members, #data,
+        data })
+    node:await_log "error exit: the node is restarting"
+    node:await_log 'database "first" in the snapshot cannot be loaded: it is truncated'
+    node:await_log "error repair: "
+    rig:verify()
+  end)
 
   it("gets a new id and a new copy, keeps the old one, and does so once a day", function()
     start(3)

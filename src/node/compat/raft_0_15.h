@@ -8,7 +8,6 @@
 #define RAFT_FOLLOWER 1
 #define RAFT_LEADER 3
 #define RAFT_CHANGE 3 /* the type of an entry with a configuration */
-#define RAFT_NOMEM 1
 #define RAFT_NOTLEADER 7
 #define RAFT_NOCONNECTION 16
 

@@ -8,13 +8,15 @@
 #include <dqlite.h>
 
 #include "node/compat/raft_io.h"
-#include "node/state.h"
+#include "node/raft/message.h"
+#include "node/server/send.h"
 #include "node/storage/snapshot_policy.h"
 
 #define PAGE_BYTES 4096
 #define DEFAULT_THRESHOLD_ENTRIES 1024
 #define DEFAULT_TRAILING_ENTRIES 8192
 #define MAX_IO_VERSION 9 /* tells a struct io from a linked list */
+#define CLOSE_SESSIONS_MS 30000
 
 /* A dqlite_node is searched below, so it must have no uninitialized bytes. It
  * is allocated before any thread works for the node. Pages are left out. */
@@ -59,12 +61,11 @@ static void find_raft_settings(struct dqn_node *node)
         &counts[0], &counts[1], timeouts ? &timeouts[2] : NULL};
 }
 
-/* Hazard: "A truncation during a snapshot is forgotten"
- *
- * These wrappers only observe the log. raft/peer.c holds back the messages
- * that could truncate it. */
+/* ---- the log ---- */
 
 static struct io original; /* the same functions for all nodes */
+static io_callback *raft_tick;
+static receive_callback *raft_receive;
 static size_t io_offset; /* in a dqlite_node */
 
 /* Raft starts before the loop does. Returns NULL if the node is not running. */
@@ -73,6 +74,10 @@ static struct dqn_node *node_of(struct io *io)
   return dqn_loop_node ? dqn_loop_node : dqn_find_node((char *)io - io_offset);
 }
 
+/* Hazard: "A truncation during a snapshot is forgotten"
+ *
+ * These wrappers only observe the log. raft/peer.c holds back the messages
+ * that could truncate it. */
 static int load(struct io *io, void *term, void *vote,
                 struct snapshot **snapshot, uint64_t *first_index,
                 struct entry **entries, size_t *n)
@@ -104,13 +109,83 @@ static void on_snapshot_stored(void *request, int status)
   stored(request, status);
 }
 
+/* ---- installing a leader's snapshot ---- */
+
+/* Hazard: "A snapshot replaces a database under open connections"
+ *
+ * Raft loads the snapshot when it learns that the file is written, so it learns
+ * that only once all sessions are closed. They usually are by then. */
+
+static const char INSTALLING[] =
+    "the node is installing the leader's snapshot";
+
+static int refuse_open(struct dqn_client *client,
+                       const struct dqc_frame *request)
+{
+  if (request->type != DQC_REQUEST_OPEN || !client->node->installation.finish)
+    return SQLITE_OK;
+  return dqn_refuse(client, DQN_NOT_LEADER, INSTALLING);
+}
+
+static void finish_installation(struct dqn_node *node, int status)
+{
+  callback *finish = node->installation.finish;
+  void *request = node->installation.request;
+  node->installation.finish = NULL;
+  node->installation.request = NULL;
+  finish(request, status);
+}
+
+static void advance_installation(struct dqn_node *node)
+{
+  if (!node->installation.request || dqn_is_set(&node->is_stopping)) return;
+  if (dqn_close_sessions(node, INSTALLING))
+    finish_installation(node, 0);
+  else if (dqn_now() > node->installation.deadline)
+    dqn_fail_node(node, 0,
+                  "the leader's snapshot cannot be installed because a "
+                  "client's statement does not end");
+}
+
+static void fail_to_store(struct dqn_node *node, int status)
+{
+  dqn_fail_node(node, 0,
+                "the leader's snapshot cannot be stored (Raft error %d)",
+                status);
+}
+
+static void on_received_snapshot_stored(void *request, int status)
+{
+  struct dqn_node *node = dqn_loop_node;
+  node->installation.request = request;
+  node->installation.deadline = dqn_now() + CLOSE_SESSIONS_MS;
+  if (node->installation.is_cancelled)
+    finish_installation(node, RAFT_CANCELED);
+  else if (!status)
+    advance_installation(node);
+  else if (!dqn_is_set(&node->is_stopping))
+    fail_to_store(node, status);
+}
+
+static int install_snapshot(struct dqn_node *node, void *request,
+                            struct snapshot *snapshot, callback *finish)
+{
+  node->log.max_index = *(const uint64_t *)snapshot;
+  node->installation.finish = finish;
+  dqn_close_sessions(node, INSTALLING);
+  int rc = original.snapshot_put(node->raft_io, 0, request, snapshot,
+                                 on_received_snapshot_stored);
+  if (rc) fail_to_store(node, rc);
+  return rc;
+}
+
+/* ---- the wrappers ---- */
+
 static int snapshot_put(struct io *io, unsigned trailing, void *request,
                         struct snapshot *snapshot, callback *stored)
 {
   struct dqn_node *node = node_of(io);
-  if (node && trailing == 0) node->log.max_index = *(const uint64_t *)snapshot;
-  if (!node || trailing == 0)
-    return original.snapshot_put(io, trailing, request, snapshot, stored);
+  if (trailing == 0) return install_snapshot(node, request, snapshot, stored);
   node->log.snapshot_stored = stored;
   int rc = original.snapshot_put(io, trailing, request, snapshot,
                                  on_snapshot_stored);
@@ -118,13 +193,48 @@ static int snapshot_put(struct io *io, unsigned trailing, void *request,
   return rc;
 }
 
+static void tick(struct io *io)
+{
+  struct dqn_node *node = dqn_loop_node;
+  if (dqn_has_failed(node)) return;
+  if (node->installation.finish)
+    advance_installation(node);
+  else
+    raft_tick(io);
+}
+
+/* Hazard: "stands for election while it installs a snapshot"
+ *
+ * A message begins with its type, and a TimeoutNow owns no memory. */
+static void receive(struct io *io, struct message *message)
+{
+  if (*(const unsigned short *)message != DQN_TIMEOUT_NOW ||
+      !dqn_loop_node->installation.finish)
+    raft_receive(io, message);
+}
+
+static int start(struct io *io, unsigned tick_ms, io_callback *on_tick,
+                 receive_callback *on_receive)
+{
+  if (!raft_tick) raft_tick = on_tick;
+  if (!raft_receive) raft_receive = on_receive;
+  return original.start(io, tick_ms, tick, receive);
+}
+
+static void close_io(struct io *io, io_callback *closed)
+{
+  struct dqn_node *node = node_of(io);
+  if (node) node->installation.is_cancelled = 1;
+  if (node && node->installation.request)
+    finish_installation(node, RAFT_CANCELED);
+  original.close(io, closed);
+}
+
 /* A dqlite_node contains both a struct raft and its struct io, which point to
  * each other. Returns NULL if there is no such pair. */
 static struct io *find_io(dqlite_node *engine)
 {
-  struct raft_start {
-    void *data, *tracer, *io;
-  } raft;
+  struct raft_start raft;
   size_t end = (size_t)sqlite3_msize(engine) - sizeof(struct io);
   for (size_t offset = 0; offset <= end; offset += sizeof(void *)) {
     struct io *io = (void *)((char *)engine + offset);
@@ -138,15 +248,17 @@ static struct io *find_io(dqlite_node *engine)
 }
 
 /* Nodes are created one at a time (lua/handle.c). */
-static void observe_log(struct dqn_node *node)
+static void wrap_io(struct dqn_node *node)
 {
-  struct io *io = find_io(node->engine);
+  struct io *io = node->raft_io = find_io(node->engine);
   if (!io) return;
   if (!original.load) {
     original = *io;
     io_offset = (size_t)((char *)io - (char *)node->engine);
   }
   io->load = load;
+  io->start = start;
+  io->close = close_io;
   io->append = append;
   io->snapshot_put = snapshot_put;
 }
@@ -155,7 +267,7 @@ static void attach_to_raft(struct dqn_node *node)
 {
   if (!(dqn_features & DQN_INTERNALS)) return;
   find_raft_settings(node);
-  observe_log(node);
+  wrap_io(node);
 }
 
 static const struct dqn_hook hooks[] = {{"sqlite3_malloc", allocate_zeroed},
@@ -164,4 +276,5 @@ static const struct dqn_hook hooks[] = {{"sqlite3_malloc", allocate_zeroed},
 const struct dqn_compat dqn_raft_all_versions = {
     .hooks = hooks,
     .on_create = attach_to_raft,
+    .on_request = refuse_open,
 };

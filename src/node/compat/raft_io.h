@@ -9,7 +9,18 @@
 #include <stddef.h>
 #include <stdint.h>
 
-struct io;
+#define RAFT_NOMEM 1
+#define RAFT_CORRUPT 12
+#define RAFT_CANCELED 13
+#define RAFT_BUSY 17
+
+/* The start of struct raft */
+struct raft_start {
+  void *data, *tracer;
+  struct io *io;
+  struct fsm *fsm;
+};
+
 struct raft;
 struct entry;
 struct message;

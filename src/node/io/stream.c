@@ -22,10 +22,14 @@
 
 /* ---- the table ---- */
 
+static size_t bucket_of(const void *handle)
+{
+  return (uintptr_t)handle / 64 % DQN_STREAM_BUCKETS;
+}
+
 static struct dqn_stream **link_to(const void *handle)
 {
-  struct dqn_stream **link =
-      &dqn_loop_node->streams[(uintptr_t)handle / 64 % DQN_STREAM_BUCKETS];
+  struct dqn_stream **link = &dqn_loop_node->streams[bucket_of(handle)];
   while (*link && (*link)->handle != handle) link = &(*link)->next;
   return link;
 }
@@ -33,6 +37,15 @@ static struct dqn_stream **link_to(const void *handle)
 struct dqn_stream *dqn_stream_of(const void *handle)
 {
   return dqn_loop_node ? *link_to(handle) : NULL;
+}
+
+struct dqn_stream *dqn_next_stream(const struct dqn_node *node,
+                                   const struct dqn_stream *previous)
+{
+  struct dqn_stream *next = previous ? previous->next : NULL;
+  size_t i = previous ? bucket_of(previous->handle) + 1 : 0;
+  while (!next && i < DQN_STREAM_BUCKETS) next = node->streams[i++];
+  return next;
 }
 
 void dqn_stream_open(struct dqn_stream *stream, uv_stream_t *handle,

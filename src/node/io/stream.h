@@ -66,6 +66,10 @@ void dqn_stream_open(struct dqn_stream *stream, uv_stream_t *handle,
 /* Returns the stream of a handle, or NULL. For any thread. */
 struct dqn_stream *dqn_stream_of(const void *handle);
 
+/* Returns the first stream after NULL, and NULL after the last. */
+struct dqn_stream *dqn_next_stream(const struct dqn_node *node,
+                                   const struct dqn_stream *previous);
+
 /* Like uv_read_start and uv_read_stop */
 int dqn_stream_read_start(struct dqn_stream *stream, uv_alloc_cb alloc,
                           uv_read_cb read);

@@ -1,5 +1,5 @@
 /* Acquires and releases the resources of a node, without calling Lua. Runs in
- * the Lua thread. */
+ * the Lua thread, except that the watchdog stops a node that has failed. */
 #define _DEFAULT_SOURCE /* flock */
 
 #include "node/lua/handle.h"
@@ -23,19 +23,32 @@ static void drain(struct dqn_node *node)
   dqn_request_transfer(node, node->id);
 }
 
+/* Only the first of the two threads that may call this stops the engine. */
+static int stop_engine(struct dqn_handle *handle)
+{
+  if (__atomic_exchange_n(&handle->node.is_stopping, 1, __ATOMIC_ACQ_REL))
+    return 0;
+  /* Once the node has closed its abstract socket, another process could take
+   * the name and receive what the proxy has decrypted. */
+  dqn_proxy_stop(handle->acceptor);
+  handle->acceptor = NULL;
+  return dqlite_node_stop(handle->engine);
+}
+
+void dqn_handle_on_failure(struct dqn_node *node)
+{
+  if (!dqn_is_set(&dqn_is_exiting))
+    stop_engine((void *)((char *)node - offsetof(struct dqn_handle, node)));
+}
+
 int dqn_handle_halt(struct dqn_handle *handle)
 {
   if (handle->state != DQN_HANDLE_RUNNING || handle->process != getpid() ||
       dqn_is_unloading())
     return 0;
   handle->state = DQN_HANDLE_BOUND;
-  drain(&handle->node);
-  dqn_set_flag(&handle->node.is_stopping, 1);
-  /* Once the node has closed its abstract socket, another process could take
-   * the name and receive what the proxy has decrypted. */
-  dqn_proxy_stop(handle->acceptor);
-  handle->acceptor = NULL;
-  int code = dqlite_node_stop(handle->engine);
+  if (!dqn_has_failed(&handle->node)) drain(&handle->node);
+  int code = stop_engine(handle);
   dqn_watchdog_stop(&handle->watchdog);
   return code;
 }
@@ -58,8 +71,8 @@ void dqn_handle_release(struct dqn_handle *handle)
     dqn_watchdog_stop(&handle->watchdog); /* the rest ends with the process */
   } else {
     dqn_handle_halt(handle);
-    DQN_FOR_EACH_COMPAT (compat, before_destroy)
-      compat->before_destroy(&handle->node);
+    DQN_FOR_EACH_COMPAT (compat, close_databases)
+      compat->close_databases(&handle->node);
     if (handle->engine) dqlite_node_destroy(handle->engine);
     dqn_unregister_node(&handle->node);
     dqn_free_catalog(&handle->node);

@@ -45,6 +45,9 @@ struct dqn_handle {
  * is destroyed later, so that its error text can still be read. */
 int dqn_handle_halt(struct dqn_handle *handle);
 
+/* Stops a node that has failed. For its watchdog. */
+void dqn_handle_on_failure(struct dqn_node *node);
+
 /* Stops and destroys the node and unlocks the directory. Can be called again.
  *
  * In all versions a node that never ran leaves some descriptors of its event

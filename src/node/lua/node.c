@@ -189,7 +189,8 @@ static int node_run(lua_State *L)
   if (code && handle->listener >= 0) shutdown(handle->listener, SHUT_RDWR);
   if (code) return failed(L, "cannot start", handle->engine, code);
   handle->state = DQN_HANDLE_RUNNING;
-  int error = dqn_watchdog_start(&handle->watchdog, &handle->node);
+  int error = dqn_watchdog_start(&handle->watchdog, &handle->node,
+                                 dqn_handle_on_failure);
   return error ? dqn_push_os_error(L, "cannot start a thread", error)
                : done(L);
 }
@@ -206,6 +207,17 @@ static int node_disk_error(lua_State *L)
   lua_pushboolean(L, status.state == DQN_DISK_FULL);
   lua_pushnumber(L, status.waiting_ms / 1000.0);
   return 3;
+}
+
+/* fatal_error() -> nil | message, whether the data are damaged. It is kept
+ * until the next create(). */
+static int node_fatal_error(lua_State *L)
+{
+  struct dqn_handle *handle = dql_checkclass(L, 1, NODE_TYPE);
+  if (!dqn_has_failed(&handle->node)) return 0;
+  lua_pushstring(L, handle->node.fatal_error.message);
+  lua_pushboolean(L, handle->node.fatal_error.is_damage);
+  return 2;
 }
 
 /* limit_snapshots(whether another member cannot load large ones) */
@@ -294,6 +306,7 @@ static const luaL_Reg methods[] = {
     {"stop", node_stop},
     {"recover", node_recover},
     {"disk_error", node_disk_error},
+    {"fatal_error", node_fatal_error},
     {"limit_snapshots", node_limit_snapshots},
     {NULL, NULL},
 };

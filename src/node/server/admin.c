@@ -16,6 +16,7 @@
 #include "node/server/response.h"
 #include "node/server/rights.h"
 #include "node/sql/catalog.h"
+#include "node/sql/limits.h"
 #include "node/storage/disk.h"
 #include "node/storage/snapshot_policy.h"
 
@@ -250,11 +251,9 @@ static void kill_client(struct result *result, struct dqn_node *node,
   struct dqn_activity *activity = node->activities;
   while (activity && activity->id != id) activity = activity->next;
   if (!activity || !is_client(activity)) return;
-  struct dqn_client *client = activity->client;
   put_client(result, activity);
   dqn_activity_warn(activity, "killed", "an operator terminated a connection");
-  dqn_set_flag(&client->is_killed, 1);
-  shutdown(client->stream->fd, SHUT_RDWR);
+  dqn_kill_client(activity->client);
 }
 
 /* ---- databases ---- */

@@ -73,20 +73,19 @@ void dqn_finish_injected(struct dqn_connection *connection)
 
 /* ---- interrupts ---- */
 
-/* A node that waits for a client to read its rows could never stop, so such a
+/* A client that does not read its rows would keep the node from stopping or,
+ * if it has the write lock, from applying the entries of a new leader. Such a
  * connection is ended as well. */
 void dqn_interrupt_client(const sqlite3 *db)
 {
   const struct dqn_node *node = dqn_loop_node;
-  for (size_t i = 0; node && i < DQN_STREAM_BUCKETS; i++) {
-    for (struct dqn_stream *stream = node->streams[i]; stream;
-         stream = stream->next) {
-      const struct dqn_connection *connection =
-          (struct dqn_connection *)stream;
-      if (connection->client->db != db) continue;
-      dqn_set_flag(&connection->client->is_interrupted, 1);
-      if (dqn_is_set(&node->is_stopping) && connection->has_more_rows)
-        shutdown(stream->fd, SHUT_RDWR);
-    }
+  for (struct dqn_stream *stream = node ? dqn_next_stream(node, NULL) : NULL;
+       stream; stream = dqn_next_stream(node, stream)) {
+    const struct dqn_connection *connection = (struct dqn_connection *)stream;
+    if (connection->client->db != db) continue;
+    dqn_set_flag(&connection->client->is_interrupted, 1);
+    if (connection->has_more_rows && (dqn_is_set(&node->is_stopping) ||
+                                      dqn_lock_ms(&connection->writer) >= 0))
+      shutdown(stream->fd, SHUT_RDWR);
   }
 }

@@ -69,6 +69,15 @@ static inline struct dqn_connection *dqn_connection_of(const void *handle)
   return (struct dqn_connection *)dqn_stream_of(handle);
 }
 
+/* True if every request that has begun to run has its whole response. */
+static inline int
+dqn_is_between_requests(const struct dqn_connection *connection)
+{
+  return connection->stream.is_reading && !connection->has_more_rows &&
+         connection->writer.state == DQN_WRITER_IDLE &&
+         connection->stream.handle->write_queue_size == 0;
+}
+
 /* Replaces whatever the connection's timer was set for. */
 void dqn_start_timer(struct dqn_connection *connection, uv_timer_cb callback,
                      int64_t ms);

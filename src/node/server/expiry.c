@@ -24,9 +24,7 @@ int dqn_expiry_applies(const struct dqn_connection *connection)
 static int is_between_transactions(const struct dqn_connection *connection)
 {
   sqlite3 *db = connection->client->db;
-  return connection->stream.is_reading && !connection->has_more_rows &&
-         connection->writer.state == DQN_WRITER_IDLE &&
-         connection->stream.handle->write_queue_size == 0 &&
+  return dqn_is_between_requests(connection) &&
          (!db || sqlite3_get_autocommit(db));
 }
 
@@ -45,8 +43,7 @@ static void on_timer(uv_timer_t *timer)
         &connection->activity, "refused",
         DQN_EXPIRED ", so its connection ends after the current transaction");
   } else if (is_between_transactions(connection)) {
-    dqn_announce_end(connection, DQN_EXPIRED);
-    dqn_stream_fail(&connection->stream, UV_EOF);
+    dqn_disconnect(connection, DQN_EXPIRED);
   }
 }
 

@@ -12,6 +12,7 @@
 #include "node/io/stream.h"
 #include "node/sql/authorizer.h"
 #include "node/sql/catalog.h"
+#include "node/sql/limits.h"
 #include "node/storage/snapshot_policy.h"
 
 /* Idle time is counted in ticks, so that a reader is not blamed for the time
@@ -156,13 +157,6 @@ static void log_abort(const struct dqn_activity *activity)
   dqn_activity_warn(activity, "limit_exceeded", message);
 }
 
-/* The last resort if there is no memory */
-static void disconnect(struct dqn_client *client)
-{
-  dqn_set_flag(&client->is_killed, 1);
-  shutdown(client->stream->fd, SHUT_RDWR);
-}
-
 /* The connection stays open, so that the client can be told the reason. */
 static void end_snapshot(struct dqn_activity *activity)
 {
@@ -175,7 +169,7 @@ static void end_snapshot(struct dqn_activity *activity)
     client->request.abort_reason = reason;
   }
   if (is_in_transaction && dqn_abort_transaction(client, reason))
-    disconnect(client);
+    dqn_kill_client(client);
   dqn_reader_close(activity);
 }
 
@@ -235,7 +229,7 @@ void dqn_reader_update(struct dqn_activity *activity)
   else if (activity->reader || (activity->reader = new_reader(activity)))
     note_frame(activity->reader);
   else
-    disconnect(client);
+    dqn_kill_client(client); /* there is no memory */
 }
 
 void dqn_reader_close(struct dqn_activity *activity)

@@ -169,6 +169,10 @@ static size_t on_handshake_bytes(struct dqn_connection *connection,
 size_t dqn_receive(struct dqn_stream *stream, uint8_t *bytes, size_t size)
 {
   struct dqn_connection *connection = (struct dqn_connection *)stream;
+  if (dqn_has_failed(connection->client->node)) {
+    dqn_stream_fail(stream, UV_ECANCELED);
+    return 0;
+  }
   switch (connection->expects) {
   case DQN_FIRST_HEADER:
   case DQN_HEADER:

@@ -191,7 +191,7 @@ int dqn_write_response(uv_write_t *request, uv_stream_t *handle,
 
 /* Each pipelined request needs a failure of its own, and the node cannot know
  * how many are on their way. */
-void dqn_announce_end(struct dqn_connection *connection, const char *reason)
+static void announce_end(struct dqn_connection *connection, const char *reason)
 {
   char copies[ANNOUNCEMENT_BYTES];
   uv_buf_t failure = signed_failure(connection, DQN_NOT_LEADER, reason);
@@ -201,6 +201,28 @@ void dqn_announce_end(struct dqn_connection *connection, const char *reason)
   dqn_stream_try_write(&connection->stream, all);
 }
 
+void dqn_disconnect(struct dqn_connection *connection, const char *reason)
+{
+  if (dqn_is_between_requests(connection)) {
+    announce_end(connection, reason);
+    dqn_stream_fail(&connection->stream, UV_EOF);
+  } else {
+    dqn_kill_client(connection->client);
+  }
+}
+
+int dqn_close_sessions(struct dqn_node *node, const char *reason)
+{
+  int are_closed = 1;
+  for (struct dqn_stream *stream = dqn_next_stream(node, NULL); stream;
+       stream = dqn_next_stream(node, stream)) {
+    struct dqn_connection *connection = (struct dqn_connection *)stream;
+    if (connection->client->db) dqn_disconnect(connection, reason);
+    if (connection->client->db) are_closed = 0;
+  }
+  return are_closed;
+}
+
 void dqn_announce_shutdown(struct dqn_connection *connection)
 {
   const struct dqn_client *client = connection->client;
@@ -208,5 +230,5 @@ void dqn_announce_shutdown(struct dqn_connection *connection)
   if (reason && dqn_is_set(&client->node->is_stopping) && client->database &&
       connection->stream.is_reading &&
       connection->writer.state == DQN_WRITER_IDLE)
-    dqn_announce_end(connection, reason);
+    announce_end(connection, reason);
 }

@@ -18,9 +18,13 @@ void dqn_on_confirmed(void *connection);
 void dqn_release_response(struct dqn_connection *connection,
                           enum dqn_confirmation_state state);
 
-/* Tells an idle client why its connection is about to end. If a request crosses
- * this, the client takes it for the response, and knows that nothing has run. */
-void dqn_announce_end(struct dqn_connection *connection, const char *reason);
+/* Ends a connection. An idle client is told why: if a request crosses this, the
+ * client takes it for the response, and knows that nothing has run. */
+void dqn_disconnect(struct dqn_connection *connection, const char *reason);
+
+/* Disconnects all clients that have a database open. Returns false if some of
+ * those databases have yet to be closed. */
+int dqn_close_sessions(struct dqn_node *node, const char *reason);
 
 /* Tells an idle client that the node is shutting down, if it is. */
 void dqn_announce_shutdown(struct dqn_connection *connection);

@@ -194,8 +194,14 @@ static int exec(sqlite3 *db, const char *sql,
                 int (*callback)(void *, int, char **, char **), void *data,
                 char **error)
 {
+  int rc = SQLITE_OK, is_replaced = 0;
   is_trusted++;
-  int rc = sqlite3_exec(db, sql, callback, data, error);
+  DQN_FOR_EACH_COMPAT (compat, replace_exec)
+    is_replaced = is_replaced || compat->replace_exec(db, sql, &rc);
+  if (!is_replaced)
+    rc = sqlite3_exec(db, sql, callback, data, error);
+  else if (error)
+    *error = rc ? sqlite3_mprintf("%s", sqlite3_errstr(rc)) : NULL;
   is_trusted--;
   return rc;
 }

@@ -42,6 +42,12 @@ enum dqn_client_state dqn_poll_client(const struct dqn_client *client)
   return DQN_CLIENT_WAITS;
 }
 
+void dqn_kill_client(struct dqn_client *client)
+{
+  dqn_set_flag(&client->is_killed, 1);
+  shutdown(client->stream->fd, SHUT_RDWR);
+}
+
 int dqn_check_killed(struct dqn_client *client)
 {
   if (!dqn_is_set(&client->is_killed)) return SQLITE_OK;

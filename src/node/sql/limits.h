@@ -14,6 +14,9 @@
  * time to time while the statement runs. */
 int dqn_check_limits(struct dqn_client *client);
 
+/* Ends a client's statement and its connection. For the loop thread. */
+void dqn_kill_client(struct dqn_client *client);
+
 /* Returns SQLITE_OK, or refuses whatever a killed client has left to run. */
 int dqn_check_killed(struct dqn_client *client);
 

@@ -59,7 +59,11 @@ static int open_new(const char *name, sqlite3 **db, int flags, const char *vfs)
   struct dqn_node *node = dqn_find_node(sqlite3_vfs_find(vfs));
   if (node && !dqn_note_database(node, name)) return SQLITE_NOMEM;
   /* Each connection is used by one thread at a time. */
-  return sqlite3_open_v2(name, db, flags | SQLITE_OPEN_NOMUTEX, vfs);
+  int rc = sqlite3_open_v2(name, db, flags | SQLITE_OPEN_NOMUTEX, vfs);
+  DQN_FOR_EACH_COMPAT (compat, on_open_error) {
+    if (rc) compat->on_open_error(name, *db);
+  }
+  return rc;
 }
 
 static int open_v2(const char *name, sqlite3 **db, int flags, const char *vfs)

@@ -2,12 +2,21 @@
  * call. */
 #include "node/storage/snapshot.h"
 
+#include <arpa/inet.h>
+
 #include "core/take.h"
 #include "node/storage/format.h"
 
 #define LZ4_MAGIC 0x184D2204
 #define LZ4_SIZE_OFFSET 6
 #define LZ4_MAX_RATIO 255
+
+/* SQLite's file format, with the only page size that libdqlite allows */
+#define PAGE_BYTES 4096
+#define DATABASE_MAGIC "SQLite format 3\0\x10" /* ends with the page size */
+#define PAGE_COUNT_OFFSET 28
+#define WAL_HEADER_BYTES 32
+#define WAL_FRAME_BYTES (24 + PAGE_BYTES)
 
 int dqn_parse_snapshot_meta(struct dqc_bytes file,
                             struct dqc_bytes *configuration)
@@ -39,4 +48,64 @@ struct dqn_snapshot_header dqn_parse_snapshot_header(struct dqc_bytes start,
       header.data_size = declared_size;
   }
   return header;
+}
+
+/* ---- the databases ---- */
+
+struct database {
+  struct dqc_bytes name, file, wal;
+  uint64_t used_bytes; /* of the file, according to its header */
+};
+
+/* Returns NULL, or what is wrong. */
+static const char *take_database(struct dqc_bytes *input,
+                                 struct database *database)
+{
+  uint64_t file_size, wal_size;
+  uint32_t pages;
+  if (dqc_take_text(input, &database->name) ||
+      dqc_take_u64(input, &file_size) || dqc_take_u64(input, &wal_size) ||
+      file_size > input->len || wal_size > input->len ||
+      dqc_take_padded(input, (size_t)file_size, &database->file) ||
+      dqc_take_padded(input, (size_t)wal_size, &database->wal))
+    return "it is truncated";
+  if (file_size == 0 || file_size % PAGE_BYTES != 0 ||
+      (wal_size > 0 && wal_size % WAL_FRAME_BYTES != WAL_HEADER_BYTES) ||
+      memcmp(database->file.ptr, DATABASE_MAGIC, sizeof DATABASE_MAGIC) != 0)
+    return "it has an invalid header";
+  memcpy(&pages, database->file.ptr + PAGE_COUNT_OFFSET, sizeof pages);
+  /* libdqlite marks a database that it has deleted with a count of 0. */
+  database->used_bytes =
+      pages ? (uint64_t)ntohl(pages) * PAGE_BYTES : file_size;
+  return database->used_bytes > file_size ? "it is truncated" : NULL;
+}
+
+static uint8_t *move(uint8_t *to, const uint8_t *from, size_t size)
+{
+  if (to != from) memmove(to, from, size);
+  return to + size;
+}
+
+const char *dqn_trim_snapshot(uint8_t *data, size_t *size,
+                              const char **database)
+{
+  struct dqc_bytes input = {data, *size};
+  uint64_t format, count;
+  *database = "";
+  if (dqc_take_u64(&input, &format) || dqc_take_u64(&input, &count) ||
+      format != DQN_FORMAT)
+    return "it has an invalid header";
+  uint8_t *end = data + 2 * DQC_WORD;
+  for (; count > 0; count--) {
+    struct database each;
+    const char *damage = take_database(&input, &each);
+    if (damage && each.name.ptr) *database = (const char *)each.name.ptr;
+    if (damage) return damage;
+    end = move(end, each.name.ptr, (size_t)(each.file.ptr - each.name.ptr));
+    dqc_store64(end - 2 * DQC_WORD, each.used_bytes);
+    end = move(end, each.file.ptr, (size_t)each.used_bytes);
+    end = move(end, each.wal.ptr, each.wal.len);
+  }
+  *size = (size_t)(end - data);
+  return NULL;
 }

@@ -6,7 +6,9 @@
  *
  *   .meta file  format (8 bytes), checksum of all that follows it (4), unused (4),
  *               configuration index (8), configuration size (8), configuration
- *   data file   format (8), databases; or all of that as one LZ4 frame
+ *   data file   format (8), number of databases (8), databases; or all of that
+ *               as one LZ4 frame
+ *   database    name (padded to 8), file size (8), WAL size (8), file, WAL
  *   LZ4 frame   magic number (4), flags (2), uncompressed size (8), ... */
 #ifndef DQN_SNAPSHOT_H
 #define DQN_SNAPSHOT_H
@@ -33,6 +35,12 @@ struct dqn_snapshot_header {
  * shorter one. */
 struct dqn_snapshot_header dqn_parse_snapshot_header(struct dqc_bytes start,
                                                      uint64_t file_size);
+
+/* Checks the layout of uncompressed data, and removes in place the pages beyond
+ * the end of each database. Returns NULL, or what is wrong with `*database`,
+ * which points into the data. */
+const char *dqn_trim_snapshot(uint8_t *data, size_t *size,
+                              const char **database);
 
 #pragma GCC visibility pop
 

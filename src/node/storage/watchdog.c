@@ -143,7 +143,7 @@ static void *run(void *data)
 {
   struct dqn_watchdog *watchdog = data;
   struct dqn_disk *disk = watchdog->node->disk;
-  while (await_tick(watchdog)) {
+  while (await_tick(watchdog) && !dqn_has_failed(watchdog->node)) {
     refresh_lease(watchdog->node);
     release_memory(watchdog);
     reload_certificates(watchdog);
@@ -154,6 +154,7 @@ static void *run(void *data)
     int is_unfit = status.error || status.waiting_ms >= HUNG_MS;
     dqn_set_flag(&disk->has_no_successor, is_unfit && !hand_over(watchdog));
   }
+  if (dqn_has_failed(watchdog->node)) watchdog->on_failure(watchdog->node);
   return NULL;
 }
 
@@ -164,9 +165,10 @@ static void release(struct dqn_watchdog *watchdog)
   watchdog->node = NULL;
 }
 
-int dqn_watchdog_start(struct dqn_watchdog *watchdog, struct dqn_node *node)
+int dqn_watchdog_start(struct dqn_watchdog *watchdog, struct dqn_node *node,
+                       void (*on_failure)(struct dqn_node *node))
 {
-  *watchdog = (struct dqn_watchdog){.node = node};
+  *watchdog = (struct dqn_watchdog){.node = node, .on_failure = on_failure};
   uv_mutex_init(&watchdog->lock);
   uv_cond_init(&watchdog->stopped);
   int error = dqn_start_thread(&watchdog->thread, run, watchdog);

@@ -15,6 +15,7 @@
 
 struct dqn_watchdog {
   struct dqn_node *node; /* NULL unless the thread runs */
+  void (*on_failure)(struct dqn_node *node);
   size_t next_candidate; /* an index into the members */
   unsigned ticks;
   struct dqt_revocation_summary revocations; /* as last logged */
@@ -27,8 +28,10 @@ struct dqn_watchdog {
   int is_stopped;
 };
 
-/* Returns 0 or an errno. */
-int dqn_watchdog_start(struct dqn_watchdog *watchdog, struct dqn_node *node);
+/* If the node has a fatal error, the thread calls `on_failure` and ends. Returns
+ * 0 or an errno. */
+int dqn_watchdog_start(struct dqn_watchdog *watchdog, struct dqn_node *node,
+                       void (*on_failure)(struct dqn_node *node));
 
 /* Waits for the thread to end. Does nothing if it is not running. */
 void dqn_watchdog_stop(struct dqn_watchdog *watchdog);

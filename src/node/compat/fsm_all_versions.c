@@ -1,0 +1,184 @@
+/* Workarounds for the state machine of every libdqlite so far, which loads
+ * snapshots and applies entries. They run in the loop thread, or while a node
+ * starts. Each names its entry in docs/internals/server-hazards.md. */
+#include <stdio.h>
+#include <string.h>
+
+#include "node/compat/raft_io.h"
+#include "node/state.h"
+#include "node/storage/snapshot.h"
+
+struct buffer {
+  uint8_t *bytes;
+  size_t size;
+};
+
+/* The start of struct raft_fsm. Since 1.18.3, `apply` ignores `result`. */
+struct fsm {
+  int version;
+  void *data;
+  int (*apply)(struct fsm *fsm, const struct buffer *entry, void **result);
+  void *snapshot;
+  int (*restore)(struct fsm *fsm, struct buffer *snapshot);
+};
+
+static struct fsm original; /* the same functions for all nodes */
+static size_t fsm_offset; /* in a dqlite_node */
+
+static struct dqn_node *node_of(struct fsm *fsm)
+{
+  return dqn_find_node((char *)fsm - fsm_offset);
+}
+
+/* ---- errors ---- */
+
+/* Hazard: "runs on without applying entries"
+ *
+ * libdqlite discards the cause, so it is noted here. */
+static __thread struct {
+  char database[512], reason[256];
+} cause;
+
+static void note_cause(const char *database, const char *reason)
+{
+  snprintf(cause.database, sizeof cause.database, "%s", database);
+  snprintf(cause.reason, sizeof cause.reason, "%.*s",
+           (int)strcspn(reason, "\n"), reason);
+}
+
+static void note_open_error(const char *name, sqlite3 *db)
+{
+  note_cause(name, sqlite3_errcode(db) == SQLITE_CANTOPEN ||
+                           sqlite3_errcode(db) == SQLITE_NOMEM
+                       ? "the node is out of memory or file descriptors "
+                         "(see ulimit -n, or LimitNOFILE in systemd)"
+                       : sqlite3_errmsg(db));
+}
+
+static void fail(struct fsm *fsm, const char *source, int rc)
+{
+  struct dqn_node *node = node_of(fsm);
+  if (*cause.database)
+    dqn_fail_node(node, rc == RAFT_CORRUPT,
+                  "database \"%s\" in %s cannot be loaded: %s", cause.database,
+                  source, cause.reason);
+  else if (*cause.reason)
+    dqn_fail_node(node, 1, "%s cannot be loaded: %s", source, cause.reason);
+  else
+    dqn_fail_node(node, 0,
+                  "%s cannot be loaded, possibly for lack of memory "
+                  "(libdqlite error %d)",
+                  source, rc);
+}
+
+/* ---- libdqlite's own statements ---- */
+
+static int begins_with(const char *text, const char *start)
+{
+  return text && strncmp(text, start, strlen(start)) == 0;
+}
+
+/* The schema may have come from a node with a newer SQLite. */
+static int is_schema_error(sqlite3 *db)
+{
+  return begins_with(sqlite3_errmsg(db), "malformed database schema");
+}
+
+/* Hazard: "rejects a snapshot that fails `quick_check`"
+ *
+ * SQLite checks the structure first, and reports it under a heading. Anything
+ * else, including an error in an expression, concerns committed contents. */
+static int check_structure(sqlite3 *db)
+{
+  static const char HEADING[] = "*** in database main ***\n";
+  const char *name = sqlite3_db_filename(db, "main");
+  sqlite3_stmt *stmt = NULL;
+  sqlite3_drop_modules(db, NULL);
+  sqlite3_exec(db, "PRAGMA ignore_check_constraints = ON", NULL, NULL, NULL);
+  int rc = sqlite3_prepare_v2(db, "PRAGMA quick_check(1)", -1, &stmt, NULL);
+  rc = (rc ? rc : sqlite3_step(stmt)) & 0xff;
+  const char *finding =
+      rc == SQLITE_ROW ? (const char *)sqlite3_column_text(stmt, 0) : NULL;
+  int is_damaged = 1;
+  if (begins_with(finding, HEADING))
+    note_cause(name, finding + strlen(HEADING));
+  else if (rc == SQLITE_NOTADB ||
+           (rc == SQLITE_CORRUPT && !is_schema_error(db)))
+    note_cause(name, sqlite3_errmsg(db));
+  else
+    is_damaged = 0;
+  sqlite3_finalize(stmt);
+  return is_damaged ? SQLITE_CORRUPT : SQLITE_OK;
+}
+
+/* Hazard: "cannot open a database whose schema it cannot parse"
+ *
+ * Replication needs no schema. Clients get the error from their statements. */
+static int run_without_schema(sqlite3 *db, const char *sql)
+{
+  int rc = sqlite3_exec(db, sql, NULL, NULL, NULL);
+  if (!rc || !is_schema_error(db)) return rc;
+  sqlite3_exec(db, "PRAGMA writable_schema = ON", NULL, NULL, NULL);
+  rc = sqlite3_exec(db, sql, NULL, NULL, NULL);
+  sqlite3_exec(db, "PRAGMA writable_schema = RESET", NULL, NULL, NULL);
+  return rc;
+}
+
+static int replace_exec(sqlite3 *db, const char *sql, int *rc)
+{
+  if (strcmp(sql, "PRAGMA quick_check") == 0)
+    *rc = check_structure(db);
+  else if (strcmp(sql, "PRAGMA synchronous=OFF") == 0)
+    *rc = run_without_schema(db, sql);
+  else
+    return 0;
+  return 1;
+}
+
+/* ---- the wrappers ---- */
+
+static int apply(struct fsm *fsm, const struct buffer *entry, void **result)
+{
+  *cause.database = *cause.reason = '\0';
+  int rc = original.apply(fsm, entry, result);
+  if (rc && rc != RAFT_BUSY) fail(fsm, "a log entry", rc);
+  return rc;
+}
+
+static void close_databases(struct dqn_node *node)
+{
+  DQN_FOR_EACH_COMPAT (compat, close_databases) compat->close_databases(node);
+}
+
+/* Hazard: "A snapshot of a database that has shrunk" */
+static int restore(struct fsm *fsm, struct buffer *snapshot)
+{
+  const char *database;
+  const char *damage =
+      dqn_trim_snapshot(snapshot->bytes, &snapshot->size, &database);
+  note_cause(database, damage ? damage : "");
+  close_databases(node_of(fsm));
+  int rc = damage ? RAFT_CORRUPT : original.restore(fsm, snapshot);
+  close_databases(node_of(fsm));
+  if (rc) fail(fsm, "the snapshot", rc);
+  return rc;
+}
+
+/* Nodes are created one at a time (lua/handle.c). */
+static void wrap_fsm(struct dqn_node *node)
+{
+  if (!node->raft_io) return;
+  struct fsm *fsm = ((struct raft_start *)node->raft_io->raft)->fsm;
+  if (!original.apply) {
+    original = *fsm;
+    fsm_offset = (size_t)((char *)fsm - (char *)node->engine);
+  }
+  fsm->apply = apply;
+  fsm->restore = restore;
+}
+
+const struct dqn_compat dqn_fsm_all_versions = {
+    .on_create = wrap_fsm,
+    .on_open_error = note_open_error,
+    .replace_exec = replace_exec,
+};
