@@ -24,7 +24,7 @@ local FREQUENT_SNAPSHOTS = [[
     local node = dofile(package.searchpath(name, package.path))
     local new = node.new
     function node.new(opts)
-      opts.snapshot = { threshold = 64, trailing = 128 }
+      opts.snapshot = { threshold = %d, trailing = %d }
       return new(opts)
     end
     return node
@@ -70,7 +70,8 @@ local count = 0
 -- @tparam[opt] number megabytes the size of a disk in memory, whose power cannot be cut
 -- @treturn table `address`, `dir`, `data`, `disk`; and what the caller sets for `start`: `members`,
 -- a list of addresses; `init`, Lua code that runs first; `checkout`, another built version;
--- `disk_restart_seconds`, the seconds after which a failing file operation restarts the node
+-- `disk_restart_seconds`, the seconds after which a failing file operation restarts the node;
+-- `snapshot_entries` between two snapshots
 function machine.new(megabytes)
   count = count + 1
   local place = not machine.can_mount and scratch.new()
@@ -91,7 +92,9 @@ local function command_of(self)
   local words = ("node --dir %s --address %s --latency %s"):format(self.dir, self.address, LATENCY)
   if self.members then words = words .. " --members " .. table.concat(self.members, ",") end
   local command = subprocess.luadqlite(self.checkout)
-  local init = FREQUENT_SNAPSHOTS .. app_timing(self.disk_restart_seconds) .. (self.init or "")
+  local entries = self.snapshot_entries or 64
+  local init = FREQUENT_SNAPSHOTS:format(entries, 2 * entries)
+    .. app_timing(self.disk_restart_seconds) .. (self.init or "")
   return ("LUA_INIT=%s %s %s"):format(subprocess.quote(init), command, words)
 end
 
@@ -109,6 +112,14 @@ end
 --- Returns what it has printed since its last start.
 function Machine:log()
   return self.process and table.concat { self.process:output() } or ""
+end
+
+--- Raises if the command has had to restart its node, except to look for a lost cluster.
+function Machine:assert_no_crash()
+  local log = self:log()
+  local _, starts = log:gsub(" info start: ", "")
+  local _, excused = log:gsub("exit: the cluster no longer exists", "")
+  assert(starts <= 1 + excused, "a node has crashed:\n" .. log)
 end
 
 --- Waits until it has printed a text.

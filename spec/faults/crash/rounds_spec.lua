@@ -5,6 +5,7 @@
 -- Tags: #versions
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
+local lingering = require "spec.support.lingering"
 local machine = require "spec.faults.crash.machine"
 local random = require "spec.support.random"
 local rigs = require "spec.faults.crash.rig"
@@ -17,6 +18,7 @@ local NO_APPEND = "!(append *)"
 local INSTALLING = "@(* *snapshot*|* tmp-*|unlink 0*|sync data)"
 
 local rig, generator, victims
+local clients = {} -- from spec.support.lingering
 local totals = { rounds = 0, power_cuts = 0, all_down = 0, planned = 0, lists = 0 }
 
 -- From 0 to n
@@ -25,8 +27,26 @@ local function upto(n)
 end
 
 local function start(each)
+  each:assert_no_crash()
   each.checkout = MIXED and generator:pick { MIXED, false }
+  each.snapshot_entries = generator:pick { 4, 16, 64, 64 }
   each:start()
+end
+
+-- A follower refuses the reader, and since libdqlite 1.18.2 the idle client too.
+local function attach_clients(node)
+  for _, attach in ipairs { lingering.idle, lingering.reader } do
+    local conn, read_rest = attach(node.address, generator:pick { "first", "second" }, 0.2)
+    if conn then clients[conn] = read_rest or false end
+  end
+end
+
+local function detach_clients()
+  for conn, read_rest in pairs(clients) do
+    if read_rest then read_rest() end
+    conn:close()
+  end
+  clients = {}
 end
 
 -- Waits until a plan has killed the first victim. The planned call may never come.
@@ -83,13 +103,29 @@ function scenes.install(node)
   kill_at(upto(14), INSTALLING)
 end
 
--- The same for a node that was paused, and has segments open
-function scenes.behind(node)
+-- Pauses a former leader, which has clients and open segments, until it needs a snapshot.
+local function leave_behind(node)
   local others = rig:others(node)
+  rig:transfer_to(node)
+  attach_clients(node)
   rig:transfer_to(others[1])
+  attach_clients(node)
   node:signal "sigstop"
   rig:transfer_to(others[2]) -- which queues no entries for it
   rig:await_writes(260)
+end
+
+-- Such a node installs the snapshot, and then leads.
+function scenes.caught_up(node)
+  leave_behind(node)
+  node:signal "sigcont"
+  rig:transfer_to(node)
+  rig:await_writes(2)
+end
+
+-- It crashes during the installation.
+function scenes.behind(node)
+  leave_behind(node)
   node:plan("kill %d 0 %s", upto(14), INSTALLING)
   node:signal "sigcont"
   await_kill(3)
@@ -132,7 +168,7 @@ end
 
 local NAMES = {}
 for name in (os.getenv "SCENES" or [[snapshot torn install truncate large restart torn_queue behind
-  join random snapshot first]]):gmatch "%S+" do
+  join random caught_up first]]):gmatch "%S+" do
   NAMES[#NAMES + 1] = assert(scenes[name] and name, "no such scene")
 end
 
@@ -146,6 +182,7 @@ local function play(name, count, cuts_power)
   victims = choose_victims(count)
   rig:start_writers()
   rig:await_writes(2)
+  attach_clients(generator:pick(rig))
   scenes[name](victims[1])
   machine.crash(victims, cuts_power)
   for key, is_true in pairs { rounds = true, power_cuts = cuts_power, all_down = count == #rig,
@@ -158,7 +195,11 @@ local function play(name, count, cuts_power)
   local earlier_lists = rig.ledgers.first:count_lists()
   rig:verify()
   totals.lists = totals.lists + rig.ledgers.first:count_lists() - earlier_lists
-  for _, each in ipairs(rig) do assert(not each:has "repair", each:describe()) end
+  detach_clients()
+  for _, each in ipairs(rig) do
+    each:assert_no_crash()
+    assert(not each:has "repair", each:describe())
+  end
 end
 
 describe("three machines", function()

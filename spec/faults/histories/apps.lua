@@ -13,12 +13,23 @@ local MAX_GROWTH = { children = 0, descriptors = 20, megabytes = 40 }
 local faults = {}
 local apps = { faults = faults }
 
+local kills = setmetatable({}, { __mode = "k" }) -- by app
+
+local function assert_no_crash(cluster)
+  for _, machine in ipairs(cluster.machines) do
+    assert(machine.app:status().restarts <= (kills[machine.app] or 0), "a node has crashed")
+  end
+end
+
 local function any_machine(cluster)
+  assert_no_crash(cluster)
   return cluster.machines[math.random(COUNT)]
 end
 
 function faults.kill(cluster)
-  uv.kill(any_machine(cluster).app:status().pid, "sigkill")
+  local app = any_machine(cluster).app
+  kills[app] = (kills[app] or 0) + 1
+  uv.kill(app:status().pid, "sigkill")
 end
 
 function faults.pause(cluster)
@@ -51,6 +62,7 @@ local function measure()
 end
 
 local function verify(cluster)
+  assert_no_crash(cluster)
   for what, limit in pairs(MAX_GROWTH) do
     eventually("this process has leaked no " .. what, function()
       return measure()[what] <= cluster.before[what] + limit

@@ -263,13 +263,13 @@ local function grow_log(cluster)
   conn:close()
 end
 
--- The node is killed while its disk is full. It is allowed to have restarted before that.
+-- The node is killed while its disk is full.
 function faults.fill_disk(cluster)
   local node = any_voter(cluster)
   fault_control.set(node.dir, "disk", either(0, 4096))
   grow_log(cluster)
   sleep(0, 1)
-  node.machine:kill()
+  cluster:kill(node)
   fault_control.set(node.dir, "disk")
   cluster:start(node)
 end
