@@ -215,7 +215,7 @@ env:
 ## make test-histories     check strict serializability under faults: HISTORY_S=600 NODES=5 STRICT=1
 ## make test-SUITE         run one suite (docs/internals/testing.md): core unit live nginx names
 ##                         hostile harmful crash locks schedules asan oom valgrind hosts luas
-##                         cross portable deb coverage examples bench lists
+##                         cross portable deb coverage examples bench lists life-cycles
 ## make lint               check style, spelling, links and rockspecs
 .PHONY: test lint layers format
 test:

@@ -406,6 +406,25 @@ round_trips() {
   suite live 'backup round trips' "$(specs lua5.4 "$(files live round_trip)")"
 }
 
+# life_cycles COUNT: in suites of 25, since they mostly wait
+life_cycles() {
+  local i
+  for ((i = 0; i < $1; i += 25)); do
+    with SEED=$((${SEED:-1} + i)) CYCLES=$(($1 - i < 25 ? $1 - i : 25)) suite live \
+      "life cycles${OTHER_RELEASES:+ across servers}, from $((i + 1))" \
+      "$(specs lua5.4 "$(files live life_cycle)")"
+  done
+}
+
+# all_life_cycles COUNT: on each server, and a quarter as many whose nodes change servers
+all_life_cycles() {
+  local others=''
+  on_release() { others+=" $release"; life_cycles "$1"; }
+  life_cycles "$1"
+  on_other_releases on_release "$1"
+  [ -z "$others" ] || with OTHER_RELEASES="$others" BUILD="$build" life_cycles $((($1 + 3) / 4))
+}
+
 matrix() {
   with ONLY_SERVER=ours DQLITE_LOOP=luv suite live "statement matrix${CELLS:+, $CELLS cells}" \
     "$(with_servers lua5.4 "$(files live matrix)")"
@@ -560,6 +579,7 @@ long() {
   on_other_releases node
   with ROUNDS="$(size 100 500)" FLIPS="$(size 40 200)" COPIES="$(size 40 200)" crash
   with SEEDS="$(size 3 50)" lists
+  all_life_cycles "$(size 25 200)"
   with APPS=1 HISTORY_S=60 histories apps
   upgrade
   with EVERYWHERE=1 names
@@ -617,6 +637,7 @@ choose() {
     unit | oom) each "$target" ;;
     live | hostile) on_loops "$target" ;;
     lists) with SEEDS="${SEEDS:-3}" lists ;;
+    life-cycles) all_life_cycles "${CYCLES:-200}" ;;
     asan) sanitized_node ;;
     luas) other_luas ;;
     coverage) V=1; coverage ;;
@@ -636,7 +657,7 @@ prepare() {
     all) "$setup" build test all install go && compile built ;;
     long) "$setup" build test all install cross machines && compile built ;;
     servers) "$setup" servers ;;
-    lists) "$setup" build test all servers && compile built ;;
+    lists | life-cycles) "$setup" build test all servers && compile built ;;
     deb) "$setup" machines ;;
     lint) "$setup" build test lint && compile LUA=lua5.4 all spec-modules ;;
     quick | node) "$setup" build "${target/quick/test}" && compile LUA=lua5.4 all spec-modules ;;

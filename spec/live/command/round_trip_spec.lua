@@ -3,7 +3,7 @@
 -- DATABASES=1000 SEED=n runs more. Needs no DQLITE_SERVERS.
 -- Tags: #quick
 local cluster = require "spec.support.cluster"
-local generate = require "spec.support.round_trip.history"
+local generate = require "spec.support.round_trip.history".round_trip
 local run_trip = require "spec.support.round_trip.trip"
 
 local DATABASES, SEED = tonumber(os.getenv "DATABASES" or 30), tonumber(os.getenv "SEED" or 1)

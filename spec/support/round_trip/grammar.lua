@@ -170,6 +170,16 @@ grammar.special = {
 grammar.step = { "<create_table>", "<create_table>", "<create_virtual>", "<create_virtual>",
   "<create_other>", "<create_other>", "<alter>", "<alter>", "<alter>", "<write>", "<write>",
   "<write>", "<special>", "<special>" }
+-- These conditions hold today, but not once a life cycle has advanced the clock.
+grammar.is_early = { "CURRENT_DATE < '2060'", "CURRENT_TIMESTAMP < '2060-01-01 12:00:00'" }
+grammar.timed = {
+  "CREATE TABLE <Name> (a <key>, b CHECK (<is_early>));;<fill>",
+  "ALTER TABLE <table> ADD COLUMN <column_name> CHECK (<is_early>)",
+  "CREATE VIEW <name> AS SELECT a, b FROM <table> WHERE date('now') < '2060'",
+  "CREATE VIEW <Like_shadow> AS SELECT rowid, a, b FROM <table> WHERE <is_early>;;"
+    .. "CREATE VIRTUAL TABLE <Name> USING <external>;;<rebuild>",
+}
+grammar.life_step = { "<step>", "<step>", "<step>", "<write>", "<search_write>", "<timed>" }
 grammar.large = {
   "CREATE TABLE fixed_large AS SELECT zeroblob(2e6) AS a FROM (VALUES (1), (2), (3), (4))",
 }

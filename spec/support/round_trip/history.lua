@@ -7,6 +7,7 @@ local random = require "spec.support.random"
 local LARGE_EVERY = 30 -- one seed in so many has more than 5 MB
 local LATER_WRITES = 8
 
+local history = {}
 local rules = {} -- those that the grammar cannot express
 
 local function expand(self, text)
@@ -142,7 +143,7 @@ end
 -- @treturn table `history` builds the database, `old` builds the one that it replaces, and `later`
 -- runs after the restore; all are lists of statements. `is_large`: it has more than 5 MB.
 -- `from_dir` and `in_steps` each name one of the two restores, "new" or "old"
-return function(seed)
+function history.round_trip(seed)
   local generator = random(seed)
   local self = { random = generator, names = choose_names(generator) }
   local plan = { is_large = seed % LARGE_EVERY == 0 }
@@ -157,3 +158,17 @@ return function(seed)
   self.db:close()
   return plan
 end
+
+--- Returns a function that takes a number of steps, and returns that many further steps of a new
+-- database's history as a list of statements.
+function history.endless(generator)
+  local self = { random = generator, names = choose_names(generator), db = plain.open ":memory:" }
+  return function(steps)
+    local list = {}
+    if not names_of(self, "table")[1] then add_step(self, list, "<create_table>") end
+    for _ = 1, steps do add_step(self, list, "<life_step>") end
+    return list
+  end
+end
+
+return history
