@@ -32,22 +32,17 @@ local native = require "dqlite.util.native"
 local node_core = native.load "dqlite.node_core"
 
 local address = require "dqlite.node.address"
+local engine = require "dqlite.node.engine"
 local errors = require "dqlite.error"
-local files = require "dqlite.node.files"
 local fork = require "dqlite.util.fork"
-local integrity = require "dqlite.node.integrity"
 local library = require "dqlite.node.library"
 local options = require "dqlite.node.options"
-local preflight = require "dqlite.node.preflight"
 local tls = require "dqlite.config.tls"
 
-local io, string, ipairs, pcall = io, string, ipairs, pcall
-local setmetatable, tostring, type = setmetatable, tostring, type
+local io, string, ipairs, setmetatable, type = io, string, ipairs, setmetatable, type
 
 -- Keeps the path below the limit of libdqlite's Raft code (UV__DIR_LEN, just under 900 bytes).
 local MAX_DIR_BYTES = 800
-
-local SQLITE_CORRUPT = 11
 
 -- The options that map to a libdqlite setter, in the order in which the setters are called.
 local SETTINGS = {
@@ -69,60 +64,11 @@ node.features = library.features
 -- @tfield string version
 node.version = library.version
 
--- ---- errors ----
+-- ---- options ----
 
 local function refused(message)
   return nil, errors.new { kind = "value", message = message }
 end
-
-local function failed(message, code, where)
-  return nil, errors.new {
-    kind = "connect",
-    message = errors.visible(message),
-    code = code,
-    address = where,
-  }
-end
-
-local function damaged(dir, damage)
-  return nil, errors.new {
-    kind = "connect",
-    message = ("the files in %s are damaged: %s"):format(errors.visible(dir), damage),
-    code = SQLITE_CORRUPT,
-    name = "SQLITE_CORRUPT",
-    raw = damage,
-  }
-end
-
--- Returns true, or nil and the error that has stopped the node or kept it from starting.
-local function check_fatal(self)
-  local message, is_damage = self._handle:fatal_error()
-  if not message then return true end
-  if is_damage then return damaged(self.dir, errors.visible(message)) end
-  return failed(message, nil, self.address)
-end
-
--- Runs `check(dir, where)` on a node's files. Returns true, or nil and an error if the check
--- reports damage or raises.
-local function examine(check, dir, where)
-  local ok, damage = pcall(check, dir, where)
-  if not ok then return failed(tostring(damage), nil, where) end
-  if not damage then return true end
-  return damaged(dir, damage)
-end
-
--- Returns nil and the error for a failed start. libdqlite's messages do not distinguish damage from
--- other failures, so this verifies the files.
-local function explain_failure(dir, message, code, where)
-  local _, err = examine(function()
-    return integrity.find_damage(dir)
-      or not library.is_trusted and integrity.find_refused_write(dir, message)
-  end, dir, where)
-  if err and err.code == SQLITE_CORRUPT then return nil, err end
-  return failed(message, code, where)
-end
-
--- ---- starting and recovering ----
 
 -- Returns `{ setter name, arguments... }`: the libdqlite setter call that applies a validated
 -- option.
@@ -159,104 +105,6 @@ local function check_dir(dir)
       MAX_DIR_BYTES))
   end
   return true
-end
-
--- Locks the data directory, so that no other node in any process can use it. `make` creates the
--- directory if it is missing.
-local function lock(handle, dir, make)
-  local locked, message = handle:lock(dir, make)
-  if locked then return true end
-  if locked == nil then
-    return nil, errors.new { kind = "value", message = message,
-      retryable = preflight.is_transient(message) }
-  end
-  return nil, errors.new {
-    kind = "busy",
-    message = "another node is running in the directory " .. dir,
-    retryable = true,
-  }
-end
-
--- `apply` returns true and `bring_up` the bound address. On failure both return nil, a message and
--- libdqlite's error code, and the caller must stop the handle.
-
-local function apply(handle, calls)
-  for _, call in ipairs(calls) do
-    local ok, message, code = handle:set(call[1], call[2], call[3], call[4])
-    if not ok then return nil, message, code end
-  end
-  return true
-end
-
-local function match_compression(self)
-  local snapshot = not library.detects_compression and files.newest_snapshot(files.list(self.dir))
-  if not snapshot then return true end
-  local is_compressed = files.is_compressed(snapshot)
-  local value = is_compressed and "1" or "0"
-  if (self._compression or value) == value then
-    return self._handle:set("snapshot_compression", value)
-  end
-  return nil, ("this libdqlite cannot change snapshot_compression once a node has a snapshot:"
-    .. " remove the option, or set it to %s"):format(tostring(is_compressed))
-end
-
-local function bring_up(self)
-  local handle = self._handle
-  local ok, message, code = handle:create(self.id, self.address, self.dir)
-  if not ok then return nil, message, code end
-  ok, message, code = apply(handle, self._calls)
-  if ok then ok, message, code = match_compression(self) end
-  if not ok then return nil, message, code end
-  local bound
-  bound, message, code = handle:bind(self._bind, self._endpoint)
-  if not bound then return nil, message, code end
-  ok, message, code = handle:run()
-  return ok and bound, message, code
-end
-
-local prepare_files = library.is_trusted and integrity.prepare or integrity.check
-
--- Removes the stored cluster identity if the node has no Raft log. This is skipped if an untested
--- libdqlite has left unrecognized files, since those may be its log.
-local function drop_stale_identity(dir)
-  if library.is_trusted or not files.has_unknown(dir) then files.drop_stale_identity(dir) end
-end
-
--- Checks the files and starts the node; the directory must already be locked. Returns the bound
--- address, or nil and the error.
-local function start_locked(self)
-  local ready, err = preflight.check(self.dir, self._bind)
-  if ready and not self._auto_recovery then
-    ready, err = examine(prepare_files, self.dir, self.address)
-  end
-  if ready then ready, err = examine(drop_stale_identity, self.dir, self.address) end
-  if not ready then return nil, err end
-  local bound, message, code = bring_up(self)
-  ready, err = check_fatal(self)
-  if not ready then return nil, err end
-  if bound then return bound end
-  return explain_failure(self.dir, message, code, self._bind)
-end
-
-local function rewrite_members(handle, checked)
-  local ok, message, code = handle:create(checked.id, checked.address, checked.dir)
-  if not ok then return nil, message, code end
-  local flat = {}
-  for _, member in ipairs(checked.members) do
-    flat[#flat + 1] = member.id
-    flat[#flat + 1] = member.address
-    flat[#flat + 1] = member.role
-  end
-  return handle:recover(flat)
-end
-
-local function recover_locked(handle, checked)
-  local ready, err = examine(prepare_files, checked.dir, checked.address)
-  if ready then ready, err = examine(files.drop_identity, checked.dir, checked.address) end
-  if not ready then return nil, err end
-  local done, message, code = rewrite_members(handle, checked)
-  if done then return true end
-  return explain_failure(checked.dir, message, code, checked.address)
 end
 
 -- ---- the Node object and its option types ----
@@ -300,13 +148,13 @@ local Node = {}
 -- @treturn dqlite.error|nil of kind "busy", "value" or "connect"
 function Node:start()
   fork.check(self._process, "the node", "create one in this process, after the fork")
-  if self._running and check_fatal(self) then errors.misuse "the node is already running" end
+  if self._running and engine.check_fatal(self) then errors.misuse "the node is already running" end
   self._running = false
   self._handle:stop() -- in case an earlier start ran out of memory, or the node has failed
-  local locked, err = lock(self._handle, self.dir, true)
+  local locked, err = engine.lock(self._handle, self.dir, true)
   if not locked then return nil, err end
   local bound
-  bound, err = start_locked(self)
+  bound, err = engine.start(self)
   if not bound then
     self._handle:stop()
     return nil, err
@@ -326,8 +174,8 @@ function Node:stop()
   local was_running = self._running
   self._running = false
   local ok, message, code = self._handle:stop()
-  if not ok then return failed(message, code, self.address) end
-  if was_running then return check_fatal(self) end
+  if not ok then return engine.failed(message, code, self.address) end
+  if was_running then return engine.check_fatal(self) end
   return true
 end
 
@@ -337,7 +185,7 @@ end
 -- @treturn dqlite.error|nil of kind "connect"; nil if the node has not failed since its last start
 function Node:failure()
   fork.check(self._process, "the node", "create one in this process, after the fork")
-  local _, err = check_fatal(self)
+  local _, err = engine.check_fatal(self)
   return err
 end
 
@@ -363,7 +211,7 @@ end
 
 function Node:__tostring()
   return string.format("dqlite.node %s at %s (%s)", self.id, self.address,
-    self._running and check_fatal(self) and "running" or "stopped")
+    self._running and engine.check_fatal(self) and "running" or "stopped")
 end
 
 Node.__close = Node.stop
@@ -525,9 +373,9 @@ function node.recover(opts)
   if ok then ok, err = check_data(checked.dir) end
   if not ok then return nil, err end
   local handle = node_core.handle()
-  ok, err = lock(handle, checked.dir, false)
+  ok, err = engine.lock(handle, checked.dir, false)
   if not ok then return nil, err end
-  ok, err = recover_locked(handle, checked)
+  ok, err = engine.recover(handle, checked)
   handle:stop()
   return ok, err
 end
