@@ -77,6 +77,13 @@ groups:
         annotations:
           summary: The node at {{ $labels.instance }} crashed and was restarted.
 
+      - alert: DqliteCertificateReloadFailed
+        expr: dqlite_certificate_reload_failed == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The node at {{ $labels.instance }} cannot load its certificate files, and could not restart.
+
       - alert: DqliteCertificateExpiring
         expr: dqlite_certificate_expiry_timestamp_seconds - time() < 30 * 24 * 3600
         labels: { severity: warning }

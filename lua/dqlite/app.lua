@@ -195,6 +195,7 @@ end
 -- @tfield[opt] number disk_free_bytes
 -- @tfield[opt] number disk_bytes
 -- @tfield[opt] int certificate_expires seconds since 1970
+-- @tfield[opt] bool certificate_reload_failed the node cannot use its current certificate files
 -- @tfield[opt] string certificate_problem set if a certificate has expired or is not valid yet
 -- @tfield {table,...} members with `id`, `address` and `role`; `up`, `lag_entries` and
 -- `lag_seconds` if they are known

@@ -160,6 +160,15 @@ static struct dqt_revocation_summary revocations(struct dqt_endpoint *endpoint)
   return summary;
 }
 
+static int has_reload_failed(struct dqt_endpoint *endpoint)
+{
+  const struct endpoint *e = (struct endpoint *)endpoint;
+  pthread_mutex_lock(&lock);
+  int has_failed = e->ctx && !e->loaded;
+  pthread_mutex_unlock(&lock);
+  return has_failed;
+}
+
 static void reload(struct dqt_endpoint *endpoint)
 {
   pthread_mutex_lock(&lock);
@@ -376,8 +385,9 @@ static void close_tls(void *tls)
 static int new_endpoint(lua_State *L)
 {
   static const struct dqt_endpoint functions = {
-      open_tls, handshake, receive, send_bytes,  adopt,    take,
-      identity, watch,     reload,  revocations, close_tls};
+      open_tls, handshake,   receive,           send_bytes,
+      adopt,    take,        identity,          watch,
+      reload,   revocations, has_reload_failed, close_tls};
   int i;
   lua_settop(L, 5);
   struct endpoint *e = dql_newuserdata(L, sizeof *e, 1);

@@ -10,7 +10,7 @@
 
 /* The metatable name of the endpoint userdata. The suffix is the ABI
  * version. */
-#define DQT_ENDPOINT "dqlite.tls_endpoint.3"
+#define DQT_ENDPOINT "dqlite.tls_endpoint.4"
 
 /* Limit on unsent bytes that TLS itself generates, such as key updates. */
 #define DQT_OWN_BYTES 4096
@@ -77,6 +77,10 @@ struct dqt_endpoint {
   void (*reload)(struct dqt_endpoint *endpoint);
 
   struct dqt_revocation_summary (*revocations)(struct dqt_endpoint *endpoint);
+
+  /* True if the files could not be used when they were last read, so that the
+   * previous certificates are still in effect. */
+  int (*has_reload_failed)(struct dqt_endpoint *endpoint);
 
   /* Sends close_notify if it can, and frees the state. The socket stays open. */
   void (*close)(void *tls);

@@ -28,6 +28,8 @@ local NODE_METRICS = {
   { "disk_size_bytes", "disk_bytes", "The size of the disk that holds the node's directory." },
   { "certificate_expiry_timestamp_seconds", "certificate_expires",
     "The earliest expiry time of the node's certificates and CA certificates." },
+  { "certificate_reload_failed", "certificate_reload_failed",
+    "Whether the node keeps its previous certificates because it cannot use their files." },
 }
 
 local MEMBER_METRICS = {

@@ -102,6 +102,8 @@ local function add_counters(self, result)
   local nodes, buckets = show(self, self.address, "NODE", "COMMITS")
   if not nodes then return end
   for name, value in pairs(nodes[1]) do result[name] = value end
+  result.certificate_reload_failed = result.certificate_reload_failed
+    and result.certificate_reload_failed == 1
   result.commit_latency = { buckets = buckets, count = result.commits, sum = result.commit_seconds }
   for _, name in ipairs(INTERNAL_COLUMNS) do result[name] = nil end
 end

@@ -279,6 +279,11 @@ local function add_node_problems(add, node, report)
   local problem, advice = diagnose_response(node, report)
   add(node.address, problem, advice)
   add(node.address, tls.check_expiry(node.certificate))
+  if node.certificate_reload_failed then
+    add(node.address, "it cannot load its certificate files, so it still uses the previous ones and"
+      .. " could not restart", "see its log for the reason. Check that its user can read the key,"
+      .. " and that the key matches the certificate. Do not remove an old CA until this is fixed")
+  end
   if node.clock_skew then add(node.address, probe.describe_skew(node.clock_skew)) end
   local fault, remedy = diagnose_storage(node)
   add(node.address, fault, remedy)

@@ -66,6 +66,7 @@ local function describe_node(node, status, leader)
     tested = is_tested, -- whether its libdqlite is a tested version
     seconds = node.seconds,
     certificate = node.certificate, -- of its certificates, the first to expire
+    certificate_reload_failed = status.certificate_reload_failed == 1 or nil,
     revoked = status.revoked and { count = status.revoked, checksum = status.revoked_checksum,
       bad_line = status.revoked_bad_line },
   }

@@ -145,6 +145,7 @@ describe("a cluster", function()
     local text = eventually("the database is measured", function()
       local values = collect(leader)
       values.certificate_expires = 1 -- this cluster has no TLS
+      values.certificate_reload_failed = false
       local text = format_metrics(values)
       return text:find "database_size_bytes" and text
     end)

@@ -118,6 +118,9 @@ static size_t describe_node(struct column *out, struct dqn_node *node)
       {"revoked_checksum", integer(revoked.checksum)},
       {"revoked_bad_line",
        revoked.bad_line ? integer(revoked.bad_line) : null},
+      {"certificate_reload_failed",
+       node->tls ? integer((uint64_t)node->tls->has_reload_failed(node->tls))
+                 : null},
   };
   return copy_columns(out, row, sizeof row);
 }
