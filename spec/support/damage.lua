@@ -41,6 +41,13 @@ local function read_u32(bytes, offset)
   return a + 256 * (b + 256 * (c + 256 * d))
 end
 
+--- Returns a node's stored term, and the id that it has voted for. Both must be below 2^32.
+function damage.vote(dir)
+  local bytes, other = scratch.read(dir .. "/metadata1"), scratch.read(dir .. "/metadata2")
+  if other ~= "" and read_u32(other, 8) > read_u32(bytes, 8) then bytes = other end
+  return read_u32(bytes, 16), ("%d"):format(read_u32(bytes, 24))
+end
+
 --- Lists the batches of an intact segment (src/node/storage/segment.h).
 -- @treturn table each with the offsets `start`, `data` and `stop`, and the number of `entries`
 function damage.batches(path)

@@ -40,7 +40,7 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 extern const struct dqn_compat dqn_before_1_12, dqn_before_1_15,
     dqn_before_1_17, dqn_raft_0_15, dqn_1_17_to_1_18_1, dqn_before_1_18_2,
     dqn_before_1_18_3, dqn_since_1_18_2, dqn_since_1_18_7, dqn_all_versions,
-    dqn_raft_all_versions, dqn_fsm_all_versions;
+    dqn_raft_all_versions, dqn_fsm_all_versions, dqn_elections_all_versions;
 #pragma GCC visibility pop
 
 /* Each file in compat/ applies from `first` up to, but not including,
@@ -61,6 +61,7 @@ static const struct {
     {0, INT_MAX, &dqn_all_versions},
     {0, INT_MAX, &dqn_raft_all_versions}, /* finds raft for those below */
     {0, INT_MAX, &dqn_fsm_all_versions},
+    {0, INT_MAX, &dqn_elections_all_versions},
 };
 
 /* Some releases report the number of an earlier one; Debian's 1.11.1 says

@@ -88,6 +88,7 @@ struct dqn_node {
   int is_drained; /* the drain before a shutdown has ended */
   struct dqn_lease *lease;
   struct dqn_peer *peers; /* a list */
+  int64_t leader_heard_at; /* of dqn_now; 0 if it has heard from no leader */
   struct {
     uint64_t max_index, min_term; /* bounds for the last entry */
     uint64_t offered_term; /* of the last entry in the latest message */
@@ -282,6 +283,8 @@ extern unsigned dqn_version_range;
  * tested */
 extern unsigned dqn_version_answer;
 
+struct dqn_raft_message;
+
 /* The workarounds for one range of versions, which a file in compat/ exports.
  * Every field is optional. Unless noted, callbacks that return an int return
  * an SQLite result code, usually that of dqn_refuse. */
@@ -319,6 +322,11 @@ struct dqn_compat {
   size_t (*hide_snapshot_size)(uint8_t *size_field);
   int (*restore_snapshot_size)(void *receiver, size_t placeholder,
                                size_t size);
+
+  /* It asks these about a message without a payload, and about a RequestVote. */
+  int (*must_drop)(const struct dqn_node *node, uint64_t sender,
+                   const struct dqn_raft_message *message);
+  int (*has_stale_leader)(const struct dqn_node *node);
 
   /* sql/ calls these. */
   int (*before_internal_open)(const char *name, const char *vfs,

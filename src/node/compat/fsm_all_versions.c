@@ -168,7 +168,7 @@ static int restore(struct fsm *fsm, struct buffer *snapshot)
 static void wrap_fsm(struct dqn_node *node)
 {
   if (!node->raft_io) return;
-  struct fsm *fsm = ((struct raft_start *)node->raft_io->raft)->fsm;
+  struct fsm *fsm = node->raft_io->raft->start.fsm;
   if (!original.apply) {
     original = *fsm;
     fsm_offset = (size_t)((char *)fsm - (char *)node->engine);

@@ -120,14 +120,16 @@ static uint64_t ms_since_write(void)
 /* The election timer cannot expire within a tick of a leader's message. */
 static int must_skip_tick(struct io *io)
 {
-  return node.n_writes > 0 && ms_since_write() >= io->raft->heartbeat_ms;
+  return node.n_writes > 0 &&
+         ms_since_write() >= io->raft->status.heartbeat_ms;
 }
 
 static void end_write(void)
 {
   if (--node.n_writes > 0 || !node.timeout_now.type) return;
   node.timeout_now.server_address = ""; /* only needed for tracing */
-  if (ms_since_write() < node.io->raft->election_ms) /* or it has timed out */
+  if (ms_since_write() <
+      node.io->raft->status.election_ms) /* or it has timed out */
     node.receive(node.io, &node.timeout_now);
   node.timeout_now.type = 0;
 }
@@ -141,7 +143,7 @@ static void on_entries_stored(void *request, int status)
 /* Hazard: "A received snapshot leaves a membership change pending" */
 static void on_snapshot_stored(void *request, int status)
 {
-  if (status == 0) node.io->raft->uncommitted_change = 0;
+  if (status == 0) node.io->raft->status.uncommitted_change = 0;
   node.snapshot_stored(request, status);
   end_write();
 }
@@ -229,11 +231,11 @@ static int load(struct io *io, void *term, void *vote,
 /* Raft must not see the uncommitted change, which it would try to undo. */
 static void receive_entries(struct raft *raft, struct message *message)
 {
-  node.hidden_change = raft->uncommitted_change;
-  raft->uncommitted_change = 0;
+  node.hidden_change = raft->status.uncommitted_change;
+  raft->status.uncommitted_change = 0;
   node.receive(node.io, message);
-  if (node.hidden_change > raft->committed_change)
-    raft->uncommitted_change = node.hidden_change;
+  if (node.hidden_change > raft->status.committed_change)
+    raft->status.uncommitted_change = node.hidden_change;
 }
 
 static int truncate_log(struct io *io, uint64_t index)
@@ -245,8 +247,8 @@ static int truncate_log(struct io *io, uint64_t index)
   forget_changes(&node.changes, index);
   if (!node.changes) return 0;
   node.hidden_change = node.changes->index;
-  if (raft->committed_change >= index)
-    raft->committed_change = node.changes->index;
+  if (raft->status.committed_change >= index)
+    raft->status.committed_change = node.changes->index;
   free_servers(&raft->members);
   raft->members = (struct configuration){NULL, 0};
   return copy_members(&raft->members, node.changes->members);
@@ -343,7 +345,8 @@ static void on_barrier_stored(void *request, int status)
 static void close_old_sessions(struct io *io, struct message *message)
 {
   if (node.monitor) node.monitor->prepare_cb(node.monitor);
-  if (message->type == DQN_APPEND_ENTRIES && io->raft->state == RAFT_LEADER)
+  if (message->type == DQN_APPEND_ENTRIES &&
+      io->raft->status.state == RAFT_LEADER)
     message->as.append.commit_index = 0;
 }
 
@@ -404,7 +407,7 @@ static int append(struct io *io, void *request, const struct entry *entries,
   int rc = note_entries(last_index(io->raft) - n + 1, entries, n);
   if (rc) return rc;
   accept_offer();
-  if (io->raft->state == RAFT_FOLLOWER) {
+  if (io->raft->status.state == RAFT_FOLLOWER) {
     node.entries_stored = stored;
     return count_write(
         original.append(io, request, entries, n, on_entries_stored));

@@ -5,7 +5,6 @@
 
 #include "node/compat/raft_io.h"
 
-#define RAFT_FOLLOWER 1
 #define RAFT_LEADER 3
 #define RAFT_CHANGE 3 /* the type of an entry with a configuration */
 #define RAFT_NOTLEADER 7
@@ -46,37 +45,10 @@ struct barrier {
   void *queue[2], *callback;
 };
 
-struct configuration {
-  struct server {
-    uint64_t id;
-    char *address;
-    int role;
-  } * servers;
-  unsigned n;
-};
-
 struct snapshot {
   uint64_t index, term;
   struct configuration members;
   uint64_t change; /* the index of their entry */
-};
-
-struct raft {
-  void *data, *tracer, *io, *fsm;
-  uint64_t id;
-  char *address;
-  uint64_t term, vote;
-  struct {
-    size_t buffer[4];
-    uint64_t offset;
-    size_t references[2];
-    uint64_t snapshot[2];
-  } log;
-  struct configuration members;
-  uint64_t committed_change, uncommitted_change; /* indexes, or 0 */
-  unsigned election_ms, heartbeat_ms, install_ms;
-  uint64_t commit_index, last_applied, last_stored;
-  unsigned short state;
 };
 
 #endif

@@ -8,7 +8,6 @@
 #include <dqlite.h>
 
 #include "node/compat/raft_io.h"
-#include "node/raft/message.h"
 #include "node/server/send.h"
 #include "node/storage/snapshot_policy.h"
 
@@ -65,7 +64,6 @@ static void find_raft_settings(struct dqn_node *node)
 
 static struct io original; /* the same functions for all nodes */
 static io_callback *raft_tick;
-static receive_callback *raft_receive;
 static size_t io_offset; /* in a dqlite_node */
 
 /* Raft starts before the loop does. Returns NULL if the node is not running. */
@@ -203,22 +201,11 @@ static void tick(struct io *io)
     raft_tick(io);
 }
 
-/* Hazard: "stands for election while it installs a snapshot"
- *
- * A message begins with its type, and a TimeoutNow owns no memory. */
-static void receive(struct io *io, struct message *message)
-{
-  if (*(const unsigned short *)message != DQN_TIMEOUT_NOW ||
-      !dqn_loop_node->installation.finish)
-    raft_receive(io, message);
-}
-
 static int start(struct io *io, unsigned tick_ms, io_callback *on_tick,
                  receive_callback *on_receive)
 {
   if (!raft_tick) raft_tick = on_tick;
-  if (!raft_receive) raft_receive = on_receive;
-  return original.start(io, tick_ms, tick, receive);
+  return original.start(io, tick_ms, tick, on_receive);
 }
 
 static void close_io(struct io *io, io_callback *closed)

@@ -9,6 +9,11 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#define RAFT_UNAVAILABLE 0 /* states */
+#define RAFT_FOLLOWER 1
+
+#define RAFT_VOTER 1 /* a role; the client protocol has another number */
+
 #define RAFT_NOMEM 1
 #define RAFT_CORRUPT 12
 #define RAFT_CANCELED 13
@@ -19,9 +24,48 @@ struct raft_start {
   void *data, *tracer;
   struct io *io;
   struct fsm *fsm;
+  uint64_t id;
+  char *address;
+  uint64_t term, vote;
 };
 
-struct raft;
+struct configuration {
+  struct server {
+    uint64_t id;
+    char *address;
+    int role;
+  } * servers;
+  unsigned n;
+};
+
+/* A later part of struct raft, whose offset depends on the version */
+struct raft_status {
+  uint64_t committed_change, uncommitted_change; /* indexes, or 0 */
+  unsigned election_ms, heartbeat_ms, install_ms;
+  uint64_t commit_index, last_applied, last_stored;
+  unsigned short state;
+};
+
+/* In libraft 0.15. In other versions, only `start` is valid. */
+struct raft {
+  struct raft_start start;
+  struct {
+    size_t buffer[4];
+    uint64_t offset;
+    size_t references[2];
+    uint64_t snapshot[2];
+  } log;
+  struct configuration members;
+  struct raft_status status;
+};
+
+struct raft_since_1_17 {
+  struct raft_start start;
+  void *log;
+  struct configuration members, snapshot_members;
+  struct raft_status status;
+};
+
 struct entry;
 struct message;
 struct snapshot;

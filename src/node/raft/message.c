@@ -206,6 +206,13 @@ size_t dqn_raft_shorten(uint8_t *bytes, const struct dqn_raft_message *message,
   return size;
 }
 
+void dqn_raft_disregard_leader(uint8_t *bytes,
+                               const struct dqn_raft_message *request)
+{
+  enum { FLAGS = PREAMBLE_BYTES + 4 * DQC_WORD };
+  if (request->header_size > FLAGS) bytes[FLAGS] |= FLAG_DISRUPT_LEADER;
+}
+
 /* Encodes a message of `size` bytes whose header consists of words. */
 static void encode(uint8_t *bytes, size_t size, enum dqn_raft_type type,
                    const uint64_t *header)

@@ -67,6 +67,10 @@ enum dqn_parse_result dqn_raft_parse(struct dqc_bytes input,
 size_t dqn_raft_shorten(uint8_t *bytes, const struct dqn_raft_message *message,
                         uint64_t count);
 
+/* Makes a RequestVote that has parsed apply even if the receiver has a leader. */
+void dqn_raft_disregard_leader(uint8_t *bytes,
+                               const struct dqn_raft_message *request);
+
 #define DQN_TIMEOUT_NOW_SIZE 40 /* bytes */
 #define DQN_PRE_VOTE_SIZE 56 /* bytes */
 #define DQN_PING_SIZE 56 /* bytes */

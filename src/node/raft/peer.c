@@ -107,6 +107,7 @@ static void track_log(struct dqn_node *node,
 {
   node->log.offered_term = message->last.term;
   if (message->term < node->log.leader_term) return;
+  node->leader_heard_at = dqn_now();
   if (node->log.leader_term > 0 &&
       node->log.min_term == node->log.leader_term &&
       node->log.max_index > node->log.leader_index)
@@ -149,8 +150,20 @@ static int restore_snapshot_size(struct dqn_peer *peer)
   return is_restored;
 }
 
-/* Raft would take the answer to a ping for a sign that the follower's log
- * differs, so it gets one only if that makes it step down. */
+/* Returns false for a message without a payload that raft must not get. It would
+ * take the answer to a ping for a sign that the follower's log differs, so it
+ * gets one only if that makes it step down. */
+static int admit(struct dqn_peer *peer)
+{
+  const struct dqn_raft_message *message = &peer->message;
+  if (message->ping && message->type == DQN_APPEND_ENTRIES_RESULT)
+    return dqn_lease_on_answer(peer->node, peer->id, message);
+  DQN_FOR_EACH_COMPAT (compat, must_drop) {
+    if (compat->must_drop(peer->node, peer->id, message)) return 0;
+  }
+  return 1;
+}
+
 static enum dqn_parse_result parse_next(struct dqn_peer *peer)
 {
   const struct dqn_input *input = &peer->stream->input;
@@ -158,10 +171,7 @@ static enum dqn_parse_result parse_next(struct dqn_peer *peer)
   for (;;) {
     enum dqn_parse_result result =
         dqn_raft_parse((struct dqc_bytes){input->bytes, input->size}, message);
-    if (result != DQN_PARSED || !message->ping ||
-        message->type != DQN_APPEND_ENTRIES_RESULT ||
-        dqn_lease_on_answer(peer->node, peer->id, message))
-      return result;
+    if (result != DQN_PARSED || admit(peer)) return result;
     dqn_stream_skip(peer->stream, message->header_size);
   }
 }
@@ -180,6 +190,11 @@ static size_t feed_header(struct dqn_peer *peer)
   peer->payload_left = message->payload_size;
   if (message->type == DQN_INSTALL_SNAPSHOT)
     hide_snapshot_size(peer, input->bytes);
+  DQN_FOR_EACH_COMPAT (compat, has_stale_leader) {
+    if (message->type == DQN_REQUEST_VOTE &&
+        compat->has_stale_leader(peer->node))
+      dqn_raft_disregard_leader(input->bytes, message);
+  }
   if (message->type == DQN_APPEND_ENTRIES && message->ping)
     on_ping(peer, input->bytes);
   else if (peer->payload_left == 0)

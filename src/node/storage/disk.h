@@ -12,6 +12,8 @@
 
 #pragma GCC visibility push(hidden)
 
+#define DQN_HUNG_MS 3000
+
 /* Nodes report these numbers to each other (DQN_ASK_DISK in raft/status.h). */
 enum dqn_disk_state {
   DQN_DISK_OK,
@@ -92,6 +94,13 @@ void dqn_disk_end(struct dqn_disk_op *op);
 void dqn_disk_tick(struct dqn_disk *disk, int ms);
 
 struct dqn_disk_status dqn_disk_status(struct dqn_disk *disk);
+
+/* True if the disk is full, has failed or is hung, so that the node should
+ * neither lead nor be promoted. */
+static inline int dqn_is_unfit(struct dqn_disk_status status)
+{
+  return status.error || status.waiting_ms >= DQN_HUNG_MS;
+}
 
 /* True if this errno means that the disk or a quota is full. */
 int dqn_is_no_space(int error);

@@ -13,7 +13,6 @@
 #include "node/storage/snapshot_policy.h"
 
 #define TICK_MS 100
-#define HUNG_MS 3000 /* before a leader with a hung disk hands over */
 #define STUCK_MS 10000 /* before a hung disk is logged */
 #define RELEASE_DELAY_TICKS 10
 #define RELOAD_TICKS 5
@@ -151,8 +150,8 @@ static void *run(void *data)
     dqn_disk_tick(disk, TICK_MS);
     struct dqn_disk_status status = dqn_disk_status(disk);
     log_slow_disk(watchdog, status);
-    int is_unfit = status.error || status.waiting_ms >= HUNG_MS;
-    dqn_set_flag(&disk->has_no_successor, is_unfit && !hand_over(watchdog));
+    dqn_set_flag(&disk->has_no_successor,
+                 dqn_is_unfit(status) && !hand_over(watchdog));
   }
   if (dqn_has_failed(watchdog->node)) watchdog->on_failure(watchdog->node);
   return NULL;

@@ -1,0 +1,140 @@
+/* Workarounds for the elections of every libdqlite so far. They run in the loop
+ * thread. Each names its entry in docs/internals/server-hazards.md. */
+#include "node/compat/raft_io.h"
+#include "node/raft/message.h"
+#include "node/storage/disk.h"
+#include "node/storage/snapshot_policy.h"
+
+/* The same for all nodes */
+static struct io original;
+static io_callback *raft_tick;
+static receive_callback *raft_receive;
+static size_t members_offset, status_offset; /* in struct raft; 0 if unknown */
+
+static int is_in_state(const struct raft *raft, int state)
+{
+  const struct raft_status *status =
+      (const void *)((const char *)raft + status_offset);
+  return status_offset && status->state == state;
+}
+
+/* ---- messages that are dropped ---- */
+
+/* Hazard: "votes twice in one term" */
+static int is_second_vote(const struct raft_start *raft, uint64_t sender,
+                          const struct dqn_raft_message *request)
+{
+  return !request->is_pre_vote && request->term == raft->term && raft->vote &&
+         raft->vote != sender;
+}
+
+/* Hazard: "stands for election while it installs a snapshot" */
+static int can_take_over(const struct dqn_node *node)
+{
+  return !node->installation.finish &&
+         !dqn_is_unfit(dqn_disk_status(node->disk));
+}
+
+static int must_drop(const struct dqn_node *node, uint64_t sender,
+                     const struct dqn_raft_message *message)
+{
+  if (!node->raft_io) return 0;
+  if (message->type == DQN_TIMEOUT_NOW) return !can_take_over(node);
+  return message->type == DQN_REQUEST_VOTE &&
+         is_second_vote(&node->raft_io->raft->start, sender, message);
+}
+
+/* ---- the votes of standbys and spares ---- */
+
+/* Hazard: "does not grant votes until it knows that it is a voter"
+ *
+ * In Raft, the candidate's configuration decides whose votes count. So a
+ * standby or spare passes for a voter while it handles a RequestVote. Raft
+ * still compares the logs and stores the vote, and changes no configuration
+ * meanwhile. */
+
+/* Returns the node's own entry if it is a follower but no voter, or NULL. */
+static struct server *find_non_voter(struct raft *raft)
+{
+  if (!is_in_state(raft, RAFT_FOLLOWER)) return NULL;
+  const struct configuration *members =
+      (void *)((char *)raft + members_offset);
+  for (unsigned i = 0; i < members->n; i++) {
+    struct server *each = &members->servers[i];
+    if (each->id == raft->start.id && each->role != RAFT_VOTER) return each;
+  }
+  return NULL;
+}
+
+/* A voter forgets a silent leader when it stands for election. Other nodes
+ * never do, and would refuse all candidates on its behalf. */
+static int has_stale_leader(const struct dqn_node *node)
+{
+  return node->raft_io && find_non_voter(node->raft_io->raft) &&
+         dqn_now() - node->leader_heard_at >= node->limits.election_timeout_ms;
+}
+
+/* A message begins with its type. */
+static void receive(struct io *io, struct message *message)
+{
+  struct server *own = *(const unsigned short *)message == DQN_REQUEST_VOTE
+                           ? find_non_voter(io->raft)
+                           : NULL;
+  int role = own ? own->role : RAFT_VOTER;
+  if (own) own->role = RAFT_VOTER;
+  raft_receive(io, message);
+  if (own) own->role = role;
+}
+
+/* ---- the wrappers ---- */
+
+/* Hazard: "runs on without applying entries" */
+static void tick(struct io *io)
+{
+  if (is_in_state(io->raft, RAFT_UNAVAILABLE) &&
+      !dqn_is_set(&dqn_loop_node->is_stopping))
+    dqn_fail_node(dqn_loop_node, 0,
+                  "Raft has shut down: it is out of memory, or its log "
+                  "conflicts with the leader's");
+  raft_tick(io);
+}
+
+static int start(struct io *io, unsigned tick_ms, io_callback *on_tick,
+                 receive_callback *on_receive)
+{
+  if (!raft_tick) raft_tick = on_tick;
+  if (!raft_receive) raft_receive = on_receive;
+  return original.start(io, tick_ms, tick, receive);
+}
+
+/* The place of a timeout, which raft_all_versions.c has found, tells the layouts
+ * apart. */
+static void identify_layout(const struct dqn_node *node)
+{
+  uintptr_t offset =
+      (uintptr_t)node->snapshot_policy->raft.install_timeout_ms -
+      (uintptr_t)node->raft_io->raft -
+      offsetof(struct raft_status, install_ms);
+  if (offset == offsetof(struct raft, status))
+    members_offset = offsetof(struct raft, members);
+  if (offset == offsetof(struct raft_since_1_17, status))
+    members_offset = offsetof(struct raft_since_1_17, members);
+  if (members_offset) status_offset = offset;
+}
+
+/* Nodes are created one at a time (lua/handle.c). */
+static void wrap_io(struct dqn_node *node)
+{
+  if (!node->raft_io) return;
+  if (!original.start) {
+    original = *node->raft_io;
+    identify_layout(node);
+  }
+  node->raft_io->start = start;
+}
+
+const struct dqn_compat dqn_elections_all_versions = {
+    .on_create = wrap_io,
+    .must_drop = must_drop,
+    .has_stale_leader = has_stale_leader,
+};
