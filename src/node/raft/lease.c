@@ -93,10 +93,9 @@ static int may_lead_to_voter(const struct dqn_link *link)
          (!link->id || find_voter(node->lease, link->id));
 }
 
-static void send_ping(struct dqn_link *link)
+static void write_ping(struct dqn_link *link)
 {
   struct dqn_lease *lease = link->node->lease;
-  if (!may_lead_to_voter(link)) return;
   struct ping_write *write = malloc(sizeof *write);
   if (!write) return;
   int64_t now = dqn_boot_time_us();
@@ -109,6 +108,11 @@ static void send_ping(struct dqn_link *link)
                          on_ping_written))
     free(write);
   uv_timer_start(&link->timer, on_renew_timer, RENEW_MS, 0);
+}
+
+static void send_ping(struct dqn_link *link)
+{
+  if (may_lead_to_voter(link)) write_ping(link);
 }
 
 /* Pings must not pile up for a follower that reads nothing. */
@@ -277,6 +281,17 @@ void dqn_lease_release(struct dqn_node *node)
   dqn_lease_revoke(node);
   for (struct dqn_link *link = lease->links; link; link = link->next)
     send_ping(link);
+}
+
+void dqn_lease_ping_member(struct dqn_node *node, uint64_t id, int64_t after)
+{
+  struct dqn_lease *lease = node->lease;
+  int64_t overdue = dqn_boot_time_us() - RENEW_MS * US_PER_MS;
+  for (struct dqn_link *link = lease->links; link; link = link->next) {
+    if ((!link->id || link->id == id) && !is_congested(link) &&
+        (link->last_ping <= after || link->last_ping < overdue))
+      write_ping(link);
+  }
 }
 
 /* ---- the leader and the members ---- */

@@ -92,6 +92,10 @@ void dqn_lease_revoke(struct dqn_node *node);
  * would otherwise delay the election. */
 void dqn_lease_release(struct dqn_node *node);
 
+/* Sends a member of any role a later ping than `after`, unless one is on its way.
+ * Call this again every few milliseconds, since pings can be lost. */
+void dqn_lease_ping_member(struct dqn_node *node, uint64_t id, int64_t after);
+
 /* ---- the leader and the members ---- */
 
 /* The node has told a client its leader, or its members. */

@@ -156,8 +156,10 @@ static int restore_snapshot_size(struct dqn_peer *peer)
 static int admit(struct dqn_peer *peer)
 {
   const struct dqn_raft_message *message = &peer->message;
-  if (message->ping && message->type == DQN_APPEND_ENTRIES_RESULT)
+  if (message->ping && message->type == DQN_APPEND_ENTRIES_RESULT) {
+    dqn_progress_on_ping_answer(peer->node, peer->id, message->ping);
     return dqn_lease_on_answer(peer->node, peer->id, message);
+  }
   DQN_FOR_EACH_COMPAT (compat, must_drop) {
     if (compat->must_drop(peer->node, peer->id, message)) return 0;
   }

@@ -64,6 +64,22 @@ static void note_append(struct dqn_progress *progress,
   progress->last_index = append->last.index;
 }
 
+struct dqn_follower *dqn_find_follower(struct dqn_progress *progress,
+                                       uint64_t id)
+{
+  for (size_t i = 0; progress && i < progress->n; i++) {
+    if (progress->followers[i].id == id) return &progress->followers[i];
+  }
+  return NULL;
+}
+
+void dqn_progress_on_ping_answer(struct dqn_node *node, uint64_t id,
+                                 int64_t ping)
+{
+  struct dqn_follower *follower = dqn_find_follower(node->progress, id);
+  if (follower) follower->answered_ping = ping;
+}
+
 /* A full list replaces the follower that has been silent longest. */
 static struct dqn_follower *follower_of(struct dqn_progress *progress,
                                         uint64_t id)

@@ -1,6 +1,6 @@
 /* Follows raft's messages to learn who leads and how far each follower is
  * behind, which libdqlite does not tell. It logs elections, and snapshots that
- * are sent or received. Nothing but the log and the metrics depends on it.
+ * are sent or received. Only the log, the metrics and promotions use it.
  *
  * The progress belongs to the loop thread. These functions do nothing for a node
  * that has none. */
@@ -19,6 +19,7 @@ struct dqn_follower {
   uint64_t id;
   uint64_t index; /* of the last entry that it has stored */
   int64_t heard_at;
+  int64_t answered_ping; /* the latest (lease.h), or 0 */
   /* it has all entries that the leader had at this time */
   int64_t caught_up_at;
   uint64_t target_index; /* the leader's last index at target_at */
@@ -44,6 +45,14 @@ void dqn_progress_on_receive(struct dqn_node *node, uint64_t id,
 
 void dqn_progress_on_send(struct dqn_node *node, const uv_stream_t *handle,
                           const struct dqn_raft_message *message);
+
+/* Returns NULL unless that node has answered this one in its latest term as the
+ * leader. */
+struct dqn_follower *dqn_find_follower(struct dqn_progress *progress,
+                                       uint64_t id);
+
+void dqn_progress_on_ping_answer(struct dqn_node *node, uint64_t id,
+                                 int64_t ping);
 
 /* Returns how long ago a follower last had all of the leader's entries. */
 int64_t dqn_lag_ms(const struct dqn_progress *progress,

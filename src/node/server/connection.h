@@ -38,6 +38,10 @@ struct dqn_connection {
   struct dqn_activity activity;
   struct dqn_confirmation confirmation;
   struct dqn_drain drain;
+  struct {
+    int64_t deadline; /* of dqn_now; 0 unless one is held or has timed out */
+    int64_t after; /* from dqn_lease_last_ping */
+  } promotion; /* receive.c */
   uv_timer_t timer; /* for an idle transaction, or for whatever is held */
   int is_idle; /* the node waits for the client to send or to read something */
 

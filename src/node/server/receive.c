@@ -7,12 +7,16 @@
 #include "core/le.h"
 #include "node/raft/lease.h"
 #include "node/raft/peer.h"
+#include "node/raft/progress.h"
 #include "node/server/expiry.h"
 #include "node/server/group_commit.h"
 #include "node/server/notify.h"
+#include "node/server/rights.h"
 #include "node/server/validate.h"
 #include "node/sql/authorizer.h"
 #include "node/storage/disk.h"
+
+#define PROMOTION_PING_MS 1000
 
 /* Requests that the node injects. The first is CLUSTER with roles. */
 static const char LIST_MEMBERS[2 * DQC_WORD] = "\1\0\0\0\x10\0\0\0\1";
@@ -37,6 +41,34 @@ static int admit_transfer(struct dqn_connection *connection, uint64_t id)
   return 0;
 }
 
+/* Raft waits for a node that lacks entries, but promotes any other at once, even
+ * if it can no longer be reached. So that one must first answer a ping. */
+static int admit_promotion(struct dqn_connection *connection, uint64_t id)
+{
+  struct dqn_node *node = connection->client->node;
+  const struct dqn_follower *follower = dqn_find_follower(node->progress, id);
+  if (!connection->promotion.deadline) {
+    connection->promotion.deadline = dqn_now() + PROMOTION_PING_MS;
+    connection->promotion.after = dqn_lease_last_ping(node);
+  }
+  if (!follower || follower->index < node->progress->last_index ||
+      follower->answered_ping > connection->promotion.after ||
+      dqn_lease_is_other_voter(node, id) || dqn_lease_has_stepped_down(node))
+    connection->promotion.deadline = 0;
+  if (dqn_now() >= connection->promotion.deadline) return 1;
+  dqn_lease_ping_member(node, id, connection->promotion.after);
+  hold_input(connection);
+  return 0;
+}
+
+/* An ASSIGN without a role promotes to voter. */
+static int is_promotion(const struct dqc_frame *request)
+{
+  return request->type == DQC_REQUEST_ASSIGN &&
+         (request->body.len == DQC_WORD ||
+          dqc_load64(request->body.ptr + DQC_WORD) == DQN_VOTER);
+}
+
 static int needs_members(const struct dqn_connection *connection,
                          int request_type)
 {
@@ -44,6 +76,7 @@ static int needs_members(const struct dqn_connection *connection,
          !connection->injected &&
          (dqn_runs_statement(request_type) ||
           request_type == DQC_REQUEST_PREPARE ||
+          request_type == DQC_REQUEST_ASSIGN ||
           request_type == DQC_REQUEST_TRANSFER);
 }
 
@@ -66,6 +99,13 @@ static int begin_request(struct dqn_connection *connection, uint8_t *header)
   dqn_drain_check_request(client, header[4]);
   if (dqn_expiry_refuses(client))
     dqn_force_error(client, DQN_NOT_LEADER, DQN_EXPIRED);
+  if (connection->promotion.deadline && !connection->injected) {
+    connection->promotion.deadline = 0;
+    dqn_force_error(
+        client, SQLITE_BUSY,
+        "the node cannot become a voter because it does not answer "
+        "the leader: check the network between them");
+  }
   int rc = dqn_validate_header(client, header,
                                connection->expects == DQN_FIRST_HEADER,
                                &connection->frame);
@@ -95,6 +135,7 @@ static int admit(struct dqn_connection *connection, struct dqc_bytes input)
       (rc == DQC_DONE && request.schema && dqn_is_partial_list(input)) ||
       (rc == DQC_WANT_READ &&
        (dqn_runs_statement(input.ptr[4]) ||
+        input.ptr[4] == DQC_REQUEST_ASSIGN ||
         input.ptr[4] == DQC_REQUEST_TRANSFER || connection->client->rights))) {
     if (connection->is_idle)
       dqn_await_client(connection); /* restarts the timer */
@@ -109,6 +150,8 @@ static int admit(struct dqn_connection *connection, struct dqc_bytes input)
   if (rc != DQC_DONE || dqn_expiry_refuses(connection->client)) return 1;
   if (request.type == DQC_REQUEST_TRANSFER)
     return admit_transfer(connection, dqc_load64(request.body.ptr));
+  if (is_promotion(&request) && dqn_is_admin(connection->client))
+    return admit_promotion(connection, dqc_load64(request.body.ptr));
   if (request.type == DQC_REQUEST_CLIENT)
     return !dqn_hold_until_commit(connection->client,
                                   dqc_load64(request.body.ptr));

@@ -1,0 +1,188 @@
+-- Orders of events that random faults rarely produce (docs/internals/server-hazards.md, Elections).
+-- Tags: #versions
+local ask = require "spec.support.ask"
+local cluster = require "spec.support.cluster"
+local damage = require "spec.support.damage"
+local eventually = require "spec.support.eventually"
+local faults = require "spec.support.fault_control"
+local files = require "dqlite.node.files"
+local raft_wire = require "spec.support.raft_wire"
+local salvage = require "dqlite.node.salvage"
+
+local LATER = 1000 -- than any term or index here
+local DISRUPT_LEADER, BARRIER = 1, 2
+
+local nodes, sent
+
+local function execute(node, sql, timeout)
+  local conn = node:connect { database = "d" }
+  local done, err = conn:execute(sql, {}, { timeout = timeout })
+  conn:close()
+  return done, err
+end
+
+local function await_stored(node, text)
+  eventually("an entry is stored", function() return (pcall(damage.find, node.dir, text)) end)
+end
+
+local function start(opts)
+  opts.faulty = true
+  nodes = cluster.start(opts)
+  assert(execute(nodes.nodes[1], "CREATE TABLE t AS SELECT 'first' AS v"))
+  for _, node in ipairs(nodes.nodes) do await_stored(node, "first") end
+  return nodes.nodes[1], nodes.nodes[2], nodes.nodes[3], nodes.nodes[4]
+end
+
+local function start_with_standby(latency)
+  return start { nodes = 4, roles = { [4] = "standby" }, latency = latency }
+end
+
+local function values_at(node)
+  nodes:transfer_to(node)
+  local conn = node:connect { database = "d" }
+  local values = assert(conn:fetchval "SELECT group_concat(v) FROM t")
+  conn:close()
+  return values
+end
+
+local function request_vote(from, to, flags)
+  raft_wire.send(from, to,
+    { raft_wire.REQUEST_VOTE, 40, LATER, tonumber(from.id), LATER, LATER - 1, flags })
+end
+
+local function assert_votes_once(node, first, second)
+  request_vote(first, node, DISRUPT_LEADER)
+  eventually("it has voted", function() return select(2, damage.vote(node.dir)) == first.id end)
+  request_vote(second, node, DISRUPT_LEADER)
+  assert.same({ LATER, first.id }, { damage.vote(node.dir) })
+end
+
+-- Sends a snapshot without databases, with the members of the first entry.
+local function send_snapshot(from, to, term, last_index, last_term)
+  local members = files.scan(files.list(from.dir).closed[1], true)[1].configuration
+  raft_wire.send(from, to, { raft_wire.INSTALL_SNAPSHOT, 48 + #members, term, last_index, last_term,
+    1, #members, members, 16, files.FORMAT, 0 })
+end
+
+after_each(function()
+  if sent then sent:close() end
+  sent = nil
+  cluster.stop_all()
+end)
+
+describe("a leader that hands over", function()
+  it("does not vote for its successor after it has voted for another node", function()
+    local leader, rival, successor = start { latency = 1 }
+    rival:freeze()
+    successor:freeze()
+    sent = leader:send("TRANSFER", { id = successor.id })
+    eventually("it has begun", function() return ask(leader.address, "LEADER").address == "" end)
+    assert_votes_once(leader, rival, successor)
+  end)
+end)
+
+describe("a standby", function()
+  for _, is_restarted in ipairs { true, false } do
+    it("votes before it knows of its promotion" .. (is_restarted and ", after a restart" or ""),
+      function()
+        local leader, _, _, standby = start_with_standby()
+        standby:set_fault("plan", "hang 0 0 append *")
+        nodes:assign(standby, "voter")
+        standby[is_restarted and "kill" or "freeze"](standby) -- it misses the fast failover
+        leader:kill()
+        standby[is_restarted and "restart" or "thaw"](standby)
+        eventually("it has voted", function() return select(2, damage.vote(standby.dir)) ~= "0" end)
+        standby:set_fault "plan"
+        eventually("a write succeeds", function()
+          return execute(nodes:wait_for_leader(leader), "INSERT INTO t VALUES ('second')")
+        end)
+      end)
+  end
+
+  it("supports an ordinary candidate only after its leader has fallen silent", function()
+    local leader, standby = start { nodes = 2, roles = { [2] = "standby" }, latency = 0.2 }
+    local candidate = { id = "7", address = "127.0.0.7:7" }
+    request_vote(candidate, standby, 0)
+    assert.same({ 1, "0" }, { damage.vote(standby.dir) })
+    leader:freeze()
+    eventually("it has voted", function()
+      request_vote(candidate, standby, 0)
+      return select(2, damage.vote(standby.dir)) == candidate.id
+    end)
+    assert_votes_once(standby, candidate, leader)
+    assert.equal(1, assert(ask(standby.address, "CLUSTER", { format = 1 })).servers[2].role)
+  end)
+
+  it("is not promoted while it is unreachable and a voter is dead", function()
+    local leader, dead, _, standby = start_with_standby(cluster.STEADY)
+    dead:kill()
+    standby:freeze()
+    local _, err = ask(leader.address, "ASSIGN", { id = standby.id, role = "voter" })
+    assert.matches("does not answer the leader", err.message)
+    assert(execute(leader, "INSERT INTO t VALUES ('second')"))
+    standby:thaw()
+    nodes:assign(standby, "voter")
+    assert.equal("first,second", values_at(standby))
+  end)
+end)
+
+describe("no write is lost", function()
+  it("if a former leader is elected before it has stored its entries #slow", function()
+    local old, second, third = start {}
+    local conn = old:connect { database = "d" }
+    old:set_fault("plan", "hang 0 0 append *")
+    second:kill()
+    third:kill()
+    assert.is_nil((conn:execute "INSERT INTO t VALUES ('unstored')"))
+    conn:close()
+    second.latency = cluster.NO_ELECTIONS
+    second:restart()
+    await_stored(second, "unstored") -- so the former leader has been elected
+    local is_confirmed = pcall(function()
+      conn = old:connect { database = "other", direct = true, timeout = 1 }
+      assert(conn:execute "CREATE TABLE on_one_disk (v)")
+    end)
+    conn:close()
+    assert.is_false(is_confirmed)
+    old:kill()
+    old:set_fault "plan"
+    second.latency = old.latency
+    for _, node in ipairs { second, old } do node:restart() end
+    assert.equal("first,unstored", values_at(old))
+  end)
+
+  it("if the answer to a snapshot acknowledges entries that are not stored", function()
+    local leader, slow, other = start { latency = 0.4 }
+    slow:set_fault("plan", "hang 0 0 append *")
+    assert(execute(leader, "INSERT INTO t VALUES ('second')"))
+    eventually("its write hangs", function() return faults.first_hit(slow.dir) end)
+    other:kill()
+    local log = salvage.plan(other.dir)
+    sent = leader:send("EXEC_SQL", { sql = "INSERT INTO t VALUES ('third')" }, "d")
+    await_stored(leader, "third")
+    send_snapshot(leader, slow, log.term, log.index, log.term)
+    assert.is_nil((sent:receive(0.3)))
+    slow:kill()
+    slow:set_fault "plan"
+    slow:restart()
+    await_stored(slow, "third")
+    assert.equal("first,second,third", values_at(slow))
+  end)
+
+  it("if a snapshot is ignored because of a stale entry, and the next one is installed", function()
+    local leader, node = start { nodes = 2, roles = { [2] = "standby" } }
+    leader:kill()
+    local last = salvage.plan(node.dir).index
+    local function append(term, previous_index, previous_term, text)
+      raft_wire.send(leader, node, { raft_wire.APPEND_ENTRIES, 56, term, previous_index,
+        previous_term, previous_index, 1, term, BARRIER + 8 * 2 ^ 32, text })
+    end
+    append(3, last, 1, "is stale")
+    await_stored(node, "is stale")
+    send_snapshot(leader, node, 4, last + 1, 2)
+    append(4, last + 1, 2, "is fresh")
+    assert.same({ 0, last + 1 }, { node:snapshot().index, salvage.plan(node.dir).index })
+    send_snapshot(leader, node, 4, last + 2, 4)
+    eventually("it is installed", function() return node:snapshot().index == last + 2 end)
+  end)
+end)
