@@ -180,8 +180,8 @@ function Node:stop()
 end
 
 --- Reports whether the node has stopped by itself. A guarded node does so if it cannot install the
--- leader's snapshot or apply an entry. Poll this, and call `start` to try again. The directory
--- stays locked until `stop`.
+-- leader's snapshot or apply an entry. Poll this, and call `start` to try again; if that fails too,
+-- fix the cause first. The directory stays locked until `stop`.
 -- @treturn dqlite.error|nil of kind "connect"; nil if the node has not failed since its last start
 function Node:failure()
   fork.check(self._process, "the node", "create one in this process, after the fork")

@@ -29,6 +29,8 @@ local RESERVE_BYTES = 32e6 -- extra space for the new copy's preallocated log se
 local RECOVER = "run `luadqlite recover --dir DIR` on each machine that has data: it shows which"
   .. " copy is best without changing anything"
 
+local RESCUE = "`luadqlite backup --dir %s --all DIRECTORY` can still save the other databases"
+
 local MANUAL = "libdqlite %s is untested, so the data is not repaired automatically, and nothing"
   .. " was changed. If the other members have a leader, stop this node, move %s away, and restart"
   .. " the node with the others in its member list. If they have no leader, start them. If too many"
@@ -49,15 +51,21 @@ local function list_others(env, history)
   return others
 end
 
+-- True if the files are intact, but a database in them is not. Such damage can be replicated.
+local function is_in_database(damage)
+  return damage:find "^database " ~= nil
+end
+
 -- Returns why the repair needs an operator, or nil.
 local function find_manual_problem(dir, damage, history, others, earlier)
-  if not others[1] and damage:find "^database " then -- the files themselves are intact
-    return ("There is no other copy. `luadqlite backup --dir %s` can still save the other"
-      .. " databases"):format(dir)
+  local is_repeated = earlier and math.abs(os.time() - earlier.time) < DAY_SECONDS
+  if is_in_database(damage) and (is_repeated or not others[1]) then
+    return ("%s. " .. RESCUE):format(others[1] and "The leader's copy may be damaged too: see"
+      .. " `luadqlite check`, and drop that database if it is" or "There is no other copy", dir)
   elseif not others[1] then
     return ("There is no other copy. `luadqlite recover --dir %s` shows what can be saved"):format(
       dir)
-  elseif earlier and math.abs(os.time() - earlier.time) < DAY_SECONDS then
+  elseif is_repeated then
     return ("It was already repaired less than a day ago, so check or replace the disk. To allow"
       .. " another repair, remove the file %s/repair"):format(dir)
   elseif history.bytes > library.max_message_bytes then
@@ -79,9 +87,12 @@ end
 
 -- Returns why the repair must wait, or nil if the cluster has a leader that lists this node. A
 -- leader that does not list it may belong to another cluster, which has none of this node's data.
-local function check_leader(env, id, others)
+local function check_leader(env, id, others, damage)
   local nodes = env.members_from_leader(others)
-  if not nodes then
+  if not nodes and is_in_database(damage) then
+    return "The repair will start when the other members have a leader. If they report the same"
+      .. " damage, " .. RESCUE:format "DIR"
+  elseif not nodes then
     return "The repair will start when the other members have a leader. If too many of them are"
       .. " lost or damaged too, stop all nodes and " .. RECOVER
   end
@@ -129,7 +140,7 @@ function repair.run(env, dir, id, damage)
     local manual_problem = find_manual_problem(dir, damage, history, others, record)
     if manual_problem then env.give_up("%s%s. Nothing was changed", problem, manual_problem) end
     wait_until_clear(env, problem, function()
-      return check_free_space(dir) or check_leader(env, id, others)
+      return check_free_space(dir) or check_leader(env, id, others, damage)
     end)
     directory.save_repair(dir, id, damage, others)
   end

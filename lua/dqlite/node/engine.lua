@@ -57,7 +57,7 @@ local function explain_failure(dir, message, code, where)
       or not library.is_trusted and integrity.find_refused_write(dir, message)
   end, dir, where)
   if err and err.code == SQLITE_CORRUPT then return nil, err end
-  return failed(message, code, where)
+  return failed((message:gsub("raft_start%(%): ", "")), code, where)
 end
 
 -- ---- starting and recovering ----
@@ -89,14 +89,12 @@ local function apply(handle, calls)
   return true
 end
 
-local function match_compression(self)
-  local snapshot = not library.detects_compression and files.newest_snapshot(files.list(self.dir))
+local function match_compression(handle, dir, wanted)
+  local snapshot = not library.detects_compression and files.newest_snapshot(files.list(dir))
   if not snapshot then return true end
   local is_compressed = files.is_compressed(snapshot)
   local value = is_compressed and "1" or "0"
-  if (self._compression or value) == value then
-    return self._handle:set("snapshot_compression", value)
-  end
+  if (wanted or value) == value then return handle:set("snapshot_compression", value) end
   return nil, ("this libdqlite cannot change snapshot_compression once a node has a snapshot:"
     .. " remove the option, or set it to %s"):format(tostring(is_compressed))
 end
@@ -106,7 +104,7 @@ local function bring_up(self)
   local ok, message, code = handle:create(self.id, self.address, self.dir)
   if not ok then return nil, message, code end
   ok, message, code = apply(handle, self._calls)
-  if ok then ok, message, code = match_compression(self) end
+  if ok then ok, message, code = match_compression(handle, self.dir, self._compression) end
   if not ok then return nil, message, code end
   local bound
   bound, message, code = handle:bind(self._bind, self._endpoint)
@@ -141,6 +139,7 @@ end
 
 local function rewrite_members(handle, checked)
   local ok, message, code = handle:create(checked.id, checked.address, checked.dir)
+  if ok then ok, message, code = match_compression(handle, checked.dir) end
   if not ok then return nil, message, code end
   local flat = {}
   for _, member in ipairs(checked.members) do

@@ -226,14 +226,30 @@ describe("a node that restarts from a snapshot", function()
     assert_leads_with(node, "first")
   end)
 
-  it("serves other databases if its SQLite cannot parse the schema of one", function()
-    local node = stop_with_snapshot()
+  it("replicates a database whose schema its SQLite cannot parse", function()
+    local _, node = start(3)
+    run "CREATE TABLE bulk (v); INSERT INTO bulk VALUES (zeroblob(5e6))"
+    nodes:compact_log(node)
+    node:assert_stops()
     damage.rewrite_snapshot(node:snapshot().path, "shop", function(file)
-      return (file:gsub("CREATE TABLE", "CREATE FABLE"))
+      return (file:gsub("CREATE TABLE t ", "CREATE FABLE t "))
     end)
     node:restart()
-    nodes:compact_log()
+    for _ = 1, 2 do run "UPDATE bulk SET v = randomblob(5e6)" end -- leaves page 1 alone
+    nodes:compact_log(node)
+    nodes:transfer_to(node)
     node:assert_lives "other"
+    held = node:connect { database = "shop" }
+    assert.matches("malformed database schema", select(2, held:fetch "SELECT * FROM t").message)
+  end)
+
+  it("can be recovered if that is not compressed", function()
+    local node = stop_with_snapshot()
+    damage.rewrite_snapshot(node:snapshot().path)
+    assert(embedded.recover { id = node.id, address = node.address, dir = node.dir,
+      members = { { id = node.id, address = node.address } } })
+    node:restart()
+    assert_leads_with(node, "first")
   end)
 
   if not library.detects_compression then

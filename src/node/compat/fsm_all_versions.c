@@ -128,7 +128,8 @@ static int replace_exec(sqlite3 *db, const char *sql, int *rc)
 {
   if (strcmp(sql, "PRAGMA quick_check") == 0)
     *rc = check_structure(db);
-  else if (strcmp(sql, "PRAGMA synchronous=OFF") == 0)
+  else if (strcmp(sql, "PRAGMA synchronous=OFF") == 0 ||
+           strcmp(sql, "PRAGMA journal_mode=WAL") == 0)
     *rc = run_without_schema(db, sql);
   else
     return 0;
