@@ -7,16 +7,19 @@ local cluster_monitor = require "dqlite.app.cluster_monitor"
 local core = require "dqlite.core"
 local directory = require "dqlite.app.directory"
 local node_monitor = require "dqlite.app.node_monitor"
+local probe = require "dqlite.cluster.probe"
 local roles = require "dqlite.app.roles"
 local tls = require "dqlite.config.tls"
+local views = require "dqlite.cluster.node"
 
-local error, ipairs, pcall = error, ipairs, pcall
+local error, ipairs, pairs, pcall = error, ipairs, pairs, pcall
 
 local maintenance = {}
 
 local INTERVAL_SECONDS = 3 -- pause between loop iterations while there is a leader
 local RETRY_SECONDS = 1 -- the same while there is no leader
 local MONITOR_TIMEOUT_SECONDS = 1
+local BAD_DISK_SECONDS = 8 -- a member whose writes wait for this long loses its role
 -- A member that has no data yet starts over if it finds no leader for this long.
 local CLUSTER_LOST_SECONDS = 30
 
@@ -34,6 +37,19 @@ local function has_address(nodes, address)
 end
 
 -- ---- roles and handover ----
+
+-- Returns the members for dqlite.app.roles. A spare has no role to lose, and writes nothing that
+-- could wait, so any fault counts.
+local function survey(cluster)
+  local nodes = {}
+  for i, node in ipairs(cluster:health().nodes) do
+    local seconds = node.guarded and views.ask(cluster.settings, cluster.loop, node.address,
+      MONITOR_TIMEOUT_SECONDS, probe.storage_fault)
+    nodes[i] = { has_bad_disk = seconds and (seconds >= BAD_DISK_SECONDS or node.role == "spare") }
+    for name, value in pairs(node) do nodes[i][name] = value end
+  end
+  return nodes
+end
 
 -- Assigns a role to the first candidate that accepts it, and records that in `nodes`.
 local function assign(cluster, nodes, role, candidates)
@@ -65,7 +81,7 @@ end
 -- this node has it, and, if the promotion succeeded, demotes this node to a spare.
 local function hand_over(self)
   local cluster, id = self.cluster, self.id
-  local nodes = cluster:health().nodes
+  local nodes = survey(cluster)
   local own = find(nodes, id)
   local is_replaced = own and assign(cluster, nodes, own.role, roles.handover(nodes, id))
   maintenance.resign(cluster, self.config.address, id)
@@ -132,11 +148,11 @@ function maintenance.run(self)
     if nodes and not find(nodes, id) then is_ready = false end
     if not is_ready and check_membership(self, nodes, began) then
       -- A new member adjusts the roles itself, since a go-dqlite leader does so only every 30 s.
-      adjust_roles(self, leader, cluster:health().nodes)
+      adjust_roles(self, leader, survey(cluster))
       env.report_ready()
       is_ready = true
     elseif nodes and leader.id == id then
-      local members = cluster:health().nodes
+      local members = survey(cluster)
       changes:check_as_leader(members)
       adjust_roles(self, leader, members)
     end

@@ -1,7 +1,7 @@
 --- Decides which member has which role. Voters elect the leader and acknowledge writes, standbys
 -- only replicate the data, and spares do neither. Nodes are given as cluster:health() lists them,
--- with `id`, `role`, `answers`, `failure_domain` and `weight`. A node without a role is not a
--- member.
+-- with `id`, `role`, `answers`, `failure_domain` and `weight`, and with `has_bad_disk` if it cannot
+-- store writes. A node without a role is not a member.
 -- @module dqlite.app.roles
 
 local math, table, ipairs = math, table, ipairs
@@ -28,7 +28,7 @@ local function split(nodes, role, leader)
   local online, offline, others = {}, {}, {}
   for _, node in ipairs(nodes) do
     -- A machine that is still waiting to join responds with an error, and counts as offline.
-    local answers = node.answers and not node.error or node.id == leader
+    local answers = node.answers and not (node.error or node.has_bad_disk) or node.id == leader
     if node.role == role then
       local list = answers and online or offline
       list[#list + 1] = node

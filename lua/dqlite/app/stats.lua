@@ -25,8 +25,9 @@ local PROBE_SECONDS, PROBE_BUDGET_SECONDS = 1, 5 -- timeout per member, and for 
 local SIZE_MAX_AGE_SECONDS, SIZE_BUDGET_SECONDS = 30, 0.1
 
 -- The columns of SHOW NODE that are not fields of NodeStats
-local INTERNAL_COLUMNS = { "clock", "commit_seconds", "data_bytes", "election_timeout", "is_tested",
-  "libdqlite_version", "revoked", "revoked_bad_line", "revoked_checksum", "snapshot_bytes" }
+local INTERNAL_COLUMNS = { "can_store", "clock", "commit_seconds", "data_bytes",
+  "disk_wait_seconds", "election_timeout", "is_tested", "libdqlite_version", "revoked",
+  "revoked_bad_line", "revoked_checksum", "snapshot_bytes" }
 
 local stats = {}
 

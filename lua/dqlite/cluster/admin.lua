@@ -8,6 +8,7 @@ local errors = require "dqlite.error"
 local health = require "dqlite.cluster.health"
 local loops = require "dqlite.loop"
 local members = require "dqlite.util.node_list"
+local probe = require "dqlite.cluster.probe"
 local requests = require "dqlite.protocol.requests"
 local routes = require "dqlite.protocol.routes"
 local views = require "dqlite.cluster.node"
@@ -142,6 +143,20 @@ local function ask_node(self, node, request)
   return views.ask(settings, loop, node.address, timeout, request)
 end
 
+local function read_members_and_disk(channel, deadline)
+  local known, err = requests.nodes(channel, deadline)
+  return known and { nodes = known,
+    has_fault = channel.core:node_features() and probe.storage_fault(channel, deadline) }, err
+end
+
+-- Returns the member list of a node that is to vote or lead, unless it cannot store writes.
+local function ask_candidate(self, node)
+  local state, err = ask_node(self, node, read_members_and_disk)
+  if not (state and state.has_fault) then return state and state.nodes, err end
+  return refuse("value", node, "node %s cannot store writes because its disk is full, failing or"
+    .. " hung: fix that, or choose another node", node.id)
+end
+
 -- Checks that the other voters have a quorum without this member.
 local function check_quorum(self, member)
   local settings, loop = self.cluster.settings, self.cluster.loop
@@ -179,7 +194,7 @@ local function may_lead(self, member)
     return refuse("value", member, "node %s is a %s, and only a voter can lead: choose"
       .. " another node", member.id, member.role)
   end
-  local known, err = ask_node(self, member, requests.nodes)
+  local known, err = ask_candidate(self, member)
   if not known then return nil, err end
   if members.equal(known, self.nodes) then return true end
   return refuse("busy", member, "the node has not seen the latest membership change yet: try"
@@ -270,7 +285,9 @@ end
 -- replicating from the leader. (It is a voter if another client has promoted it meanwhile.)
 local function await_following(self, node)
   repeat
-    local itself = find(ask_node(self, node, requests.nodes) or {}, node.id)
+    local known, err = ask_candidate(self, node)
+    if not known and err.kind == "value" then return nil, err end
+    local itself = find(known or {}, node.id)
     if itself and itself.role ~= "spare" then return true end
   until not loops.back_off(self.cluster.loop, RETRY_SECONDS, self.deadline)
   return refuse("timeout", node, "the node is not following the leader yet: was it started with an"
@@ -283,6 +300,7 @@ end
 local function may_vote(self, member)
   if member.role == "voter" then return true end
   local free, err = is_free(self, member)
+  if free and member.role == "spare" then free, err = ask_candidate(self, member) end
   if not free then return nil, err end
   if member.role == "spare" then
     local fields = { id = member.id, role = "standby" }

@@ -106,6 +106,9 @@ static size_t copy_columns(struct column *to, const struct column *from,
 static size_t describe_node(struct column *out, struct dqn_node *node)
 {
   static const char *const disk_states[] = {"ok", "slow", "full", "failed"};
+  struct dqn_disk_status disk = dqn_disk_status(node->disk);
+  int can_store =
+      !dqn_is_unfit(disk) && dqn_disk_has_room(node->disk, DQN_SEGMENT_BYTES);
   struct dqt_revocation_summary revoked = {0};
   if (node->tls) revoked = node->tls->revocations(node->tls);
   const struct column row[] = {
@@ -113,7 +116,9 @@ static size_t describe_node(struct column *out, struct dqn_node *node)
       {"libdqlite_version", integer(dqn_version_answer / 256)},
       {"is_tested", integer(dqn_version_answer % 2)},
       {"clock", seconds(dqn_wall_clock())},
-      {"disk", text(disk_states[dqn_disk_status(node->disk).state])},
+      {"disk", text(disk_states[disk.state])},
+      {"disk_wait_seconds", seconds(disk.waiting_ms)},
+      {"can_store", integer((uint64_t)can_store)},
       {"revoked", node->tls ? integer(revoked.count) : null},
       {"revoked_checksum", integer(revoked.checksum)},
       {"revoked_bad_line",

@@ -12,7 +12,6 @@
 #define PAUSE_STEP_MS 50
 #define MAX_PAUSE_MS 1000
 #define SLOW_MS 1000
-#define SEGMENT_BYTES (8 << 20) /* libdqlite reserves space in these units */
 #define MAX_BACKLOG_BYTES (64 << 20)
 
 void dqn_disk_init(struct dqn_disk *disk, int fd)
@@ -149,8 +148,8 @@ int dqn_disk_has_room(const struct dqn_disk *disk, int64_t entry_size)
   struct statvfs space;
   if (fstatvfs(disk->fd, &space) != 0 || space.f_blocks == 0) return 1;
   uint64_t needed = (uint64_t)entry_size;
-  if (!dqn_is_set(&disk->has_segment) || entry_size > SEGMENT_BYTES)
-    needed += 2 * SEGMENT_BYTES;
+  if (!dqn_is_set(&disk->has_segment) || entry_size > DQN_SEGMENT_BYTES)
+    needed += 2 * DQN_SEGMENT_BYTES;
   return (uint64_t)space.f_bavail * space.f_frsize >= needed ||
          (geteuid() == 0 &&
           (uint64_t)space.f_bfree * space.f_frsize >= needed);

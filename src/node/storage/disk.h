@@ -12,6 +12,8 @@
 
 #pragma GCC visibility push(hidden)
 
+#define DQN_SEGMENT_BYTES                                                     \
+  (8 << 20) /* libdqlite reserves space in these units */
 #define DQN_HUNG_MS 3000
 
 /* Nodes report these numbers to each other (DQN_ASK_DISK in raft/status.h). */
