@@ -18,7 +18,8 @@
 -- * `"connect"`: the address could not be bound (`err.retryable` if it is in use), or libdqlite
 --   could not create, start, stop or recover the node (`err.code` is libdqlite's code; 1.11.1 often
 --   has no text for it).
---   If the node's files are damaged, `err.name` is `"SQLITE_CORRUPT"`.
+--   If the node's files are damaged, `err.name` is `"SQLITE_CORRUPT"`. If its cluster was
+--   recovered without it, that is `"SUPERSEDED"`.
 --
 -- An option that is unknown, has the wrong type or is out of range raises an error.
 --
@@ -180,8 +181,9 @@ function Node:stop()
 end
 
 --- Reports whether the node has stopped by itself. A guarded node does so if it cannot install the
--- leader's snapshot or apply an entry. Poll this, and call `start` to try again; if that fails too,
--- fix the cause first. The directory stays locked until `stop`.
+-- leader's snapshot or apply an entry, or if its cluster was recovered without it. Poll this, and
+-- call `start` to try again; if that fails too, fix the cause first. The directory stays locked
+-- until `stop`.
 -- @treturn dqlite.error|nil of kind "connect"; nil if the node has not failed since its last start
 function Node:failure()
   fork.check(self._process, "the node", "create one in this process, after the fork")
@@ -358,6 +360,9 @@ end
 -- 3. call this once, there, with all survivors as members;
 -- 4. copy its directory over those of the other survivors;
 -- 5. start them all.
+--
+-- A recovery is final: guarded members of the new cluster ignore the old one, whose nodes stop
+-- when they find it. If root calls this, the new files belong to the owner of the directory.
 --
 -- @tparam RecoverOptions opts
 -- @tparam NodeId opts.id of the node that the directory belongs to

@@ -58,6 +58,7 @@ struct dqn_node {
   uint64_t id;
   char address[DQN_ADDRESS_SIZE]; /* by which the cluster knows the node */
   char local_address[DQN_ADDRESS_SIZE]; /* where this process reaches it */
+  char dir[1024];
   dqn_dial *dial; /* connects to other nodes, with or without TLS */
   void *dial_data;
   struct dqt_endpoint *tls; /* or NULL */
@@ -69,6 +70,7 @@ struct dqn_node {
   int is_stopping; /* a flag, set after that drain */
   int n_refusing; /* drains that refuse writes; set by the loop thread */
   int has_other_voters; /* a flag */
+  int generation; /* raft/generation.h; set atomically by the loop thread */
   struct dqn_fatal_error fatal_error;
   struct dqn_identity *identity;
   struct dqn_disk *disk;
@@ -89,6 +91,7 @@ struct dqn_node {
   struct dqn_lease *lease;
   struct dqn_peer *peers; /* a list */
   int64_t leader_heard_at; /* of dqn_now; 0 if it has heard from no leader */
+  int64_t next_recovery_search; /* of dqn_now (raft/generation.c) */
   struct {
     uint64_t max_index, min_term; /* bounds for the last entry */
     uint64_t offered_term; /* of the last entry in the latest message */

@@ -2,10 +2,11 @@
 -- runs the monitors, assigns roles while the node is the leader, and hands over on request.
 -- @module dqlite.app.maintenance
 
-local addresses = require "dqlite.util.address"
 local cluster_monitor = require "dqlite.app.cluster_monitor"
 local core = require "dqlite.core"
 local directory = require "dqlite.app.directory"
+local membership = require "dqlite.app.membership"
+local node_list = require "dqlite.util.node_list"
 local node_monitor = require "dqlite.app.node_monitor"
 local probe = require "dqlite.cluster.probe"
 local roles = require "dqlite.app.roles"
@@ -27,13 +28,6 @@ local function find(nodes, id)
   for _, node in ipairs(nodes) do
     if node.id == id then return node end
   end
-end
-
-local function has_address(nodes, address)
-  for _, node in ipairs(nodes) do
-    if addresses.same(node.address, address) then return true end
-  end
-  return false
 end
 
 -- ---- roles and handover ----
@@ -98,12 +92,14 @@ end
 -- ---- readiness ----
 
 -- True if this node is a cluster of one while a machine in `members` belongs to another cluster.
--- The data of one of the two must be discarded, and only an operator can decide which.
+-- The data of one of the two must be discarded, and only an operator can decide which. A
+-- recovery is such a decision.
 local function is_split(self, nodes)
   local config = self.config
-  for _, address in ipairs(not nodes[2] and config.members or {}) do
+  for _, address in ipairs(not (nodes[2] or self.cluster.recovery) and config.members or {}) do
     local others = self.env.list_members(address) or {}
-    if others[1] and not has_address(others, config.address) then
+    if others[1] and not membership.is_repairing(others)
+      and not node_list.has_address(others, config.address) then
       self.env.report_obstacle(
         ("%s belongs to another cluster: empty the directory there, or %s here")
           :format(address, config.dir))
@@ -122,7 +118,10 @@ local function check_membership(self, nodes, began)
   if not directory.has_log(dir) and (nodes or core.now() - began > CLUSTER_LOST_SECONDS) then
     error("the cluster no longer exists", 0)
   end
-  if nodes then
+  if nodes and self.cluster.recovery then -- its data may be newer than the cluster's
+    self.env.report_obstacle(
+      ("this machine is not in the recovered cluster: move %s aside to rejoin"):format(dir))
+  elseif nodes then
     self.env.report_obstacle(
       ("this machine was removed from the cluster: empty %s to rejoin"):format(dir))
   end

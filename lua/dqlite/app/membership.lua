@@ -44,6 +44,11 @@ function membership.repairing(address, id)
     { id = "0", address = address, role = "spare" } }
 end
 
+--- True if a response to CLUSTER comes from `repairing`. A superseded node sends it too.
+function membership.is_repairing(nodes)
+  return nodes[2] ~= nil and nodes[2].address == nodes[1].address
+end
+
 local function addresses_of(nodes)
   local addresses = {}
   for i, node in ipairs(nodes) do addresses[i] = node.address end
@@ -56,7 +61,7 @@ local function examine(nodes, reason, address, members)
   if not nodes then return false, "is not responding" .. (reason and ": " .. reason or "") end
   if not nodes[1] then return false, "was added to a cluster but has no data yet" end
   if node_list.is_cluster(nodes) then return true end
-  if nodes[2] and nodes[2].address == nodes[1].address then return false, "has damaged data" end
+  if membership.is_repairing(nodes) then return false, "has damaged or superseded data" end
   local found = table.concat(addresses_of(nodes), ", ")
   local expected = table.concat(addresses_of(waiting_response(address, "", members)), ", ")
   return false, found ~= expected and "is waiting with a different member list: " .. found or nil

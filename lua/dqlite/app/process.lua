@@ -13,6 +13,7 @@ local clusters = require "dqlite.cluster"
 local directory = require "dqlite.app.directory"
 local files = require "dqlite.node.files"
 local launch = require "dqlite.app.launch"
+local generation = require "dqlite.node.generation"
 local library = require "dqlite.node.library"
 local log = require "dqlite.app.log"
 local machine_monitor = require "dqlite.app.machine_monitor"
@@ -47,6 +48,7 @@ local endpoint -- the TLS context; created before its users, so that it is colle
 local bootstrap_server = false -- answers requests on the node's address until the node starts
 local machine_checks -- a dqlite.app.machine_monitor
 local server -- the dqlite.node
+local joined_generation -- set if this process has joined a recovered cluster
 local damage -- the file damage that has kept the node from starting, if any
 
 -- ---- reporting and stopping ----
@@ -171,11 +173,15 @@ function env.report_released(handover_number)
   print_state("released", handover_number)
 end
 
+local retire
+
 -- Sleeps, or returns early with a command from the parent process. Exits if the parent has closed
 -- the command pipe, or if the node has failed, which may have left it unable to stop.
 function env.pause(seconds)
   local failure = server and server:failure()
-  if failure then
+  if failure and failure.name == "SUPERSEDED" then
+    retire(failure)
+  elseif failure then
     report("waiting", "error", "exit", "the node is restarting: " .. failure.message)
     os.exit(1)
   end
@@ -257,6 +263,17 @@ function env.report_damage(text)
   report("waiting", "error", "damaged", text)
 end
 
+-- Tells clients why this node no longer runs, until the process is stopped.
+function retire(err)
+  server:stop()
+  server = nil
+  local text = ("%s: save them with `luadqlite backup --dir %s --all DIRECTORY`. To rejoin, move"
+    .. " that directory aside and restart the node"):format(err.message, config.dir)
+  start_bootstrap_server(membership.repairing(config.address, env.id), err.message)
+  report("waiting", "error", "superseded", text)
+  while true do env.pause(60) end
+end
+
 -- True if some node names this machine's address as the leader. No node runs here yet, so the
 -- leader must be a previous machine with the same address, which cannot be reached from here.
 local function leads_elsewhere(known)
@@ -269,7 +286,11 @@ end
 
 function env.join(new, known)
   local cluster = open_cluster(known)
+  for _, each in ipairs(cluster:health().nodes) do -- the old cluster may have a leader too
+    if each.id then cluster:note_generation(each.generation or 0, { each }) end
+  end
   local nodes, err = cluster:nodes()
+  joined_generation = cluster.recovery and cluster.recovery.generation
   if not nodes and leads_elsewhere(known) then
     return nil, "another machine is leading the cluster at this address: stop it"
   end
@@ -284,6 +305,7 @@ local function start()
     return true
   end
   if started then return true end
+  if err.name == "SUPERSEDED" then retire(err) end
   check_permanent(err.message)
   -- Retry if listening fails, too: the IP address may be assigned to this machine later.
   if err.retryable or err.message:find "^cannot listen" then return nil, err.message end
@@ -299,6 +321,9 @@ function env.start(new)
   if damage then return end
   if not directory.has_log(config.dir) then
     for _, name in ipairs(files.names(path "data")) do os.remove(path("data/" .. name)) end
+    if joined_generation and library.is_trusted and new == env.id then
+      generation.join(path "data", joined_generation)
+    end
   end
   local settings = {
     id = new,
@@ -380,6 +405,7 @@ function process.run()
     library_status = install_protections(config, env) or stop()
     id = become_member()
     local cluster = open_cluster(open_store(config.members or { config.address }), true)
+    cluster:note_generation(generation.read(path "data") or 0, { { address = config.address } })
     maintenance.run { env = env, config = config, server = server, id = id, cluster = cluster }
   end)
   check_permanent(err)

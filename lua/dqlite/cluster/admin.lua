@@ -13,7 +13,7 @@ local requests = require "dqlite.protocol.requests"
 local routes = require "dqlite.protocol.routes"
 local views = require "dqlite.cluster.node"
 
-local math, ipairs, tonumber = math, ipairs, tonumber
+local math, ipairs = math, ipairs
 
 local admin = {}
 
@@ -221,15 +221,6 @@ local function was_member(self, node, known)
   return false
 end
 
--- Asks for the identity of a node's cluster (src/node/raft/identity.h). A node that has none
--- responds with a small number.
-local ASK_IDENTITY, MIN_IDENTITY = { id = "4571828122562161763" }, 2 ^ 62
-
-local function read_identity(channel, deadline)
-  local welcome = requests.request(channel, "CLIENT", ASK_IDENTITY, deadline)
-  return welcome and tonumber(welcome.heartbeat) >= MIN_IDENTITY and welcome.heartbeat
-end
-
 local function has_other_voter(known, id)
   for _, each in ipairs(known) do
     if each.role == "voter" and each.id ~= id then return true end
@@ -244,8 +235,8 @@ local function shares_identity(self, node, known)
   if not (itself and itself.address == node.address and has_other_voter(known, node.id)) then
     return false
   end
-  local identity = ask_node(self, node, read_identity)
-  return identity and identity == read_identity(self.channel, self.deadline)
+  local identity = ask_node(self, node, requests.identity)
+  return identity and identity == requests.identity(self.channel, self.deadline)
 end
 
 -- Checks that a node can join, by querying it. It must not belong to another cluster: it would

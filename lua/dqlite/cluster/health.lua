@@ -18,6 +18,8 @@ local function examine(channel, deadline, report, settings)
   requests.send(channel, "LEADER", {})
   requests.send(channel, "CLUSTER", { format = 1 })
   requests.send(channel, "DESCRIBE", { format = 0 })
+  requests.send(channel, "CLIENT", requests.ASK_IDENTITY)
+  requests.send(channel, "CLIENT", { id = "0" })
   local leader, err = requests.read_leader(channel, deadline)
   if not leader then return nil, err end
   report.answers, report.guarded = true, channel.core:node_features() ~= nil
@@ -31,6 +33,8 @@ local function examine(channel, deadline, report, settings)
   local described, failed = requests.message(channel, deadline)
   if not described then return nil, failed end
   report.failure_domain, report.weight = described.failure_domain, described.weight
+  report.identity = requests.read_identity(channel, deadline)
+  report.generation = channel:is_open() and requests.read_generation(channel, deadline) or nil
   return true
 end
 
@@ -59,6 +63,8 @@ local function begin(self, address)
     leads = false,
     guarded = nil, -- whether the node is protected from harmful clients; nil if no response
     leader = nil, -- the leader according to this node
+    generation = nil, -- the number of recoveries that its cluster has been through
+    superseded = nil, -- true if it belongs to the cluster that a recovery has replaced
     seconds = nil,
     certificate = nil, -- with TLS: the certificate in its chain that expires first
     failure_domain = nil,
@@ -94,18 +100,43 @@ local function count_dissenting(self, nodes)
   return dissenting
 end
 
+-- Without identities to compare, the other node must be at a member's address.
+local function is_same_cluster(report, other)
+  if report.identity then return report.identity == other.identity end
+  return members.has_address(report.nodes, other.address)
+end
+
+-- True if another node reports a later generation of the same cluster. A host name may lead to a
+-- recovered copy, which then does not list that name.
+local function is_outdated(self, report)
+  for _, other in ipairs(report.generation and self.reports or {}) do
+    if (other.generation or 0) > report.generation and is_same_cluster(report, other)
+      and members.has_address(other.nodes, other.address) then
+      return true
+    end
+  end
+  return false
+end
+
 -- Returns the leader's member list. If no leader responds, returns the list that the fewest of its
 -- own voters contradict, since a removed node may still have an old one.
 local function find_members(self)
   local found, fewest = nil, math.huge
   for _, report in ipairs(self.reports) do
     local nodes = report.nodes
-    if nodes and members.is_cluster(nodes) then
+    if nodes and members.is_cluster(nodes) and not is_outdated(self, report) then
       local dissenting = report.leads and -1 or count_dissenting(self, nodes)
       if dissenting < fewest then found, fewest = nodes, dissenting end
     end
   end
   return found
+end
+
+-- A node that has noticed says so (dqlite.node.engine). A member that seems outdated merely does
+-- not report its generation.
+local function is_superseded(self, report)
+  if report.error then return report.error.message:find "^the cluster was recovered at " ~= nil end
+  return not report.id and is_outdated(self, report)
 end
 
 -- Starts querying the nodes that have no report yet. Returns whether there were any.
@@ -140,8 +171,13 @@ local function summarize(self, nodes)
     end
   end
   for _, report in ipairs(self.reports) do
-    if report.leads then summary.leader = report.leader end
-    report.nodes, report.leads = nil, nil
+    report.superseded = is_superseded(self, report) or nil
+    if report.leads and not report.superseded and (report.id or not summary.leader) then
+      summary.leader = report.leader
+    end
+  end
+  for _, report in ipairs(self.reports) do
+    report.nodes, report.leads, report.identity = nil, nil, nil
   end
   summary.quorum = summary.answering > summary.voters / 2
   return summary

@@ -340,6 +340,9 @@ end
 -- @tfield bool answers
 -- @tfield bool waits the node has no data yet and is waiting to join the other nodes
 -- @tfield[opt] string leader the leader's address according to this node
+-- @tfield[opt] int generation the number of recoveries that its cluster has been through; 0 if the
+-- node does not tell
+-- @tfield[opt] bool superseded it belongs to the cluster that a recovery has replaced
 -- @tfield[opt] number seconds the node's response time
 -- @tfield[opt] bool guarded true if the node is protected from harmful clients
 -- @tfield[opt] int|string failure_domain

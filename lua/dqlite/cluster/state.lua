@@ -51,6 +51,7 @@ function state.new(where, settings, home)
     known = listed or {}, -- `listed` and `members`, merged
     is_named = identity.has_name(listed or {}), -- some address is a host name
     trusted = nil, -- the last leader's member list, to detect a node of another cluster
+    recovery = nil, -- the `generation`, `identity` and `members` of a recovered cluster
     is_identified = false, -- `trusted`, or else `members`, has ids that identify the cluster
     members_read_at = -math.huge,
     unsaved = false, -- `members` must be written to the store
@@ -119,7 +120,7 @@ end
 -- @treturn boolean
 -- @local
 function Cluster:wants_members()
-  if self.is_named or self.is_identified then return true end
+  if self.is_named or self.is_identified or self.recovery then return true end
   if not self.failover and not self.settings.refresh then return false end
   return self.loop.now() - self.members_read_at > MEMBERS_TTL_SECONDS
 end
@@ -129,23 +130,46 @@ local function trusted_members(self)
   return self.trusted or self.is_named and self.listed or self.members
 end
 
---- Accepts a new channel to a leader, or closes it if that node belongs to another cluster.
--- @tparam table channel
--- @tparam[opt] table members the member list that the node reported
--- @treturn table|nil the channel
--- @treturn table|nil the members; or the error
+--- Records that these members belong to a generation, unless a later one is known.
+-- @tparam number generation
+-- @tparam table members
 -- @local
-function Cluster:admit(channel, members)
-  if not members then return channel end
+function Cluster:note_generation(generation, members)
+  if generation < (self.recovery and self.recovery.generation or 1) then return end
+  self.recovery = { generation = generation, members = members }
+end
+
+-- Returns the error if a leader's member list is that of another cluster.
+local function check_members(self, channel, members)
   local trusted, is_known = trusted_members(self), identity.is_known(members)
   local is_new = identity.differ(trusted, members)
     or self.is_named and is_known and not identity.is_known(trusted)
   local err = is_new and identity.refusal(self, channel, members)
+  if err then return err end
+  if is_known or is_new then self.trusted, self.is_identified = members, is_known end
+end
+
+--- Accepts a new channel to a leader, or closes it if that node belongs to another cluster, or to
+-- the one that a recovery has replaced.
+-- @tparam table channel
+-- @tparam[opt] table members the member list that the node reported
+-- @tparam number deadline on the loop's clock
+-- @treturn table|nil the channel
+-- @treturn table|nil the members; or the error
+-- @local
+function Cluster:admit(channel, members, deadline)
+  if channel.generation == 0 and not (members or self.recovery) then return channel end
+  local generation, result = identity.check_generation(self, channel, deadline)
+  local before = self.recovery
+  local err = not generation and result or members and check_members(self, channel, members)
+  -- Another coroutine may have seen a later generation meanwhile.
+  if not err and self.recovery ~= before then return self:admit(channel, members, deadline) end
   if err then
     channel:close()
     return nil, err
   end
-  if is_known or is_new then self.trusted, self.is_identified = members, is_known end
+  self.recovery = generation > 0 and { generation = generation, identity = result,
+    members = members or { { address = channel.name } } } or nil
   return channel, members
 end
 

@@ -1,13 +1,20 @@
 --- `luadqlite recover`: creates a new cluster from a survivor of one that has lost its quorum.
 -- @module dqlite.command.recover
 
-local clusters = require "dqlite.cluster"
+local certificates = require "dqlite.command.certificates"
 local native = require "dqlite.util.native"
+local node_status = require "dqlite.cluster.node_status"
 local output = require "dqlite.command.output"
+local requests = require "dqlite.protocol.requests"
 
 local table, ipairs, require = table, ipairs, require
 
 local PROBE_TIMEOUT_SECONDS = 2
+
+-- The service must be able to read what root writes here.
+local function restore_owner(dir, ...)
+  require "dqlite.node.files".restore_owner(dir, { ... })
+end
 
 -- ---- inspecting the surviving nodes ----
 
@@ -39,10 +46,14 @@ local function open_survivor(dir)
       .. " stop the program that runs the node and wait for it to exit, which takes up to 10"
       .. " seconds"
   end
+  restore_owner(dir, "lua-dqlite.lock")
   local survivor = { dir = dir, address = member.address, lock = lock }
   survivor.data, survivor.id, survivor.damage = find_data(dir, member.id)
   if not survivor.id then return nil, dir .. " has no data: its node never joined a cluster" end
   survivor.log = require "dqlite.node.salvage".plan(survivor.data)
+  local generation = require "dqlite.node.generation"
+  survivor.generation = generation.of(survivor.log.highest_term)
+  survivor.successor = generation.successor(survivor.data)
   return survivor
 end
 
@@ -71,11 +82,24 @@ local function has(nodes, field, value)
   return false
 end
 
--- True if the node at `address` responds and lists `id` as a member. A machine that is still
--- waiting to join lists no ids but its own.
-local function is_responding(address, id, options)
-  local cluster = clusters.new(address, options)
-  return cluster ~= nil and has(cluster:node(address):nodes() or {}, "id", id)
+-- True if the node at `address` responds and lists the survivor as a member. A machine that is
+-- still waiting to join lists no ids but its own. Returns nil and a message if a recovery would
+-- compete with a cluster that may be working.
+local function is_responding(address, survivor, options)
+  local reader = node_status.reader(address, options)
+  local _, err = reader:ask(PROBE_TIMEOUT_SECONDS, requests.leader)
+  local nodes = (not err or err.kind == "no_leader") and reader:nodes()
+  local generation = nodes and reader:ask(PROBE_TIMEOUT_SECONDS, requests.generation)
+  reader:close()
+  local problem, advice = certificates.explain(err)
+  if problem then
+    return nil, ("the node at %s is running, so the quorum may be intact, but %s: %s"):format(
+      address, problem, advice)
+  elseif generation and generation > survivor.generation then
+    return nil, ("the cluster has already been recovered, and is running at %s. To abandon that"
+      .. " recovery, see docs/running-a-cluster.md"):format(address)
+  end
+  return has(nodes or {}, "id", survivor.id)
 end
 
 local function is_intact_here(survivors, address)
@@ -85,17 +109,21 @@ local function is_intact_here(survivors, address)
   return false
 end
 
--- Returns how many voters survive, and the total number of voters. A voter survives if it responds,
--- or if its directory is among `survivors` and is intact. With `has_moved` (--address), directories
--- do not count, since the other nodes cannot find the new address.
-local function count_left(survivors, has_moved, context)
+-- Returns how many voters survive and the total number of voters, or nil and a message. A voter
+-- survives if it responds, or if its directory is among `survivors` and is intact. With `is_apart`,
+-- directories do not count: the other nodes cannot find a new address, and superseded nodes do not
+-- start.
+local function count_left(survivors, is_apart, context)
   local left, voters, options = 0, 0, context:options(PROBE_TIMEOUT_SECONDS)
   for _, member in ipairs(survivors[1].log.members) do
+    context:progress("contacting " .. member.address)
+    local survives, obstacle = not is_apart and is_intact_here(survivors, member.address), nil
+    if not survives then
+      survives, obstacle = is_responding(member.address, survivors[1], options)
+    end
+    if obstacle then return nil, obstacle end
     if member.is_voter then
-      context:progress("contacting " .. member.address)
-      local is_here = not has_moved and is_intact_here(survivors, member.address)
-      if is_here or is_responding(member.address, survivors[1].id, options) then left = left + 1 end
-      voters = voters + 1
+      left, voters = left + (survives and 1 or 0), voters + 1
     end
   end
   context:progress()
@@ -116,6 +144,7 @@ end
 local function save_member(node, address)
   require "dqlite.app.directory".save_member(node.dir,
     { id = node.id, address = address, members = { address } })
+  restore_owner(node.dir, "member", "repair")
 end
 
 -- Copies the intact part of the log into `path`, and makes the copy a cluster of one.
@@ -125,6 +154,7 @@ local function build_copy(node, address, path)
   files.remove_directory(path)
   files.expect(handle:lock(path, true)) -- creates the directory
   handle:stop()
+  restore_owner(node.dir, path:match "[^/]*$")
   require "dqlite.node.salvage".write(node.log, path)
   return rewrite_members(node, address, path)
 end
@@ -170,7 +200,14 @@ It has everything up to entry %d of term %d. Any later writes are lost.
 What to do:
 1. Start it with --address %s.
 2. On every other machine, move the node's directory aside and start the node. It joins
-   automatically if its --members includes that address. Never start a node with its old data.
+   automatically if its --members includes that address. A node that is started with its old data
+   stops serving as soon as it finds the recovered cluster at the address of one of its members.
+]]
+
+local SUPERSEDED = [[
+
+%s is from before a recovery at %s. Recovering it
+abandons that recovery and all writes since then: back up that cluster and stop its nodes first.
 ]]
 
 local UNTESTED = "libdqlite %s is untested, so the damaged files were left untouched. Recover an"
@@ -216,6 +253,7 @@ local function print_survivors(survivors, context)
   context:print_table({ "DIRECTORY", "ADDRESS", "TERM", "ENTRY" }, rows)
   for _, each in ipairs(survivors) do
     if each.damage then output.write(describe_damage(each)) end
+    if each.successor then output.write(SUPERSEDED:format(each.dir, each.successor)) end
   end
 end
 
@@ -225,7 +263,8 @@ function recover.run(args, context)
   local survivors, err = open_survivors(args.dir)
   if not survivors then return nil, err end
   local newest = survivors[1]
-  local left, voters = count_left(survivors, args.address, context)
+  local left, voters = count_left(survivors, args.address or newest.successor, context)
+  if not left then return nil, voters end
   if left > voters / 2 then
     return nil, ("%d of %d voters remain, which is enough for a quorum: `luadqlite status` shows"
       .. " which ones to start%s"):format(left, voters,

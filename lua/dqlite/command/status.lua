@@ -14,7 +14,7 @@ local write_probe = require "dqlite.command.write_probe"
 local tls = require "dqlite.config.tls"
 local server_version = require "dqlite.command.server_version"
 
-local table, ipairs = table, ipairs
+local math, table, ipairs, tonumber = math, table, ipairs, tonumber
 
 local WRITE_SECONDS, BUSY_SECONDS = write_probe.TIMEOUT_SECONDS, write_probe.BUSY_SECONDS
 local EXIT_DEGRADED = 3
@@ -79,8 +79,19 @@ local DISK_PROBLEMS = {
     .. " automatically once the disk works again" },
 }
 
--- Returns the problem if a node reports a disk failure (with advice) or damaged data.
+local RESCUE_ADVICE = "save its data on its machine with `luadqlite backup --dir DIR --all"
+  .. " DIRECTORY`. To let it rejoin, move its directory aside and restart it"
+
+local function diagnose_superseded(node)
+  if node.error then return node.error.message, RESCUE_ADVICE end
+  return "it still runs as a member of the cluster from before a recovery, and new clients may"
+    .. " write to that cluster", "unless the recovered cluster is only a copy, stop this node, and "
+    .. RESCUE_ADVICE
+end
+
+-- Returns the problem if a node reports a disk failure (with advice), or has unusable data.
 local function diagnose_storage(node)
+  if node.superseded then return diagnose_superseded(node) end
   if node.disk then return DISK_PROBLEMS[node.disk][1], DISK_PROBLEMS[node.disk][2] end
   local damage, outlook = find_damage(node)
   return damage and ("its data is damaged %s. %s"):format(damage, outlook)
@@ -132,9 +143,23 @@ local function diagnose_write(report)
     .. " full disk, free up space, and restart that node. Then check the network between the voters"
 end
 
+-- True if some node knows of a recovery, but none has come out of it.
+local function is_old_side(report)
+  local latest, running = 0, 0
+  for _, node in ipairs(report.nodes) do
+    local known = node.superseded and node.error and node.error.message:match "generation (%d+)"
+    latest = math.max(latest, tonumber(known or 0))
+    running = math.max(running, node.generation or 0)
+  end
+  return latest > running
+end
+
 local function diagnose_cluster(report)
   local answers = count(report.nodes, "answers")
-  if answers > 0 and count(report.nodes, "id") == 0 then
+  if is_old_side(report) then
+    return "it was recovered, but no member of the recovered cluster is responding",
+      "start the recovered node, and include its address in --cluster"
+  elseif answers > 0 and count(report.nodes, "id") == 0 then
     return ("%d of %d nodes are responding, but they have not formed a cluster yet")
       :format(answers, #report.nodes),
       "if this is their first start, start all of them and try again. If a majority have lost their"
@@ -164,6 +189,10 @@ local function diagnose_node(node)
     -- A node that follows the leader is a member, listed under another address.
     if not node.answers or node.follows then return nil end
     if node.waits then return "it is still joining", "try again in a few seconds" end
+    if node.leader and (node.generation or 0) > 0 then
+      return "it belongs to another recovered cluster, led by " .. node.leader, "back up both"
+        .. " clusters, decide which one to keep, and stop the nodes of the other"
+    end
     return "no member has this address", "to add this machine, start its node with an empty"
       .. " directory: see `luadqlite node --help`. If it is already a member, it is listed under"
       .. " another address"
@@ -287,7 +316,8 @@ local function add_node_problems(add, node, report)
   if node.clock_skew then add(node.address, probe.describe_skew(node.clock_skew)) end
   local fault, remedy = diagnose_storage(node)
   add(node.address, fault, remedy)
-  if report.works and not fault and (node.answers or not problem) then
+  -- On the old side of a recovery, a silent member may be the recovered node.
+  if report.works and not fault and (node.answers or not (problem or is_old_side(report))) then
     add(node.address, diagnose_node(node))
   end
 end
@@ -330,6 +360,7 @@ end
 -- The status page uses the same words (dqlite.command.status_page). Only voters know the leader.
 local function state_of(node, has_leader)
   if node.leads then return "leader" end
+  if node.superseded then return node.error and "superseded" or "superseded, still running" end
   if find_damage(node) then return "damaged" end
   local lags = node.answers and (node.lag_seconds or 0) > probe.MAX_LAG_SECONDS
   if lags and not node.disk then return "lagging" end

@@ -52,6 +52,8 @@ local function describe_node(node, status, leader)
     leader = node.leader, -- the leader that this node reports
     leads = node.address == leader,
     waits = node.waits,
+    generation = node.generation,
+    superseded = node.superseded,
     follows = leader ~= nil and node.leader == leader,
     stores = nil, -- whether it stores the leader's writes; nil if unknown
     disk = (status.disk == "full" or status.disk == "failed") and status.disk or nil,

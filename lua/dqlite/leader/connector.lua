@@ -44,7 +44,7 @@ local function open(cluster, name, address, settings, deadline)
     settings, deadline, cluster:wants_members())
   if opening[channel] then opening[channel] = nil end
   if not opened then return nil, result, named end
-  return cluster:admit(channel, result)
+  return cluster:admit(channel, result, deadline)
 end
 
 local function probe_node(cluster, name, address, settings, deadline)
@@ -52,7 +52,7 @@ local function probe_node(cluster, name, address, settings, deadline)
   local probe = probes.new(settings, name, address, loop)
   local named, is_self = cleanup.on_close(probe.close, probe.ask, probe,
     math.min(deadline, loop.now() + settings.connect_timeout), cluster:wants_members())
-  if named and is_self then return cluster:admit(probe:take(), probe.members) end
+  if named and is_self then return cluster:admit(probe:take(), probe.members, deadline) end
   probe:close()
   if not named then return nil, is_self end
   return nil, errors.new { kind = "not_leader", message = "the node is not the leader" }, named

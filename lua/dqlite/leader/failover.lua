@@ -12,6 +12,7 @@
 local channels = require "dqlite.protocol.channel"
 local coroutines = require "dqlite.util.coroutine"
 local handshake = require "dqlite.protocol.handshake"
+local identity = require "dqlite.leader.identity"
 local loops = require "dqlite.loop"
 local probes = require "dqlite.leader.probe"
 local requests = require "dqlite.protocol.requests"
@@ -178,6 +179,10 @@ local function probe_once(self, round, probe)
   round.named[probe.name] = leader
   if not leader or leader == "" then return end
   if not is_self then return add_node(self, round, leader) end
+  if self.cluster.recovery then
+    local is_current = identity.check_generation(self.cluster, probe.channel, now + PROBE_SECONDS)
+    if round.over or not is_current then return end
+  end
   self:confirm()
   fail_overtaken(self, round, leader)
   give_up_silent(self, round, leader)

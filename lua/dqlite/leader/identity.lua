@@ -8,9 +8,10 @@ local errors = require "dqlite.error"
 local lists = require "dqlite.util.node_list"
 local addresses = require "dqlite.util.address"
 local probes = require "dqlite.leader.probe"
+local requests = require "dqlite.protocol.requests"
 local routes = require "dqlite.protocol.routes"
 
-local ipairs = ipairs
+local ipairs, tonumber = ipairs, tonumber
 
 local identity = {}
 
@@ -61,13 +62,16 @@ function identity.has_name(nodes)
   return false
 end
 
-local function members_at(cluster, name)
+-- Returns a node's member list, and the result of `request(channel, deadline)` if that is given.
+local function members_at(cluster, name, request)
   local address = routes.find(cluster.settings, name)
   if not address then return nil end
   local probe = probes.new(cluster.settings, name, address, cluster.loop)
-  local responds = probe:ask(cluster.loop.now() + PROBE_SECONDS, true)
+  local deadline = cluster.loop.now() + PROBE_SECONDS
+  local members = probe:ask(deadline, true) and lists.is_cluster(probe.members) and probe.members
+  local result = members and request and request(probe.channel, deadline)
   probe:close()
-  return responds and lists.is_cluster(probe.members) and probe.members
+  return members, result
 end
 
 -- Polls the other nodes. Returns how many agree with this member list, including the node that
@@ -86,6 +90,11 @@ local function vote(cluster, name, members)
   return with, against
 end
 
+local function refuse(channel, message)
+  return errors.new { kind = "not_leader", message = message, address = channel.address,
+    fatal = true, retryable = true }
+end
+
 --- Decides whether to accept a leader whose member list shares no id with the one the client
 -- trusts. It may be the first leader seen, all members may have been replaced, or it may belong to
 -- another cluster. It is accepted if a majority of the responding nodes are in its cluster. To
@@ -101,13 +110,69 @@ function identity.refusal(cluster, channel, members)
   local needs_two = listed[2] and identity.is_known(cluster.trusted or listed)
     and (cluster.is_named or not identity.is_known(members))
   if with > against and (with > 1 or not needs_two) then return nil end
-  return errors.new {
-    kind = "not_leader",
-    message = "this address leads to a node of another cluster, unlike the other addresses",
-    address = channel.address,
-    fatal = true,
-    retryable = true,
-  }
+  return refuse(channel, "this address leads to a node of another cluster, unlike the other"
+    .. " addresses")
+end
+
+-- ---- recoveries (docs/internals/durability.md) ----
+
+local TERMS_PER_GENERATION = 1e9
+
+-- Guarded nodes tell their term to clients with the right "admin".
+local function read_term(channel, deadline)
+  local response = channel.core:node_features()
+    and requests.request(channel, "QUERY_SQL", { db = 0, sql = "SHOW NODE" }, deadline)
+  for i, name in ipairs(response and response.rows[1] and response.rows.columns or {}) do
+    if name == "term" then return tonumber(response.rows[1][i]) end
+  end
+end
+
+local function id_at(nodes, address)
+  for _, each in ipairs(nodes or {}) do
+    if addresses.same(each.address, address) then return each.id end
+  end
+end
+
+-- Decides about a leader that reports no generation. It may be from before the first recovery, or
+-- just not be guarded, or run 2.0.0.
+local function has_joined_recovery(cluster, channel)
+  local recovery, address = cluster.recovery, channel.leader_name
+  local own, term = members_at(cluster, channel.name, read_term)
+  if term then return term >= recovery.generation * TERMS_PER_GENERATION end
+  local id = id_at(own, address)
+  if not id or id == id_at(recovery.members, address) then return id ~= nil end
+  for _, each in ipairs(recovery.members) do
+    local theirs, generation = members_at(cluster, each.address, requests.generation)
+    if generation == recovery.generation and id_at(theirs, address) == id then return true end
+  end
+  return false
+end
+
+--- Refuses a leader from before the latest recovery that the client has seen. A cluster with
+-- another identity, such as one rebuilt from a backup, has nothing to do with that recovery.
+-- @tparam table cluster with `settings`, `loop` and `recovery`
+-- @tparam table channel the channel to that leader
+-- @tparam number deadline on the loop's clock
+-- @treturn number|nil the generation of a leader that may be used
+-- @return the identity of its cluster, if that was recovered; or the error
+function identity.check_generation(cluster, channel, deadline)
+  local generation, err = requests.generation(channel, deadline)
+  local known = cluster.recovery
+  if not generation or generation == 0 and not known then return generation, err end
+  if known and known.identity and generation == known.generation then
+    return generation, known.identity
+  end
+  local theirs = requests.identity(channel, deadline)
+  if not channel:is_open() then return nil, channel:closed_error() end
+  known = cluster.recovery -- another coroutine may have changed it
+  if not known or generation >= known.generation
+    or theirs and known.identity and theirs ~= known.identity then
+    return generation, theirs
+  end
+  if generation == 0 and has_joined_recovery(cluster, channel) then
+    return known.generation, known.identity
+  end
+  return nil, refuse(channel, "this node is from before a recovery of the cluster")
 end
 
 return identity

@@ -143,7 +143,7 @@ local function open(self, node)
   local opened, result, named = handshake.open(channel, self.settings, self.deadline,
     self.cluster:wants_members(), self.connect_timeout)
   node.channel = nil
-  if opened then return self.cluster:admit(channel, result) end
+  if opened then return self.cluster:admit(channel, result, self.deadline) end
   return nil, result, named
 end
 
@@ -151,18 +151,20 @@ local function probe(self, node)
   local lacks_members = not (node.members and lists.is_cluster(node.members))
   node.probe = node.probe or probes.new(self.settings, node.name, node.address, self.loop)
   local prober = node.probe
-  local named, is_self = prober:ask(math.min(self.deadline, node.sent_at + self.connect_timeout),
-    lacks_members)
+  local deadline = math.min(self.deadline, node.sent_at + self.connect_timeout)
+  local named, is_self = prober:ask(deadline, lacks_members)
   if not named then
     disconnect(node)
     return nil, is_self
   end
   node.members = prober.members
   if lacks_members and lists.is_cluster(node.members) and not self.is_over then
-    self.cluster:learn(node.members)
+    if not self.cluster.recovery then self.cluster:learn(node.members) end -- they may be old ones
     add_all(self, node.members)
   end
-  if is_self and not self.opens then return self.cluster:admit(prober:take(), node.members) end
+  if is_self and not self.opens then
+    return self.cluster:admit(prober:take(), node.members, deadline)
+  end
   return nil, nil, is_self and node.name or named
 end
 

@@ -3,6 +3,7 @@
 
 local errors = require "dqlite.error"
 local files = require "dqlite.node.files"
+local generation = require "dqlite.node.generation"
 local integrity = require "dqlite.node.integrity"
 local library = require "dqlite.node.library"
 local preflight = require "dqlite.node.preflight"
@@ -32,10 +33,24 @@ local function damaged(dir, damage)
   }
 end
 
+local function check_superseded(self)
+  local successor, number = generation.successor(self.dir)
+  if not successor then return true end
+  return nil, errors.new {
+    kind = "connect",
+    name = "SUPERSEDED",
+    -- dqlite.cluster.health and dqlite.command.status parse the beginning of this message.
+    message = ("the cluster was recovered at %s (generation %d) without this node, which has"
+      .. " stopped serving. Its files are unchanged, and may hold writes that the recovered"
+      .. " cluster lacks"):format(errors.visible(successor), number),
+  }
+end
+
 -- Returns true, or nil and the error that has stopped the node or kept it from starting.
 local function check_fatal(self)
   local message, is_damage = self._handle:fatal_error()
   if not message then return true end
+  if generation.successor(self.dir) then return check_superseded(self) end
   if is_damage then return damaged(self.dir, errors.visible(message)) end
   return failed(message, nil, self.address)
 end
@@ -109,7 +124,7 @@ local function bring_up(self)
   local bound
   bound, message, code = handle:bind(self._bind, self._endpoint)
   if not bound then return nil, message, code end
-  ok, message, code = handle:run()
+  ok, message, code = handle:run(generation.read(self.dir))
   return ok and bound, message, code
 end
 
@@ -129,6 +144,7 @@ local function start_locked(self)
     ready, err = examine(prepare_files, self.dir, self.address)
   end
   if ready then ready, err = examine(drop_stale_identity, self.dir, self.address) end
+  if ready then ready, err = check_superseded(self) end
   if not ready then return nil, err end
   local bound, message, code = bring_up(self)
   ready, err = check_fatal(self)
@@ -150,13 +166,18 @@ local function rewrite_members(handle, checked)
   return handle:recover(flat)
 end
 
-local function recover_locked(handle, checked)
+local function rewrite_files(handle, checked)
   local ready, err = examine(prepare_files, checked.dir, checked.address)
-  if ready then ready, err = examine(files.drop_identity, checked.dir, checked.address) end
   if not ready then return nil, err end
   local done, message, code = rewrite_members(handle, checked)
-  if done then return true end
+  if done then return examine(generation.advance, checked.dir, checked.address) end
   return explain_failure(checked.dir, message, code, checked.address)
+end
+
+local function recover_locked(handle, checked)
+  local done, err = rewrite_files(handle, checked)
+  local is_restored, failure = examine(files.restore_owner, checked.dir)
+  return done and is_restored, err or failure
 end
 
 return { failed = failed, check_fatal = check_fatal, lock = lock, start = start_locked,

@@ -10,6 +10,8 @@ local error, ipairs, pairs, table, tonumber = error, ipairs, pairs, table, tonum
 local files = {
   FORMAT = storage.FORMAT, -- the first 8 bytes of every file, except compressed snapshots
   SEGMENT_HEADER_BYTES = #storage.encode_segment_header(),
+  IDENTITY = "lua-dqlite.cluster", -- src/node/raft/identity.h
+  SUPERSEDED = "lua-dqlite.superseded", -- src/node/raft/generation.h
 }
 
 local ENOENT = 2
@@ -108,18 +110,19 @@ function files.has_log(dir)
   return false
 end
 
---- Removes the stored cluster identity (src/node/raft/identity.h), so that former members do not
--- mistake a new cluster for theirs.
--- @tparam string dir
-function files.drop_identity(dir)
-  local removed, message, errno = storage.remove(dir .. "/lua-dqlite.cluster")
+--- Removes a file or an empty directory, if it exists.
+function files.remove(path)
+  local removed, message, errno = storage.remove(path)
   if errno ~= ENOENT then expect(removed, message) end
 end
 
---- Removes the stored cluster identity if the node has no Raft log, and so is starting afresh.
+--- Removes what a node has stored about its cluster if it has no Raft log, and so is starting
+-- afresh. Former members could otherwise mistake a new cluster for theirs.
 -- @tparam string dir
 function files.drop_stale_identity(dir)
-  if not files.has_log(dir) then files.drop_identity(dir) end
+  if files.has_log(dir) then return end
+  files.remove(dir .. "/" .. files.IDENTITY)
+  files.remove(dir .. "/" .. files.SUPERSEDED)
 end
 
 --- Returns false if all non-empty files have an unknown format, as from a newer libdqlite.
@@ -155,6 +158,15 @@ function files.has_unknown(dir)
   return not files.is_known_format(files.list(dir))
 end
 
+--- Gives the files that root has created in a node's directory to the owner of that directory.
+-- @tparam string dir
+-- @tparam[opt] {string,...} names by default, all of libdqlite's and ours
+function files.restore_owner(dir, names)
+  for _, name in ipairs(names or files.names(dir)) do
+    if names or is_known_name(name) then expect(storage.inherit_owner(dir, name)) end
+  end
+end
+
 --- Returns the total size of the files in a directory, in bytes.
 function files.total_size(dir)
   local total = 0
@@ -167,8 +179,7 @@ end
 --- Removes a directory and the files in it, if it exists.
 function files.remove_directory(dir)
   for _, name in ipairs(files.names(dir)) do expect(storage.remove(dir .. "/" .. name)) end
-  local removed, message, errno = storage.remove(dir)
-  if errno ~= ENOENT then expect(removed, message) end
+  files.remove(dir)
 end
 
 -- ---- segments ----

@@ -6,6 +6,7 @@
 -- @module dqlite.node.integrity
 
 local files = require "dqlite.node.files"
+local generation = require "dqlite.node.generation"
 local storage = require "dqlite.node_core".storage
 
 local ipairs, math, table = ipairs, math, table
@@ -17,7 +18,6 @@ local integrity = {}
 local BATCH_PREAMBLE_BYTES = 16
 local OPEN_SEGMENT_BYTES = 8 * 2 ^ 20 -- preallocated before the first write
 local MAX_EXACT_TERM = 2 ^ 53
-local MAX_TERM_STEP = 2 ^ 32 -- no cluster holds this many elections while a node is down
 
 -- Each check takes the state of an inspection, and returns a description of the damage or nil:
 --
@@ -221,7 +221,8 @@ end
 -- True if the stored term is at least that of the last log entry, and has not jumped implausibly
 -- far. A huge term from a corrupt file would spread to all other nodes.
 local function is_plausible(term, older, last_term)
-  return term >= last_term and term - math.max(older and older.term or 0, last_term) < MAX_TERM_STEP
+  return term >= last_term
+    and generation.is_plausible(term, math.max(older and older.term or 0, last_term))
 end
 
 local function check_metadata(state)

@@ -5,6 +5,7 @@
 
 local core = require "dqlite.core"
 local files = require "dqlite.node.files"
+local generation = require "dqlite.node.generation"
 local integrity = require "dqlite.node.integrity"
 
 local error, io, ipairs, math = error, io, ipairs, math
@@ -12,7 +13,6 @@ local error, io, ipairs, math = error, io, ipairs, math
 local salvage = {}
 
 local CHUNK_BYTES = 2 ^ 20
-local MAX_TERM = 2 ^ 32 -- a higher term in a metadata file is treated as corrupt
 
 -- ---- finding the intact snapshots and log entries ----
 
@@ -84,7 +84,7 @@ local function survey_files(list)
   survey_open(survey, list.open, not last or last.last == survey.last_index and not is_ambiguous)
   for _, file in ipairs(list.metadata) do
     local metadata = files.read_metadata(file)
-    if metadata and metadata.term < MAX_TERM then
+    if metadata and generation.is_plausible(metadata.term, survey.term) then
       survey.term = math.max(survey.term, metadata.term)
     end
   end
@@ -131,7 +131,7 @@ function salvage.plan(dir)
   end
   return { snapshot = best.snapshot, spans = best.spans, index = best.index, term = best.term,
     last_index = survey.last_index, highest_term = survey.term, bytes = survey.bytes,
-    members = files.members(survey.configuration or "") }
+    members = files.members(survey.configuration or ""), dir = dir }
 end
 
 -- ---- copying the history ----
@@ -170,6 +170,11 @@ function salvage.write(history, dir)
   for _, span in ipairs(history.spans) do
     copy(span.path, dir .. "/" .. files.segment_name(span.first, span.last),
       files.segment_header(), span.run.start, span.run.stop)
+  end
+  for _, name in ipairs(files.names(history.dir)) do
+    if name == files.IDENTITY or name == files.SUPERSEDED then
+      copy(history.dir .. "/" .. name, dir .. "/" .. name, "", 0)
+    end
   end
   files.write_metadata(dir, 1, history.highest_term + 1)
 end

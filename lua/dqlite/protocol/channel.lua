@@ -69,6 +69,7 @@ function channels.new(loop, address, settings, name)
     monitor = false, -- detects an abandoned transaction (dqlite.nginx.transactions)
     observer = false, -- notified when the channel closes (dqlite.config.events)
     leader_name = nil, -- the address that the node reported for itself as leader
+    generation = nil, -- of the node's cluster, once the node has been asked
     new_leader = nil, -- the address of the new leader, if `failover` has found one
     core = core.session(settings.max_message_size),
     stream = false, -- the socket stream; false before `dial` and after `close`
@@ -332,6 +333,11 @@ end
 -- @tparam string name the address that the node reported for itself; nil if it is not the leader
 function Channel:set_leader_name(name)
   self.leader_name = name
+end
+
+--- Records the generation that the node has reported.
+function Channel:set_generation(generation)
+  self.generation = generation
 end
 
 --- Raises if the process was forked after the channel was made.

@@ -72,7 +72,7 @@ local function read_responses(channel, settings, connect_deadline, deadline, wan
     return nil, other_leader(channel, leader), leader
   end
   channel:set_leader_name(leader)
-  local ok, wrong = channel:reply(deadline) -- the response to CLIENT
+  local ok, wrong = requests.read_generation(channel, deadline)
   if ok then ok, wrong = channel:reply(deadline) end -- the response to OPEN
   if not ok then return nil, wrong end
   if channel.core:database() ~= 0 then

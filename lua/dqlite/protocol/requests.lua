@@ -7,6 +7,7 @@ local database_files = require "dqlite.util.database_files"
 local errors = require "dqlite.error"
 
 local ipairs, pairs, setmetatable, table = ipairs, pairs, setmetatable, table
+local math, tonumber = math, tonumber
 
 local requests = {}
 
@@ -87,6 +88,42 @@ function requests.read_nodes(channel, deadline)
     list[i] = { id = each.id, address = each.address, role = ROLES[each.role] }
   end
   return list
+end
+
+--- The CLIENT request for the identity of a node's cluster (src/node/raft/identity.h).
+requests.ASK_IDENTITY = { id = "4571828122562161763" }
+
+local HEARTBEAT_MS, MIN_IDENTITY = 15000, 2 ^ 62
+
+--- Reads the response to ASK_IDENTITY. Returns false if the node has none, and nil after an error.
+function requests.read_identity(channel, deadline)
+  local welcome = requests.message(channel, deadline)
+  return welcome and tonumber(welcome.heartbeat) >= MIN_IDENTITY and welcome.heartbeat
+end
+
+--- Like `read_identity`, but also sends the request.
+function requests.identity(channel, deadline)
+  requests.send(channel, "CLIENT", requests.ASK_IDENTITY)
+  return requests.read_identity(channel, deadline)
+end
+
+--- Reads the response to CLIENT, and returns the node's generation: the number of recoveries that
+-- its cluster has been through (src/node/raft/status.h). It is 0 if the node does not tell.
+-- @treturn number|nil
+-- @treturn table|nil the error
+function requests.read_generation(channel, deadline)
+  local name, err = channel:reply(deadline)
+  if not name then return nil, err end
+  local welcome = channel.core:node_features() and channel.core:message()
+  channel:set_generation(welcome and math.max(tonumber(welcome.heartbeat) - HEARTBEAT_MS, 0) or 0)
+  return channel.generation
+end
+
+--- Like `read_generation`, on a channel that has had a response. Asks only if necessary.
+function requests.generation(channel, deadline)
+  if channel.generation or not channel.core:node_features() then return channel.generation or 0 end
+  requests.send(channel, "CLIENT", { id = "0" })
+  return requests.read_generation(channel, deadline)
 end
 
 -- ---- leader, membership and node metadata ----

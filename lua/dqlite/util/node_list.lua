@@ -82,6 +82,14 @@ function node_list.is_cluster(list)
   return list[1] ~= nil and not (list[2] and list[2].id == "0")
 end
 
+--- Returns true if a list has a node with this address.
+function node_list.has_address(list, address)
+  for _, each in ipairs(list) do
+    if addresses.same(each.address, address) then return true end
+  end
+  return false
+end
+
 --- Returns true if two lists have the same nodes in the same order.
 -- @tparam[opt] table a
 -- @tparam table b

@@ -145,8 +145,8 @@ describe("a damaged node", function()
     corrupt_recent_write(rig)
     rig[1]:wipe()
     for _, each in ipairs(rig) do each:start() end
-    rig[1]:await_log(("%s has damaged data; %s has damaged data"):format(rig[2].address,
-      rig[3].address))
+    local reason = " has damaged or superseded data"
+    rig[1]:await_log(rig[2].address .. reason .. "; " .. rig[3].address .. reason)
   end)
 end)
 

@@ -96,7 +96,7 @@ describe("a machine that waits", function()
     { "has no data yet", A, { [B] = {} }, "10.0.0.2:9001 was added to a cluster but has"
       .. " no data yet; 10.0.0.3:9001 is not responding" },
     { "is being repaired", A, { [B] = membership.repairing(B, "12"), [C] = waits("13", C, A, B) },
-      "10.0.0.2:9001 has damaged data" },
+      "10.0.0.2:9001 has damaged or superseded data" },
     { "has no leader", A, { [C] = { { id = "7", address = C } } },
       "cannot join the cluster yet: no leader" },
   }

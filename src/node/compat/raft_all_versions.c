@@ -8,6 +8,7 @@
 #include <dqlite.h>
 
 #include "node/compat/raft_io.h"
+#include "node/raft/generation.h"
 #include "node/server/send.h"
 #include "node/storage/snapshot_policy.h"
 
@@ -195,6 +196,7 @@ static void tick(struct io *io)
 {
   struct dqn_node *node = dqn_loop_node;
   if (dqn_has_failed(node)) return;
+  dqn_look_for_recovery(node);
   if (node->installation.finish)
     advance_installation(node);
   else

@@ -29,6 +29,7 @@
 #include "node/lua/module.h"
 #include "node/lua/options.h"
 #include "node/lua/values.h"
+#include "node/raft/generation.h"
 
 static const char NODE_TYPE[] = "dqlite.node_core";
 
@@ -111,6 +112,7 @@ static int node_create(lua_State *L)
   const char *dir = luaL_checkstring(L, 4);
   luaL_argcheck(L, id != 0, 2, "0 is not a valid node id");
   dqn_handle_init(handle, id, address);
+  snprintf(handle->node.dir, sizeof handle->node.dir, "%s", dir);
   dqn_snapshot_policy_init(&handle->snapshot_policy, dir);
   int code = dqn_handle_create(handle, address, dir);
   if (code) return failed(L, dir, handle->engine, code);
@@ -177,11 +179,14 @@ static int start(void *engine)
   return dqlite_node_start(engine);
 }
 
-/* run(): starts the node, which serves clients when this returns true. Blocks
- * while the log and the last snapshot are loaded. */
+/* run(generation): starts the node, which serves clients when this returns true.
+ * Blocks while the log and the last snapshot are loaded. The generation is nil
+ * for an empty directory. */
 static int node_run(lua_State *L)
 {
   struct dqn_handle *handle = check_handle(L, DQN_HANDLE_BOUND);
+  handle->node.generation = (int)luaL_optnumber(
+      L, 2, dqn_is_bootstrap_id(handle->node.id) ? 0 : DQN_NO_GENERATION);
   dqn_ignore_sigpipe();
   dqn_snapshot_policy_start(&handle->snapshot_policy);
   int code = dqn_without_signals(start, handle->engine);

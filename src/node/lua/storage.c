@@ -20,6 +20,7 @@
 #include "node/lua/formats.h"
 #include "node/lua/module.h"
 #include "node/lua/values.h"
+#include "node/os/net.h"
 #include "node/os/thread.h"
 #include "node/storage/compression.h"
 #include "node/storage/segment.h"
@@ -369,6 +370,26 @@ static int storage_make_directory(lua_State *L)
   return 1;
 }
 
+/* inherit_owner(dir, name) -> true. If root runs this and owns that entry, the
+ * directory's owner gets it. That user may have planted links in it. */
+static int storage_inherit_owner(lua_State *L)
+{
+  const char *path = luaL_checkstring(L, 1), *name = luaL_checkstring(L, 2);
+  struct stat parent, info;
+  int dir = geteuid() == 0 ? open(path, O_PATH | O_CLOEXEC) : -1;
+  int fd = openat(dir, name, O_PATH | O_NOFOLLOW | O_CLOEXEC), error = 0;
+  if (fd >= 0 && !fstat(dir, &parent) && !fstat(fd, &info) &&
+      info.st_uid == 0 && parent.st_uid != 0 &&
+      (S_ISDIR(info.st_mode) || info.st_nlink == 1) &&
+      fchownat(fd, "", parent.st_uid, parent.st_gid, AT_EMPTY_PATH) != 0)
+    error = errno;
+  dqn_close(&fd);
+  dqn_close(&dir);
+  if (error) return failed(L, path, error);
+  lua_pushboolean(L, 1);
+  return 1;
+}
+
 /* rename(from, to) -> true. The old name may survive a power cut if it is in
  * another directory. */
 static int storage_rename(lua_State *L)
@@ -417,6 +438,7 @@ void dqn_open_storage(lua_State *L)
       {"overwrite", storage_overwrite},
       {"truncate", storage_truncate},
       {"remove", storage_remove},
+      {"inherit_owner", storage_inherit_owner},
       {"rename", storage_rename},
       {"check_access", storage_check_access},
       {"check_aio", storage_check_aio},

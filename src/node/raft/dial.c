@@ -12,6 +12,7 @@
 #include "core/le.h"
 #include "node/io/work.h"
 #include "node/os/log.h"
+#include "node/raft/generation.h"
 #include "node/raft/identity.h"
 #include "node/raft/status.h"
 
@@ -48,6 +49,15 @@ static int contains(const struct dqn_members *members,
 {
   for (size_t i = 0; i < members->n; i++) {
     if (is_same(&members->list[i], member->id, member->address)) return 1;
+  }
+  return 0;
+}
+
+static int has_address(const struct dqn_members *members, const char *address)
+{
+  for (size_t i = 0; i < members->n; i++) {
+    const struct dqc_server *member = &members->list[i];
+    if (is_same(member, member->id, bytes_of(address))) return 1;
   }
   return 0;
 }
@@ -155,17 +165,21 @@ int dqn_dialed_address(int fd, char address[DQN_ADDRESS_SIZE])
 
 int dqn_dial_member(void *data, const char *address, int *fd)
 {
-  const struct dqn_node *node = data;
+  struct dqn_node *node = data;
   struct dqn_node_status other, own;
   dqn_note_work(DQN_WORK_DIALS);
   if (!dqn_query_status(node, address, &other) ||
       !dqn_query_own_status(node, &own) ||
       is_wrong_member(address, &other, &own.members))
     return 1;
-  if (shares_member(node, &other.members, &own.members))
-    dqn_identity_adopt(node->identity, other.cluster);
-  else if (!shares_identity(node, &other, &own.members) &&
-           !is_joining(&other)) {
+  int is_related = shares_member(node, &other.members, &own.members);
+  if (is_related) dqn_identity_adopt(node->identity, other.cluster);
+  /* Raft keeps dialing members that were removed. */
+  if (has_address(&own.members, address))
+    dqn_check_superseded(node, address, &other);
+  if (dqn_has_failed(node)) return 1;
+  if (!is_related && !shares_identity(node, &other, &own.members) &&
+      !is_joining(&other)) {
     dqn_log(DQN_WARNING("refused", .address = address),
             "the node at a member's address belongs to another cluster");
     return 1;

@@ -12,7 +12,7 @@
 
 #include "core/le.h"
 
-#define FILE_NAME "lua-dqlite.cluster" /* also in lua/dqlite/node.lua */
+#define FILE_NAME "lua-dqlite.cluster" /* also in lua/dqlite/node/files.lua */
 #define MARK (UINT64_C(1) << 62) /* is set in every identity */
 
 static pthread_mutex_t storing = PTHREAD_MUTEX_INITIALIZER;

@@ -8,7 +8,9 @@
 #include <string.h>
 
 #include "core/le.h"
+#include "node/os/log.h"
 #include "node/raft/failover.h"
+#include "node/raft/generation.h"
 #include "node/raft/large_messages.h"
 #include "node/raft/lease.h"
 #include "node/raft/progress.h"
@@ -31,6 +33,7 @@ struct dqn_peer {
   size_t size_placeholder;
   int64_t granted_until; /* of dqn_now; the peer may have a lease until then */
   int is_held;
+  int has_shown_term; /* and thus its generation */
 };
 
 struct dqn_peer *dqn_peer_open(struct dqn_node *node,
@@ -160,10 +163,20 @@ static int admit(struct dqn_peer *peer)
     dqn_progress_on_ping_answer(peer->node, peer->id, message->ping);
     return dqn_lease_on_answer(peer->node, peer->id, message);
   }
+  /* The answer would raise the term of an older generation to this one. */
+  if (message->ping && peer->node->generation > 0 && !peer->has_shown_term)
+    return 0;
   DQN_FOR_EACH_COMPAT (compat, must_drop) {
     if (compat->must_drop(peer->node, peer->id, message)) return 0;
   }
   return 1;
+}
+
+static void refuse_generation(const struct dqn_peer *peer)
+{
+  dqn_log(DQN_WARNING("refused", .address = peer->address),
+          "a recovery separates this node from the sender of a Raft message");
+  dqn_stream_abort(peer->stream);
 }
 
 static enum dqn_parse_result parse_next(struct dqn_peer *peer)
@@ -173,7 +186,13 @@ static enum dqn_parse_result parse_next(struct dqn_peer *peer)
   for (;;) {
     enum dqn_parse_result result =
         dqn_raft_parse((struct dqc_bytes){input->bytes, input->size}, message);
-    if (result != DQN_PARSED || admit(peer)) return result;
+    if (result != DQN_PARSED) return result;
+    if (!dqn_admit_generation(peer->node, message)) {
+      refuse_generation(peer);
+      return DQN_INCOMPLETE;
+    }
+    peer->has_shown_term |= message->term > 0;
+    if (admit(peer)) return result;
     dqn_stream_skip(peer->stream, message->header_size);
   }
 }

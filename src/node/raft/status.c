@@ -92,22 +92,27 @@ static int read_word(int fd, uint8_t type, uint8_t *body, uint64_t *word)
 static int query(dqn_dial *dial, void *data, const char *address,
                  struct dqn_node_status *status)
 {
-  uint8_t requests[DQC_WORD + 5 * REQUEST_BYTES] = {PROTOCOL_VERSION};
+  uint8_t requests[DQC_WORD + 6 * REQUEST_BYTES] = {PROTOCOL_VERSION};
   uint8_t *next = requests + DQC_WORD, *body = status->response;
   next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_HASH);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_DISK);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_CLUSTER);
+  next = encode_request(next, DQC_REQUEST_CLIENT, 0);
   next = encode_request(next, DQC_REQUEST_LEADER, 0);
   encode_request(next, DQC_REQUEST_CLUSTER, WITH_ROLES);
   int fd = send_requests(dial, data, address, requests, sizeof requests);
+  uint64_t heartbeat = 0;
   int has_responded =
       fd >= 0 && read_word(fd, DQC_RESPONSE_WELCOME, body, &status->hash) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->disk) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->cluster) &&
+      read_word(fd, DQC_RESPONSE_WELCOME, body, &heartbeat) &&
       read_word(fd, DQC_RESPONSE_SERVER, body, &status->leader) &&
       dqn_parse_members(read_response(fd, DQC_RESPONSE_SERVERS, body),
                         &status->members);
   dqn_close(&fd);
+  status->generation =
+      heartbeat > DQN_HEARTBEAT_MS ? heartbeat - DQN_HEARTBEAT_MS : 0;
   return has_responded;
 }
 

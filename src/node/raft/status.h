@@ -8,7 +8,8 @@
 
 #pragma GCC visibility push(hidden)
 
-#define DQN_VOTER 0 /* a role */
+#define DQN_VOTER 0 /* roles */
+#define DQN_SPARE 2
 #define DQN_MAX_MEMBERS 250
 #define DQN_MAX_STATUS_BYTES ((size_t)16384)
 
@@ -24,6 +25,10 @@
 #define DQN_ASK_CLOCK UINT64_C(0x3f6b636f6c63) /* milliseconds since 1970 */
 #define DQN_ASK_VERSION UINT64_C(0x3f73726576) /* dqn_version_answer */
 
+/* The answer to any other id is this, which all versions of libdqlite send and
+ * no client needs, plus the node's generation (generation.h). */
+#define DQN_HEARTBEAT_MS 15000
+
 struct dqn_members {
   size_t n;
   struct dqc_server
@@ -31,7 +36,7 @@ struct dqn_members {
 };
 
 struct dqn_node_status {
-  uint64_t hash, disk, cluster; /* the answers to the questions above */
+  uint64_t hash, disk, cluster, generation; /* the answers above */
   uint64_t leader; /* 0 if it knows of none */
   struct dqn_members members;
   uint8_t response[DQN_MAX_STATUS_BYTES];

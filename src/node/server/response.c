@@ -104,6 +104,9 @@ static void answer_question(const struct dqn_client *client, uint64_t id,
   uint64_t commits = dqn_answer_await(client, id);
   struct dqc_bytes address = {(const uint8_t *)node->address,
                               strlen(node->address)};
+  dqc_store64(answer,
+              DQN_HEARTBEAT_MS +
+                  (node->generation > 0 ? (uint64_t)node->generation : 0));
   if (id == DQN_ASK_CLOCK) dqc_store64(answer, (uint64_t)dqn_wall_clock());
   if (id == DQN_ASK_VERSION) dqc_store64(answer, dqn_version_answer);
   if (commits) dqc_store64(answer, commits);

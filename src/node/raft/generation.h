@@ -1,0 +1,36 @@
+/* Keeps a recovered cluster apart from the one that it has replaced. A recovery
+ * starts a new generation, which is a range of Raft terms, so every message and
+ * every node's files show the generation. docs/internals/durability.md has the
+ * reasoning. Unless noted, these functions are for the loop thread. */
+#ifndef DQN_GENERATION_H
+#define DQN_GENERATION_H
+
+#include "node/raft/message.h"
+#include "node/raft/status.h"
+
+#pragma GCC visibility push(hidden)
+
+/* These two are also in lua/dqlite/node/generation.lua. */
+#define DQN_TERMS_PER_GENERATION 1000000000
+#define DQN_SUPERSEDED_FILE "lua-dqlite.superseded"
+
+/* That of an empty node, until it hears from its cluster */
+#define DQN_NO_GENERATION -1
+
+/* Returns false if a message comes from another generation. An empty node
+ * adopts that of the first sender. */
+int dqn_admit_generation(struct dqn_node *node,
+                         const struct dqn_raft_message *message);
+
+/* Stops this node for good if the node at a member's address has been recovered
+ * from their cluster. Blocks, so it is for worker threads. */
+void dqn_check_superseded(struct dqn_node *node, const char *address,
+                          const struct dqn_node_status *other);
+
+/* Checks from time to time the members that raft does not dial. Call it
+ * regularly. */
+void dqn_look_for_recovery(struct dqn_node *node);
+
+#pragma GCC visibility pop
+
+#endif
