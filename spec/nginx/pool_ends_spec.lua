@@ -2,6 +2,7 @@
 local cluster = require "spec.support.cluster"
 local eventually = require "spec.support.eventually"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
+local proxy = require "spec.support.proxy"
 
 describe("a pool in a worker of nginx", function()
   local one, server, inside
@@ -196,15 +197,23 @@ describe("a pool in a worker of nginx", function()
 
   it("closes a connection that is made after its request has ended", function()
     start()
-    local front = one.nodes[1].proxy
+    local front = proxy.start(one.nodes[1].address) -- which the worker's pool does not know
+    finally(function() front:stop() end)
     front:vanish()
-    front:reset()
-    nginx_cluster.send_inside(server, [[
+    nginx_cluster.send_inside(server, ([[
+      local loop = require "dqlite.nginx.primitives"
+      kept.address, kept.connect = %q, loop.connect -- locals would not survive ngx.exit
+      function loop.connect(to, ...)
+        kept.is_connecting = kept.is_connecting or to == kept.address
+        return kept.connect(to, ...)
+      end
       assert(require "dqlite.nginx.loop".can_run_background())
       ngx.thread.spawn(function()
-        require "dqlite.nginx.loop".connect(where[1], require "dqlite.core".now() + HOUR)
+        require "dqlite.nginx.loop".connect(kept.address, require "dqlite.core".now() + HOUR)
       end)
-      ngx.exit(204)]]).request:read()
+      ngx.exit(204)]]):format(front.address)).request:read()
+    -- `accept` replaces the listener, and a first SYN at that moment would be refused.
+    inside "await(function() return kept.is_connecting end)"
     front:accept()
     eventually("the connection is made", function() return front:count() == 1 end)
     eventually("it is closed", function() return front:open_count() == 0 end)
