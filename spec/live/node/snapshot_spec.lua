@@ -227,7 +227,7 @@ describe("a node that restarts from a snapshot", function()
   end)
 
   it("replicates a database whose schema its SQLite cannot parse", function()
-    local _, node = start(3)
+    local leader, node = start(2) -- one of three could fall behind, and get an intact snapshot
     run "CREATE TABLE bulk (v); INSERT INTO bulk VALUES (zeroblob(5e6))"
     nodes:compact_log(node)
     node:assert_stops()
@@ -235,6 +235,7 @@ describe("a node that restarts from a snapshot", function()
       return (file:gsub("CREATE TABLE t ", "CREATE FABLE t "))
     end)
     node:restart()
+    nodes:transfer_to(leader)
     for _ = 1, 2 do run "UPDATE bulk SET v = randomblob(5e6)" end -- leaves page 1 alone
     nodes:compact_log(node)
     nodes:transfer_to(node)
