@@ -103,9 +103,10 @@ describe("a pool in a request", function()
     assert.equal(1, count)
   end)
 
+  -- With min_size, a connection opened in the background would race with the first call's.
   it("reports its counters, also for Prometheus", function()
     local stats, text = inside [[
-      local own = assert(dqlite.create_pool(where, { max_size = 2 }))
+      local own = assert(dqlite.create_pool(where, { min_size = 0, max_size = 2 }))
       for i = 1, 3 do assert(own:fetchval("SELECT ?", i)) end
       own:fetchval "SELECT nonsense"
       return own:stats(), own:metrics { app = "spec" }]]
