@@ -19,6 +19,10 @@ INSTALL ?= install
 PKG_CONFIG ?= pkg-config
 # `make SETUP=true` installs no packages.
 SETUP ?= spec/support/setup.sh
+# `make LIBDQLITE=system` ignores the private copy that `make libdqlite` has built.
+LIBDQLITE ?= $(if $(DQLITE_LIBS),system)
+override LIBDQLITE := $(LIBDQLITE)
+include src/packages.mk
 
 LUA_VERSION := $(patsubst lua%,%,$(LUA:luajit=lua5.1))
 ifeq ($(filter 5.1 5.2 5.3 5.4 5.5,$(LUA_VERSION)),)
@@ -50,7 +54,7 @@ rpath := -Wl,-rpath,
 library_path = $(foreach flag,$(shell $(PKG_CONFIG) --libs-only-L $(1) 2>/dev/null),\
   $(flag) $(flag:-L%=$(rpath)%))
 DQLITE_CFLAGS ?= $(shell $(PKG_CONFIG) --cflags dqlite 2>/dev/null)
-DQLITE_LIBS ?= $(call library_path,dqlite) -ldqlite
+DQLITE_LIBS ?= $(if $(libdqlite),$(libdqlite_libs),$(call library_path,dqlite) -ldqlite)
 OPENSSL_CFLAGS ?= $(shell $(PKG_CONFIG) --cflags openssl 2>/dev/null)
 OPENSSL_LIBS ?= $(call library_path,openssl) -lssl -lcrypto
 
@@ -67,12 +71,14 @@ warnings := -Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes $(WERROR)
 # The static library needs -fno-lto, as ld -r cannot link other objects.
 compile := $(CC) -std=c99 $(warnings) -fPIC -Isrc \
   -I$(LUA_INCDIR) $(DQLITE_CFLAGS) $(OPENSSL_CFLAGS) $(CPPFLAGS) $(CFLAGS) -fno-lto
+# The node's objects work with every version of libdqlite, so they are not rebuilt for another header.
+private_header := $(if $(libdqlite),-isystem $(libdqlite))
 finds = $(shell printf '\043include <%s>\n' $(1) | \
   $(CC) $(2) $(CPPFLAGS) -E - >/dev/null 2>&1 && echo yes)
-has_dqlite := $(and $(filter Linux,$(system)),$(call finds,dqlite.h sqlite3.h uv.h,$(DQLITE_CFLAGS)))
+has_dqlite := $(and $(filter Linux,$(system)),$(call finds,dqlite.h sqlite3.h uv.h,\
+  $(DQLITE_CFLAGS) $(private_header)))
 has_openssl := $(call finds,openssl/ssl.h,$(OPENSSL_CFLAGS))
 missing = LUA_VERSION=$(LUA_VERSION) PREFIX='$(PREFIX)' tools/missing.sh
-include src/packages.mk
 node_libs := -lsqlite3 -luv -ldl
 libraries := core terminal_core $(if $(has_dqlite),node_core) $(if $(has_openssl),tls_core)
 
@@ -96,8 +102,22 @@ client: $(out)/dqlite/core.so $(out)/dqlite/terminal_core.so
 node: $(if $(has_dqlite),$(out)/dqlite/node_core.so)
 	$(if $(has_dqlite),,@$(missing) dqlite 'The node needs libdqlite, SQLite and libuv:' >&2; exit 1)
 
+## make libdqlite          download and build the libdqlite for production, as a private copy that all
+##                         targets then use, unless LIBDQLITE=system; DEBIAN_MIRROR=URL names a mirror
+.PHONY: libdqlite
+# Other targets in the same command would have chosen their library before the copy exists.
+$(and $(filter libdqlite,$(MAKECMDGOALS)),$(filter-out libdqlite clean,$(MAKECMDGOALS)),\
+  $(error Run `make libdqlite` first, as a separate command))
+built_luas = $(patsubst $(BUILD)/%/dqlite/node_core.so,%,$(wildcard $(BUILD)/*/dqlite/node_core.so))
+libdqlite:
+	@$(SETUP) build libdqlite
+	@tools/libdqlite.sh fetch
+	@tools/libdqlite.sh build
+	@$(foreach l,$(built_luas),$(MAKE) LUA=$l node &&) :
+	@echo "The library is in $$(tools/libdqlite.sh path)."
+
 $(out)/dqlite/core.so: $(call objects,$(client_sources))
-$(out)/dqlite/node_core.so: $(call objects,$(node_sources))
+$(out)/dqlite/node_core.so: $(call objects,$(node_sources)) $(out)/dqlite_libs $(libdqlite:=/libdqlite.so.0)
 $(out)/dqlite/node_core.so: LDLIBS += $(DQLITE_LIBS) $(node_libs)
 $(out)/dqlite/terminal_core.so: $(call objects,$(command_sources))
 $(out)/dqlite/tls_core.so: $(call objects,$(tls_sources))
@@ -105,12 +125,13 @@ $(out)/dqlite/tls_core.so: LDLIBS += $(OPENSSL_LIBS)
 $(out)/dqlite/%.so:
 	@mkdir -p $(@D)
 	$(call say,link $@)
-	$(quiet)$(CC) $(LIBFLAG) $(CFLAGS) $(LDFLAGS) -o $@ $^ $(LDLIBS)
+	$(if $(filter node_core,$*),$(quiet)$(call install_libdqlite,$(@D)))
+	$(quiet)$(CC) $(LIBFLAG) $(CFLAGS) $(LDFLAGS) -o $@ $(filter %.o,$^) $(LDLIBS)
 
 $(out)/obj/%.o: src/%.c $(out)/compile
 	@mkdir -p $(@D)
 	$(call say,compile $< for $(LUA))
-	$(quiet)$(compile) -MMD -MP -c -o $@ $<
+	$(quiet)$(compile) $(private_header) -MMD -MP -c -o $@ $<
 
 # This file contains the compiler's command line. If it changes, all objects are rebuilt.
 .PHONY: FORCE
@@ -121,6 +142,11 @@ $(out)/compile: FORCE
 	  'The $(LUA) headers are missing. Set LUA or LUA_INCDIR, or install them:' >&2; exit 1; }
 	@mkdir -p $(@D)
 	@echo '$(compile)' | cmp -s - $@ || echo '$(compile)' >$@
+
+# Likewise, the node is linked again if another libdqlite is selected.
+$(out)/dqlite_libs: FORCE
+	@mkdir -p $(@D)
+	@echo $(DQLITE_LIBS) | cmp -s - $@ || echo $(DQLITE_LIBS) >$@
 
 # The static library contains the Lua files as text. All objects are linked into three,
 # which export only the functions in src/host/luadqlite.h. AR, LD and OBJCOPY select the tools.
@@ -215,7 +241,7 @@ env:
 ## make test-histories     check strict serializability under faults: HISTORY_S=600 NODES=5 STRICT=1
 ## make test-SUITE         run one suite (docs/internals/testing.md): core unit live nginx names
 ##                         hostile harmful crash locks schedules asan oom valgrind hosts luas
-##                         cross portable deb coverage examples bench lists life-cycles
+##                         cross portable deb coverage examples bench lists life-cycles upgrade
 ## make lint               check style, spelling, links and rockspecs
 .PHONY: test lint layers format
 test:
@@ -238,7 +264,7 @@ include spec/programs.mk bench/bench.mk
 
 # Installing ------------------------------------------------------------------
 
-.PHONY: install installable uninstall dist release deb manual check-install doc library clean help
+.PHONY: install installable keep-libdqlite uninstall dist release deb manual check-install doc library clean help
 $(if $(quiet),.SILENT: install uninstall)
 modules := $(client_lua) $(node_lua) $(command_lua)
 lua_dir := $(DESTDIR)$(LUA_LMOD)
@@ -257,14 +283,21 @@ installed_cpath = $(call absolute,$(LUA_CMOD))/?.so;
 
 ## make install            install into PREFIX=/usr/local; also honors BINDIR, LUA_LMOD, LUA_CMOD,
 ##                         LIBDIR, INCLUDEDIR, DESTDIR and LUA_BIN (the interpreter for luadqlite)
-install: $(if $(build_owner),installable-by-sudo,installable)
+install: keep-libdqlite $(if $(build_owner),installable-by-sudo,installable)
 	$(call say,install for $(LUA) into $(DESTDIR)$(PREFIX))
 	$(call install_lua,$(modules),$(lua_dir))
 	$(INSTALL) -d '$(c_dir)' '$(bin_dir)'
+	$(call install_libdqlite,$(c_dir))
 	$(INSTALL) -m 755 $(libraries:%=$(out)/dqlite/%.so) '$(c_dir)'
 	if [ ! -e '$(bin_dir)/luadqlite' ] || $(is_ours); then $(write_command); fi
 	$(if $(STATIC),$(install_static))
+	$(if $(has_dqlite),$(report_libdqlite))
 	$(if $(DESTDIR),,$(advise))
+
+keep-libdqlite:
+	@[ -n '$(libdqlite)$(LIBDQLITE)' ] || [ ! -e '$(c_dir)/libdqlite' ] || { printf '%s\n' >&2 \
+	  'The installed node has a private copy of libdqlite, but none has been built in this directory.' \
+	  'Run `make libdqlite` first, or add LIBDQLITE=system to go back to the system library.'; exit 1; }
 
 installable: all $(if $(STATIC),static)
 
@@ -282,12 +315,16 @@ rm -f '$(bin_dir)/luadqlite' && { \
   sed 1d bin/luadqlite; } >'$(bin_dir)/luadqlite' && chmod 755 '$(bin_dir)/luadqlite'
 endef
 
+installed_libdqlite = $(call below_prefix,$(call absolute,$(LUA_CMOD)))/dqlite/libdqlite
+installed_dqlite_libs = \
+  $(if $(libdqlite),$(call link_libdqlite,$(installed_libdqlite),$(installed_libdqlite)),$(DQLITE_LIBS))
+
 define install_static
 $(INSTALL) -d '$(lib_dir)/pkgconfig' '$(include_dir)'
 $(INSTALL) -m 644 $(out)/libluadqlite.a '$(lib_dir)/lib$(LUA)-dqlite.a'
 $(INSTALL) -m 644 $(out)/luadqlite.h '$(include_dir)'
 $(call write_pc,)
-$(if $(has_dqlite),$(call write_pc,-node,$(DQLITE_LIBS) $(node_libs)))
+$(if $(has_dqlite),$(call write_pc,-node,$(installed_dqlite_libs) $(node_libs)))
 $(if $(has_openssl),$(call write_pc,-tls,$(OPENSSL_LIBS)))
 endef
 
@@ -324,6 +361,7 @@ uninstall:
 	rm -f $(patsubst %,'$(c_dir)/%.so',core node_core terminal_core tls_core) \
 	  '$(include_dir)/luadqlite.h' '$(lib_dir)/lib$(LUA)-dqlite.a' \
 	  $(call pc_of,) $(call pc_of,-node) $(call pc_of,-tls)
+	rm -rf '$(c_dir)/libdqlite'
 	find '$(lua_dir)/dqlite' '$(lua_dir)/resty/dqlite' '$(c_dir)' -depth -type d -empty -delete \
 	  2>/dev/null || true
 	rmdir '$(lua_dir)/resty' '$(include_dir)' 2>/dev/null || true
@@ -339,14 +377,16 @@ release:
 
 ## make deb                build the Debian packages in build/deb
 deb:
-	@$(SETUP) build deb
+	@$(SETUP) build deb libdqlite
+	$(if $(LIBDQLITE),,@tools/libdqlite.sh fetch)
 	@rm -rf $(BUILD)/deb
 	@tools/dist.sh $(BUILD)/deb/lua-dqlite-$(version).tar.gz >/dev/null
 	@echo "Building for four versions of Lua. This takes a few minutes."
 	@cd $(BUILD)/deb && tar xf *.tar.gz && cd lua-dqlite-$(version) && \
-	  env -i PATH="$$PATH" DEB_BUILD_OPTIONS="noautodbgsym $$DEB_BUILD_OPTIONS" \
+	  env -i PATH="$$PATH" DEB_BUILD_OPTIONS="noautodbgsym $$DEB_BUILD_OPTIONS" LIBDQLITE=$(LIBDQLITE) \
 	  dpkg-buildpackage -b -us -uc >../log 2>&1 || { tail -n 30 ../log >&2; exit 1; }
 	@rm -r $(BUILD)/deb/lua-dqlite-$(version)*
+	$(if $(LIBDQLITE),,@cp $$(tools/libdqlite.sh sources) $(BUILD)/deb)
 	@ls $(BUILD)/deb/*.deb
 
 ## make manual             generate the luadqlite man page and shell completions in build/manual
@@ -373,7 +413,7 @@ library: client
 	@rm -rf build/library
 	@eval "$$($(MAKE) -s env)" && $(LUA) library/generate.lua build/library
 
-## make clean              remove the build directory
+## make clean              remove the build directory, but keep the copy of libdqlite
 clean:
 	rm -rf $(BUILD)
 

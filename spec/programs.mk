@@ -162,7 +162,7 @@ $(out)/spec/packaging/host/libuv_host: spec/packaging/host/libuv_host.c $(out)/l
 	@mkdir -p $(@D)
 	$(call say,link $@)
 	$(quiet)$(compile) -o $@ $^ -llua$(LUA_VERSION)-luv $(DQLITE_LIBS) $(node_libs) $(OPENSSL_LIBS) \
-	  $(lua_libs) -lm
+	  $(lua_libs) -lm $(rpath)'$$ORIGIN/../../../dqlite/libdqlite'
 
 # The texts of the Lua files are linked a second time for comparison.
 .PHONY: preload-test

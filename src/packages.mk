@@ -17,3 +17,18 @@ tls_sources := src/tls/*.c
 # $(call install_lua,FILES,DIRECTORY)
 install_lua = $(foreach d,$(sort $(dir $(1))),$(INSTALL) -d '$(2)/$(d:lua/%=%)' && \
   $(INSTALL) -m 644 $(filter $(wildcard $d*.lua),$(1)) '$(2)/$(d:lua/%=%)' &&) :
+
+# The directory with the private copy of libdqlite, if `make libdqlite` has built it and it is wanted
+$(if $(filter-out system,$(LIBDQLITE)),$(error LIBDQLITE must be "system" or unset))
+libdqlite := $(if $(LIBDQLITE),,$(if $(wildcard libdqlite),$(shell bash tools/libdqlite.sh path)))
+
+# All versions of libdqlite have the same soname, so the copy stays out of the linker's search path.
+# It is installed beside the node's module. Unlike RPATH, RUNPATH lets LD_LIBRARY_PATH take precedence.
+# $(call link_libdqlite,DIRECTORY,DIRECTORY AT RUN TIME)
+link_libdqlite = -L$(1) -l:libdqlite.so.0 -Wl,--enable-new-dtags,-rpath,$(2)
+libdqlite_libs = $(call link_libdqlite,$(libdqlite),'$$ORIGIN/libdqlite')
+# $(call install_libdqlite,DIRECTORY OF THE MODULE) also removes a copy that is no longer wanted.
+install_libdqlite = $(if $(libdqlite),$(INSTALL) -d '$(1)/libdqlite' && \
+  $(INSTALL) -m 644 $(libdqlite)/libdqlite.so.0 $(libdqlite)/copyright,rm -rf) '$(1)/libdqlite'
+report_libdqlite = echo $(if $(libdqlite),'Nodes use their private copy of libdqlite.',\
+  "Nodes use the system's libdqlite. "'For production, see `make libdqlite` in docs/installing.md.')

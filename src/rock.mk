@@ -18,6 +18,13 @@ rpath := -Wl,-rpath,
 library := -I$(NEEDED_INCDIR) $(if $(libdir),-L$(libdir) $(rpath)$(libdir)) -l$(LIBRARY)
 endif
 
+# A library outside of LuaRocks' default directories was named by the user, with DQLITE_DIR.
+ifneq ($(LIBRARY)$(filter-out /usr/local/lib% /usr/lib% /lib%,$(libdir)),dqlite)
+libdqlite :=
+else ifneq ($(libdqlite),)
+library := -I$(libdqlite) $(libdqlite_libs)
+endif
+
 # Up to 1.1.0, the client's rock had the Lua files of the node and the command. While such a version
 # is in the tree, LuaRocks silently prefers its files to the new ones.
 ifneq ($(filter node command,$(PACKAGE)),)
@@ -38,3 +45,7 @@ install:
 	  $($(PACKAGE)_sources) $(library) $(OTHERS) $(if $(NEEDS),|| { echo "$$NEEDS" >&2; false; })
 	@chmod 755 $(module)
 	@$(call install_lua,$($(PACKAGE)_lua),$(LUADIR))
+ifeq ($(PACKAGE),node)
+	@$(call install_libdqlite,$(LIBDIR)/dqlite)
+	@$(report_libdqlite)
+endif

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # dist.sh FILE.tar.gz: packs the files that git knows, in their current state, into a directory of
 # that name. It lists them in MANIFEST, so that an unpacked tree can be packed again without git.
+# It adds the source package of libdqlite, if that has been downloaded.
 # The same files always give the same tarball.
 set -eu
 tarball=$(realpath -m "$1")
@@ -23,6 +24,7 @@ else
   files=$(own_git ls-files && echo MANIFEST)
   time=$(own_git log -1 --format=%ct)
 fi
+files=$(grep -v ^libdqlite/ <<<"$files" && tools/libdqlite.sh sources)
 
 mkdir -p "$stage/$name" "${tarball%/*}"
 grep -vx MANIFEST <<<"$files" | xargs -d '\n' cp -P --parents -t "$stage/$name"

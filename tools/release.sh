@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # release.sh VERSION DIR: tags a committed version, and builds its tarball, rockspecs and source
 # rocks in DIR, from where `luarocks install --server=DIR` installs them. On Debian it also builds
-# the packages, unless DEB is "no". It publishes nothing, but prints the remaining steps.
+# the packages, unless DEB is "no". The source package of libdqlite goes into the tarball, and beside
+# the packages, as its license requires. It publishes nothing, but prints the remaining steps.
 set -eu
 version=$1 tag=v$1 dir=$(realpath -m "$2")
 cd "$(dirname "$0")/.."
@@ -19,12 +20,14 @@ grep -qE "^## \[?${version//./\\.}\]?( |$)" CHANGELOG.md ||
   fail 'debian/changelog has a different version'
 git rev-parse HEAD >/dev/null || fail 'a release must be built in a git clone'
 [ -z "$(git status --porcelain)" ] || fail 'there are uncommitted changes'
+tools/libdqlite.sh fetch
 git rev-parse -q --verify "refs/tags/$tag" >/dev/null || git tag "$tag"
 [ "$(git rev-parse -q --verify "$tag^{commit}")" = "$(git rev-parse HEAD)" ] ||
   fail "the tag $tag already points to another commit"
 
 rm -rf "$dir"
 tools/dist.sh "$dir/lua-dqlite-$version.tar.gz"
+cp $(tools/libdqlite.sh sources) "$dir"
 # A rock with sources is a zip file of them and the rockspec. The manifest lists the rocks for
 # LuaRocks, which is not needed to make either.
 echo 'commands, modules, repository = {}, {}, {}' >"$dir/manifest"
@@ -52,5 +55,6 @@ The release is in $dir. To install the client from there (see also docs/installi
 To publish it:
   1. git push $url $tag
   2. Upload lua-dqlite-$version.tar.gz and any .deb files there, with the section from CHANGELOG.md.
+     The LGPL requires that the three dqlite_* files accompany the .deb files.
   3. luarocks upload lua-dqlite-$version-1.rockspec, then the other three.
 END

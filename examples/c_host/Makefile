@@ -57,9 +57,10 @@ library: packages
 $(library): library
 	@:
 
+# The programs load the copy of libdqlite from `make libdqlite`, if there is one.
 $(programs:%=$(out)/%): $(out)/%: $(out)/%.o $(parts:%=$(out)/%.o) $(library)
 	$(CC) $(CFLAGS) $(LDFLAGS) -o $@ $^ -ldqlite -lsqlite3 -luv $(call libs_of,$($*_needs)) \
-	  -lpthread -ldl -lm
+	  -lpthread -ldl -lm -Wl,-rpath,'$$ORIGIN/../dqlite/libdqlite'
 
 $(out)/%.o: %.c $(wildcard *.h) Makefile | library
 	@mkdir -p $(@D)

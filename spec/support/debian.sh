@@ -19,14 +19,6 @@ set_up() {
   exit 1
 }
 
-mirror() {
-  local format='$(REPO_URI)'
-  {
-    apt-get indextargets --format "$format" 'Origin: Debian' 'Label: Debian'
-    apt-get indextargets --format "$format" --no-release-info 'Component: main'
-  } | head -n 1
-}
-
 # The script of sid fits every release, including those that this debootstrap does not know yet.
 create() {
   mkdir -p "$root/etc/dpkg/dpkg.cfg.d" "$root/etc/apt/apt.conf.d"
@@ -36,7 +28,7 @@ create() {
   # The lists of testing expire within a week, so those of a cache or a snapshot may be older. Their
   # signatures are still verified, and this system only runs the specs.
   echo 'Acquire::Check-Valid-Until "false";' >"$root/etc/apt/apt.conf.d/old-lists"
-  debootstrap --variant=minbase "$release" "$root" "$(mirror)" sid || return
+  debootstrap --variant=minbase "$release" "$root" "$(tools/mirrors.sh | head -n 1)" sid || return
   cp /etc/hosts "$root/etc/hosts"
   touch "$root/.complete"
 }

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # deb.sh RELEASE: builds the Debian packages on a fresh system, as a user without a network. Then
 # three containers with systemd install them, form a cluster with TLS, and purge them. Two of the
-# three start with the packages of 1.1.0, and are upgraded while their nodes run.
+# three start with the packages of 1.1.0, and are upgraded while their nodes run. It also installs
+# with `make libdqlite` and sudo, and replays the Containerfile if that is for this release.
 cd "$(dirname "$0")/../../.." || exit 1
 release=$1 root=${XDG_CACHE_HOME:-$HOME/.cache}/lua-dqlite/$1-fresh
 . spec/support/debian.sh
@@ -12,6 +13,9 @@ readonly members=127.0.0.1:9001,127.0.0.2:9001,127.0.0.3:9001
 readonly patience=$((120 * ${TEST_TIMEOUT_SCALE:-1})) # seconds
 readonly debs=/shared/src/build/deb
 readonly apt='DEBIAN_FRONTEND=noninteractive apt-get -qq -y'
+version=$(tools/libdqlite.sh version)
+readonly has_private_copy="luadqlite --version | grep -F 'libdqlite ${version%-*})'
+  luadqlite --version | grep -x 'protections on: [^;]*'"
 export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1
 nspawn=(systemd-nspawn --quiet --register=no --keep-unit --bind="$scratch/shared:/shared")
 cgroup=$(findmnt -fn -t cgroup2 -o TARGET)$(sed -n 's/^0:://p' /proc/self/cgroup)/lua-dqlite-$$
@@ -78,12 +82,37 @@ on_all() {
 prepare_builder() {
   install -d -m 777 "$scratch/shared" && cp -a "$fresh" "$scratch/builder" &&
     tools/dist.sh "$scratch/shared/src.tar.gz" &&
-    offline builder "cd /shared; tar xf src.tar.gz; chown -R nobody src
-      src/spec/support/setup.sh build deb install; $apt install --no-install-recommends lintian"
+    offline builder "cd /shared; tar xf src.tar.gz; src/tools/libdqlite.sh fetch; chown -R nobody src
+      src/spec/support/setup.sh build deb install libdqlite; $apt install --no-install-recommends lintian"
 }
 
 as_user() {
   offline builder "cd /shared/src; $1" --private-network --user=nobody --setenv=HOME=/tmp
+}
+
+install_from_source() {
+  cp -a "$fresh" "$scratch/user" && offline user "apt-get -qq update; $apt install sudo make
+    useradd -m mei; echo 'mei ALL=NOPASSWD: ALL' >/etc/sudoers.d/mei
+    runuser -u mei -- sh -ec 'cd /home/mei; tar xf /shared/src.tar.gz; cd src
+      make libdqlite; sudo make install; cd; rm -r src'
+    $has_private_copy; ! ldconfig -p | grep /usr/local/.*libdqlite"
+}
+
+# Runs each stage of the Containerfile in a fresh system. The last one ends up in $scratch/image.
+replay_containerfile() {
+  local word rest
+  # shellcheck disable=SC2162 # a backslash continues the line
+  while read -u 3 word rest; do
+    case "$word $rest" in
+      FROM*) mv "$scratch"/{image,stage} 2>/dev/null; cp -a "$fresh" "$scratch/image" ;;
+      RUN*) offline image "$rest" ;;
+      'COPY . /src') tar -xC "$scratch/image" -f "$scratch/shared/src.tar.gz" ;;
+      'COPY --from=build /image /') cp -a "$scratch/stage/image/." "$scratch/image" ;;
+      COPY*) false ;;
+    esac || return
+  done 3<examples/kubernetes/Containerfile
+  offline image "$has_private_copy; lua5.4 -l dqlite.tls_core /shared/src/examples/quickstart.lua
+    cd /usr/local/src/libdqlite; sha256sum -c /shared/src/tools/libdqlite.sha256" --user=nobody
 }
 
 # The packages of 1.1.0 are built once, and cached.
@@ -101,7 +130,7 @@ prepare_machine() {
   cp -a "$fresh" "$scratch/machine" && offline machine "rm /etc/dpkg/dpkg.cfg.d/lua-dqlite
     echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/unsafe; apt-get -qq update
     $apt install --no-install-recommends systemd systemd-sysv lua5.1 lua5.2 lua5.3 luajit
-    $apt install --download-only $debs/*.deb; : >/etc/machine-id"
+    $apt install --download-only $debs/*.deb libdqlite0; : >/etc/machine-id"
 }
 
 configure() {
@@ -145,8 +174,11 @@ has_same_modules() {
 
 step 'a system to build on' prepare_builder
 step 'make deb, as a user without a network' as_user 'make deb'
+step 'the source of libdqlite is beside them' as_user 'cd build/deb; sha256sum -c ../../tools/*.sha256'
 step 'lintian' as_user 'lintian --fail-on error,warning build/deb/*.changes'
 step 'the LuaRocks of this release' as_user 'make check-install ONLY=luarocks CFLAGS=-O0'
+step 'make libdqlite && sudo make install, as a user' install_from_source
+[ "$release" != trixie ] || step 'the Containerfile' replay_containerfile
 step 'the packages of 1.1.0' provide_earlier
 step 'a system to install on' prepare_machine
 step 'three machines boot' boot
@@ -155,6 +187,10 @@ step 'the client alone' on 1 "$apt install $debs/lua-dqlite_*.deb; luajit -l dql
 step 'the command without the node' on 1 "$apt install $debs/luadqlite_*.deb; luadqlite --version
   luadqlite recover --dir /none 2>&1 | grep 'package lua-dqlite-node'"
 step 'apt-get install' on 1 "$apt install $debs/*.deb"
+step 'the node has its own libdqlite' on 1 "$has_private_copy
+  grep LGPL /usr/share/doc/lua-dqlite-node/copyright.libdqlite"
+step 'no other program finds it' on 1 '! ldconfig -p | grep libdqlite &&
+  ! dpkg-query --control-list lua-dqlite-node | grep -E "shlibs|symbols"'
 for i in 2 3; do step "1.1.0 on machine $i" on $i "$apt install /shared/earlier/*.deb"; done
 step 'it starts nothing' on 1 '! systemctl is-active dqlite && ! systemctl is-enabled dqlite'
 step 'each Lua has all modules' on 1 'for lua in lua5.{1,2,3,4} luajit; do
@@ -191,10 +227,11 @@ step 'the cluster is healthy' eventually is_healthy
 step 'a node of 1.1.0 crashes' on 3 'main=$(systemctl show --value -p MainPID dqlite)
   kill -KILL $(cat /proc/$main/task/*/children)'
 step 'the old service restarts it with the new files' eventually on 3 '
-  journalctl -u dqlite | grep -F "lua-dqlite $(luadqlite --version | cut -d " " -f 2) at"'
+  journalctl -u dqlite | grep -F "lua-dqlite $(luadqlite --version | head -n 1 | cut -d " " -f 2) at"'
 step 'the cluster is healthy' eventually is_healthy
 for i in 2 3; do
   step "machine $i has the files of a fresh installation" has_same_modules $i
+  step "it does not use the system's libdqlite" on $i "dpkg -s libdqlite0; $has_private_copy"
   step 'it restarts' on $i 'systemctl stop dqlite
     systemctl show -p Result dqlite | grep success; systemctl start dqlite'
   step 'the cluster is healthy' eventually is_healthy
@@ -209,6 +246,5 @@ step 'a purge stops the node' on 1 "$apt purge luadqlite 'lua-dqlite*'
   ! systemctl is-active dqlite && ! systemctl is-active dqlite-backup.timer"
 step 'it keeps data, backups and keys' on 1 'ls /var/lib/dqlite/data/metadata1 \
   /var/backups/dqlite/*/shop.db /etc/dqlite/cluster.key'
-step 'and nothing else' on 1 "! find /usr /lib/ /etc -name '*dqlite*' ! -name 'libdqlite*' \
-  ! -path /etc/dqlite | grep ."
+step 'and nothing else' on 1 "! find /usr /lib/ /etc -name '*dqlite*' ! -path /etc/dqlite | grep ."
 finish

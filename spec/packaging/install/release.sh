@@ -2,10 +2,11 @@
 # release.sh TARBALL DIR: commits and tags the sources in the tarball as a release, and runs `make
 # release` there, which writes to DIR/release.
 . "$(dirname "$0")/steps.sh"
+. "$(dirname "$0")/fake_source.sh"
 readonly tarball=$1 dir=$2
 
 commit() {
-  cd "$scratch"/lua-dqlite-* && rm -f MANIFEST &&
+  cd "$scratch"/lua-dqlite-* && rm -f MANIFEST && pin 1.0 &&
     sed -i "s/^## \[\?Unreleased.*/## $version/" CHANGELOG.md &&
     git init -q && git add . && git -c user.name=x -c user.email=x commit -q -m x
 }
@@ -21,6 +22,10 @@ version=$(basename "$tarball" .tar.gz)
 version=${version#lua-dqlite-}
 step 'a commit' commit
 step 'make release' release
+if [ -e tools/libdqlite.sh ]; then # upgrade.sh releases version 1.1.0 with this script
+  step 'it includes the source of libdqlite' env -C "$dir/release" sha256sum -c "$PWD/tools/libdqlite.sha256"
+  step 'so does its tarball' tar tf "$dir/release/${tarball##*/}" --wildcards '*/libdqlite/source/*.dsc'
+fi
 step 'it has made the tag' git rev-parse --verify "refs/tags/v$version"
 step 'another commit' git -c user.name=x -c user.email=x commit -q --allow-empty -m y
 step 'make release refuses the tag of an earlier commit' fails_with 'another commit' release
