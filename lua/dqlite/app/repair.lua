@@ -126,7 +126,7 @@ end
 -- @tparam string id the id under which the node ran
 -- @tparam string damage what is wrong with its files
 function repair.run(env, dir, id, damage)
-  -- `luadqlite status` parses this message, so keep the wording in sync with dqlite.command.status.
+  -- `luadqlite status` parses this message: see dqlite.command.status_diagnosis.
   local problem = ("this node's data is damaged (%s). "):format(damage)
   if not library.is_trusted then
     wait_until_clear(env, problem, function()

@@ -1,5 +1,5 @@
 --- Collects the facts for `luadqlite status`: which nodes respond, which is the leader, which store
--- new writes, and the state of the databases. dqlite.command.status interprets them.
+-- new writes, and the state of the databases. dqlite.command.status_diagnosis interprets them.
 -- @module dqlite.command.status_report
 
 local capacity = require "dqlite.cluster.capacity"

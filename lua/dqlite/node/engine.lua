@@ -39,7 +39,7 @@ local function check_superseded(self)
   return nil, errors.new {
     kind = "connect",
     name = "SUPERSEDED",
-    -- dqlite.cluster.health and dqlite.command.status parse the beginning of this message.
+    -- dqlite.cluster.health and dqlite.command.status_diagnosis parse the start of this message.
     message = ("the cluster was recovered at %s (generation %d) without this node, which has"
       .. " stopped serving. Its files are unchanged, and may hold writes that the recovered"
       .. " cluster lacks"):format(errors.visible(successor), number),

@@ -1,0 +1,354 @@
+--- Finds the problems in a report of dqlite.command.status_report, and the advice for each.
+-- @module dqlite.command.status_diagnosis
+
+local certificates = require "dqlite.command.certificates"
+local core = require "dqlite.core"
+local errors = require "dqlite.error"
+local output = require "dqlite.command.output"
+local probe = require "dqlite.cluster.probe"
+local protection = require "dqlite.util.protection"
+local revocations = require "dqlite.command.revocations"
+local server_version = require "dqlite.command.server_version"
+local tls = require "dqlite.config.tls"
+local write_probe = require "dqlite.command.write_probe"
+
+local math, table, ipairs, tonumber = math, table, ipairs, tonumber
+
+local WRITE_SECONDS, BUSY_SECONDS = write_probe.TIMEOUT_SECONDS, write_probe.BUSY_SECONDS
+local SLOW_RESPONSE_SECONDS = 0.5 -- requests that need no disk access should take less
+
+-- Each diagnose_* function returns a problem and the advice for it, or nil.
+
+-- Counts the entries in which `field` is set.
+local function count(nodes, field)
+  local total = 0
+  for _, node in ipairs(nodes) do
+    if node[field] then total = total + 1 end
+  end
+  return total
+end
+
+-- True if this machine cannot resolve a node's host name. Other machines may still reach the node.
+local function is_unresolved(node)
+  return node.error ~= nil and node.error.message:find("name was not found", 1, true) ~= nil
+end
+
+local DNS_ADVICE = "check this machine's name server and /etc/hosts. A stopped container's name"
+  .. " does not resolve: start the container, or remove its node"
+
+-- If a node's error says that its data is damaged (dqlite.app.repair), returns the description of
+-- the damage and the rest of the message, which says what the repair is waiting for.
+local function find_damage(node)
+  local message = node.error and node.error.message or ""
+  return message:match "^this node's data is damaged (%b())%. (.*)$"
+end
+
+-- Returns advice on how to restore the quorum.
+local function quorum_advice(nodes)
+  local silent, intact = {}, {}
+  for _, node in ipairs(nodes) do
+    if is_unresolved(node) then return "some host names could not be resolved: " .. DNS_ADVICE end
+    if node.role == "voter" and not node.answers then silent[#silent + 1] = node.address end
+    if node.role == "voter" and node.answers and not node.waits then
+      intact[#intact + 1] = node.address
+    end
+  end
+  if not silent[1] then
+    return "the other nodes' data is lost or damaged: see `luadqlite recover --help`"
+      .. (intact[1] and ". Intact data remains at " .. table.concat(intact, ", ") or "")
+  end
+  return ("start %s. If too many are permanently lost, see `luadqlite recover --help`"):format(
+    table.concat(silent, ", "))
+end
+
+-- Returns the address of a node that can take over from the leader, or nil.
+local function find_successor(report)
+  for _, node in ipairs(report.nodes) do
+    local is_able = node.role == "voter" and node.answers and node.stores ~= false
+    if is_able and not node.leads then return node.address end
+  end
+end
+
+local DISK_PROBLEMS = {
+  full = { "its disk is full", "free up disk space. The node then resumes automatically" },
+  failed = { "it cannot write to its disk", "check its log for the error. The node resumes"
+    .. " automatically once the disk works again" },
+}
+
+local RESCUE_ADVICE = "save its data on its machine with `luadqlite backup --dir DIR --all"
+  .. " DIRECTORY`. To let it rejoin, move its directory aside and restart it"
+
+local function diagnose_superseded(node)
+  if node.error then return node.error.message, RESCUE_ADVICE end
+  return "it still runs as a member of the cluster from before a recovery, and new clients may"
+    .. " write to that cluster", "unless the recovered cluster is only a copy, stop this node, and "
+    .. RESCUE_ADVICE
+end
+
+-- Returns the problem if a node reports a disk failure (with advice), or has unusable data.
+local function diagnose_storage(node)
+  if node.superseded then return diagnose_superseded(node) end
+  if node.disk then return DISK_PROBLEMS[node.disk][1], DISK_PROBLEMS[node.disk][2] end
+  local damage, outlook = find_damage(node)
+  return damage and ("its data is damaged %s. %s"):format(damage, outlook)
+end
+
+-- Diagnoses a node that responds slowly or not at all.
+local function diagnose_response(node, report)
+  if node.answers and node.seconds > SLOW_RESPONSE_SECONDS then
+    local successor = node.leads and find_successor(report)
+    return ("it is responding slowly (%.1f seconds)"):format(node.seconds), "check the load on its"
+      .. " machine and on the network" .. (successor and (". `luadqlite transfer %s` makes"
+      .. " another node the leader"):format(successor) or "")
+  elseif is_unresolved(node) then
+    return "its host name could not be resolved", DNS_ADVICE
+  elseif not node.answers and node.error and node.error.kind == "timeout" then
+    return "it did not respond in time", "check whether its machine is down, overloaded or"
+      .. " unreachable. If the process is hung, restart it"
+  end
+  return certificates.explain(node.error)
+end
+
+-- Returns a message if some node names a leader that does not respond. Followers keep naming a dead
+-- leader until they elect another.
+local function find_silent_leader(nodes)
+  for _, node in ipairs(nodes) do
+    for _, other in ipairs(nodes) do
+      if other.leader == node.address and not node.answers then
+        return ("the leader, %s, is not responding"):format(node.address)
+      end
+    end
+  end
+end
+
+-- True if the cluster has a single member, which may be intentional.
+local function is_single(report)
+  return count(report.nodes, "id") == 1
+end
+
+-- Diagnoses a leader that responds but has not committed the test write.
+local function diagnose_write(report)
+  local err = report.refusal
+  if count(report.nodes, "disk") > 0 then return "too few voters can write to their disks" end
+  if err.kind ~= "timeout" and err.kind ~= "busy" then
+    return "writes are failing: " .. errors.describe(err), ("try again. If the problem persists,"
+      .. " check for a full disk at %s, free up space, and restart that node"):format(report.leader)
+  end
+  return ("no write has been committed for %d seconds: too few voters can store writes"):format(
+    WRITE_SECONDS), "start any voters that are not responding. If all are responding, check for a"
+    .. " full disk, free up space, and restart that node. Then check the network between the voters"
+end
+
+-- True if some node knows of a recovery, but none has come out of it.
+local function is_old_side(report)
+  local latest, running = 0, 0
+  for _, node in ipairs(report.nodes) do
+    local known = node.superseded and node.error and node.error.message:match "generation (%d+)"
+    latest = math.max(latest, tonumber(known or 0))
+    running = math.max(running, node.generation or 0)
+  end
+  return latest > running
+end
+
+local function diagnose_cluster(report)
+  local answers = count(report.nodes, "answers")
+  if is_old_side(report) then
+    return "it was recovered, but no member of the recovered cluster is responding",
+      "start the recovered node, and include its address in --cluster"
+  elseif answers > 0 and count(report.nodes, "id") == 0 then
+    return ("%d of %d nodes are responding, but they have not formed a cluster yet")
+      :format(answers, #report.nodes),
+      "if this is their first start, start all of them and try again. If a majority have lost their"
+      .. " data, see `luadqlite recover --help`"
+  elseif answers == 0 then
+    if diagnose_response(report.nodes[1]) then return "no node is responding" end
+    return "no node is responding", "check the addresses and start the nodes. If a node exits"
+      .. " again, its log gives the reason, such as a full disk or damaged data. If a majority are"
+      .. " permanently lost, see `luadqlite recover --help`"
+  elseif report.answering < report.needed then
+    return ("%d of %d voters are responding, but a quorum requires %d"):format(report.answering,
+      report.voters, report.needed), quorum_advice(report.nodes)
+  elseif not report.leader then
+    return find_silent_leader(report.nodes) or "there is no leader", "wait up to 10 seconds for the"
+      .. " election, then try again. If there is still no leader, check for a full disk, and check"
+      .. " the network between the nodes"
+  elseif not report.works then
+    return diagnose_write(report)
+  elseif report.voters < 3 and not is_single(report) then
+    return "it has fewer than three voters, so it cannot survive the loss of any of them",
+      "add more nodes: see `luadqlite node --help`"
+  end
+end
+
+local function diagnose_node(node)
+  if not node.id then
+    -- A node that follows the leader is a member, listed under another address.
+    if not node.answers or node.follows then return nil end
+    if node.waits then return "it is still joining", "try again in a few seconds" end
+    if node.leader and (node.generation or 0) > 0 then
+      return "it belongs to another recovered cluster, led by " .. node.leader, "back up both"
+        .. " clusters, decide which one to keep, and stop the nodes of the other"
+    end
+    return "no member has this address", "to add this machine, start its node with an empty"
+      .. " directory: see `luadqlite node --help`. If it is already a member, it is listed under"
+      .. " another address"
+  elseif not node.answers then
+    return "it is not responding", ("start it, or run `luadqlite remove %s` and start a new node:"
+      .. " see `luadqlite node --help`. If it exits again, its log gives the reason, such as a full"
+      .. " disk or damaged data"):format(node.address)
+  elseif (node.lag_seconds or 0) > probe.MAX_LAG_SECONDS then
+    return ("it is lagging by %s (%d entries)"):format(output.duration(node.lag_seconds),
+      node.lag_entries), "if it has just started or joined, wait. If the lag keeps growing, its"
+      .. " disk or network is too slow for the write load: check its log"
+  elseif node.stores == false then
+    return "it is responding, but not storing new writes", "try again, as it may be catching up. If"
+      .. " the problem persists, check whether its disk is full, free up space, and restart the"
+      .. " node"
+  elseif node.stores then
+    return nil -- it has stored the test write, so it is up to date
+  elseif node.role == "voter" and not node.follows then
+    return "it is not following the leader", "check the network between the two. If the network is"
+      .. " fine, restart the node"
+  elseif node.behind then
+    return "it is behind: it has not seen the latest membership change", "try again. If the problem"
+      .. " persists, restart the node"
+  end
+end
+
+-- Returns advice on how to release the lock of a client that has died.
+local function unlock_advice(report)
+  local restart, successor = "restart the node at " .. report.leader, find_successor(report)
+  if not successor then return restart end
+  return ("run `luadqlite transfer %s`, then %s"):format(successor, restart)
+end
+
+local function diagnose_lock(holder)
+  return ("it has been locked for %s by client %d at %s, which is %s. Its latest statement: %s")
+    :format(output.duration(holder.lock_seconds), holder.id, holder.address or "a local socket",
+      holder.state, errors.visible((holder.statement or "none"):gsub("%s+", " "))),
+    ("unless the client is running a long job, roll back its transaction with `luadqlite kill %d`")
+      :format(holder.id)
+end
+
+local function diagnose_wal(database)
+  if not database.wal_held then return nil end
+  local reader = database.reader
+  return ("its WAL has grown to %s, above max_wal_size. The oldest reader is client %d at %s, which"
+    .. " began %s ago and is %s. Its latest statement: %s"):format(
+      core.format_size(database.wal_bytes), reader.id, reader.address or "a local socket",
+      output.duration(reader.seconds), reader.state,
+      errors.visible((reader.statement or "none"):gsub("%s+", " "))),
+    ("wait for the client to finish, or run `luadqlite kill %d`. Until then, every write uses more"
+      .. " memory"):format(reader.id)
+end
+
+local function diagnose_database(database, report)
+  local err = database.error
+  if database.lock then
+    return diagnose_lock(database.lock)
+  elseif database.restoring then
+    return "it is incomplete: a restore has not finished", ("if the restore is no longer running,"
+      .. " run `luadqlite restore %s FILE` again; it starts over"):format(database.name)
+  elseif err and err.kind == "busy" then
+    return ("it has been locked for %d seconds"):format(BUSY_SECONDS), ("stop the program that is"
+      .. " writing. If there is none, a client died while holding the lock: %s")
+      :format(unlock_advice(report))
+  elseif database.damaged then
+    return "it is damaged: the leader cannot read it", "restore the last backup into a new"
+      .. " database: see `luadqlite restore --help`"
+  elseif err then
+    return "it is not writable: " .. errors.describe(err), "check for a full disk at "
+      .. report.leader
+  elseif not database.exists then
+    return "there is no such database, or it has no tables", "check the name: see `luadqlite"
+      .. " databases`"
+  end
+end
+
+local function diagnose_version(node, report)
+  if node.version == server_version.RISKY then
+    return "libdqlite 1.17 to 1.18.1 destroys data if a cluster has more than one database",
+      "check which version is installed. Use a single database, or install 1.18.5 or later, which"
+      .. " also lets this command detect a voter with a full disk"
+  elseif node.id and node.guarded == false and count(report.nodes, "guarded") > 0 then
+    return "it is not guarded: clients can crash it", "check the start of its log for the reason."
+      .. " Go nodes are never guarded"
+  elseif node.version == server_version.OLD then
+    return "libdqlite before 1.12 loses leadership during a long SELECT, and can crash if the"
+      .. " leader changes while rows are being read", "install a newer version"
+  end
+end
+
+-- Reports a guarded node that runs with some protections disabled. `tested` is nil only if the node
+-- runs lua-dqlite 1.0.0, which does not report that field.
+local function diagnose_protection(node)
+  local features = node.protection
+  if not features or features.workarounds then return nil end
+  if node.tested == nil then
+    return "it runs lua-dqlite 1.0.0, which has no disk protection", "upgrade lua-dqlite"
+  end
+  return ("it runs a newer libdqlite than its lua-dqlite was tested with (%s)"):format(
+    protection.describe(features)), "upgrade lua-dqlite, or see the start of its log"
+end
+
+-- True if connecting to any node failed with a TLS error. The nodes may then be running, so advice
+-- to start them would be misleading.
+local function has_tls_problem(report)
+  for _, node in ipairs(report.nodes) do
+    if certificates.explain(node.error) then return true end
+  end
+  return false
+end
+
+local function add_node_problems(add, node, report)
+  local problem, advice = diagnose_response(node, report)
+  add(node.address, problem, advice)
+  add(node.address, tls.check_expiry(node.certificate))
+  if node.certificate_reload_failed then
+    add(node.address, "it cannot load its certificate files, so it still uses the previous ones and"
+      .. " could not restart", "see its log for the reason. Check that its user can read the key,"
+      .. " and that the key matches the certificate. Do not remove an old CA until this is fixed")
+  end
+  if node.clock_skew then add(node.address, probe.describe_skew(node.clock_skew)) end
+  local fault, remedy = diagnose_storage(node)
+  add(node.address, fault, remedy)
+  -- On the old side of a recovery, a silent member may be the recovered node.
+  if report.works and not fault and (node.answers or not (problem or is_old_side(report))) then
+    add(node.address, diagnose_node(node))
+  end
+end
+
+-- Returns the list of problems, each with `about`, `problem` and `advice`. Nodes with the same
+-- problem share one entry. The second result is true if there is a real fault, rather than only
+-- warnings about versions.
+local function diagnose(report, tls_option)
+  local list, positions = {}, {}
+  local function add(about, problem, advice)
+    if not problem then return end
+    local key = problem .. (advice or "")
+    local position = positions[key] or #list + 1
+    local before = list[position] and list[position].about .. ", " or ""
+    list[position] = { about = before .. about, problem = problem, advice = advice }
+    positions[key] = position
+  end
+  if report.works or not has_tls_problem(report) then
+    add("the cluster", diagnose_cluster(report))
+  end
+  for _, node in ipairs(report.nodes) do add_node_problems(add, node, report) end
+  report.skipped[#report.skipped + 1] = revocations.check(report.nodes, tls_option, add)
+  add("this command", tls.check_expiry(report.certificate))
+  for _, each in ipairs(report.capacity) do add("the cluster", each.problem, each.advice) end
+  if not report.works then return list, true end
+  for _, each in ipairs(report.databases) do
+    add(errors.visible(each.name), diagnose_database(each, report))
+    add(errors.visible(each.name), diagnose_wal(each))
+  end
+  local has_fault = list[1] ~= nil
+  for _, node in ipairs(report.nodes) do
+    add(node.address, diagnose_version(node, report))
+    add(node.address, diagnose_protection(node))
+  end
+  return list, has_fault
+end
+
+return { problems = diagnose, count = count, find_damage = find_damage, is_single = is_single }
