@@ -15,6 +15,7 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local native = require "dqlite.util.native"
 local output = require "dqlite.command.output"
+local protection = require "dqlite.util.protection"
 local progress = require "dqlite.command.progress"
 
 local io, os, table, error, ipairs, pairs = io, os, table, error, ipairs, pairs
@@ -224,6 +225,10 @@ local function print_version()
   local has_node, library = pcall(require, "dqlite.node.library")
   output.write("luadqlite ", core._VERSION, " (", native.THIS_LUA,
     has_node and ", libdqlite " .. library.release or "", ")\n")
+  if has_node then
+    output.write("protections ", library.needs_trial and "depend on a trial when a node starts"
+      or protection.describe(protection.decode(library.installed)), "\n")
+  end
   output.flush()
   os.exit(DONE)
 end

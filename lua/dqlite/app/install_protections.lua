@@ -8,6 +8,7 @@ local library = require "dqlite.node.library"
 local log = require "dqlite.app.log"
 local node_core = require "dqlite.node_core"
 local protection = require "dqlite.util.protection"
+local release = require "dqlite.util.release"
 local trial = require "dqlite.app.trial"
 
 local os, ipairs, table, tostring = os, ipairs, table, tostring
@@ -45,7 +46,7 @@ local function warn_unguarded(config, reason)
   -- (docs/internals/server-hazards.md, Requests that kill).
   if library.version:find "^1%.17%." or library.version == "1.18.0" then
     warn("this libdqlite destroys data if the cluster has several databases: use only one,"
-      .. " or install 1.18.5 or later")
+      .. " or install 1.18.7")
   end
 end
 
@@ -73,6 +74,7 @@ return function(config, env)
   end
   log.event("info", "libdqlite", ("%s%s (%s)"):format(library.release,
     library.is_tested and "" or ", untested", protection.describe(protection.decode(installed))))
+  if library.is_outdated then log.event("warning", "libdqlite", release.OUTDATED) end
   if installed ~= wanted then reason = library.obstacle end
   if installed == protection.NONE then
     warn_unguarded(config, reason)

@@ -394,7 +394,7 @@ function process.run()
     config.dir))
   machine_checks = machine_monitor.new(config)
   if BROKEN_VERSIONS[node.version] then
-    give_up("libdqlite %s crashes on data written by older versions: use 1.18.5 or newer",
+    give_up("libdqlite %s crashes on data written by older versions: use 1.18.7",
       node.version)
   end
   local dir_lock = lock()

@@ -62,7 +62,7 @@ function preflight.check_returning(conn, info)
   return nil, errors.new {
     kind = "unsupported",
     message = "RETURNING does not work with libdqlite 1.15 to 1.18.1: select the rows in the same"
-      .. " transaction, or install 1.18.5 or later on the nodes",
+      .. " transaction, or install 1.18.7 on the nodes",
     address = conn.address,
     sql = info.text,
   }

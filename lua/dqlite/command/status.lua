@@ -78,6 +78,9 @@ end
 local function print_report(report, context)
   print_nodes(report.nodes, context)
   print_databases(report, context)
+  for _, each in ipairs(report.notes) do
+    output.write("\nNote on ", each.about, ": ", each.note, ".\n")
+  end
   output.write("\n", verdict(report, context), "\n")
   if count(report.databases, "lock") > 0 then
     output.write(context:paint("red", "However, it is degraded: a write lock is stuck."), "\n")
@@ -116,6 +119,7 @@ function status.run(args, context)
   self.certificate = certificates.own(context:tls())
   local problems, has_fault = diagnosis.problems(self, context:tls())
   self.problems, self.degraded = problems, self.works and has_fault
+  self.notes = diagnosis.notes(self)
   context:progress()
   if context.json then context:print_json(self) else print_report(self, context) end
   if args.strict and self.degraded then context:set_exit_status(EXIT_DEGRADED) end

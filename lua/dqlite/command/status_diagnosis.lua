@@ -7,6 +7,7 @@ local errors = require "dqlite.error"
 local output = require "dqlite.command.output"
 local probe = require "dqlite.cluster.probe"
 local protection = require "dqlite.util.protection"
+local release = require "dqlite.util.release"
 local revocations = require "dqlite.command.revocations"
 local server_version = require "dqlite.command.server_version"
 local tls = require "dqlite.config.tls"
@@ -268,14 +269,14 @@ end
 local function diagnose_version(node, report)
   if node.version == server_version.RISKY then
     return "libdqlite 1.17 to 1.18.1 destroys data if a cluster has more than one database",
-      "check which version is installed. Use a single database, or install 1.18.5 or later, which"
+      "check which version is installed. Use a single database, or install 1.18.7, which"
       .. " also lets this command detect a voter with a full disk"
   elseif node.id and node.guarded == false and count(report.nodes, "guarded") > 0 then
     return "it is not guarded: clients can crash it", "check the start of its log for the reason."
       .. " Go nodes are never guarded"
   elseif node.version == server_version.OLD then
     return "libdqlite before 1.12 loses leadership during a long SELECT, and can crash if the"
-      .. " leader changes while rows are being read", "install a newer version"
+      .. " leader changes while rows are being read", "install 1.18.7"
   end
 end
 
@@ -351,4 +352,14 @@ local function diagnose(report, tls_option)
   return list, has_fault
 end
 
-return { problems = diagnose, count = count, find_damage = find_damage, is_single = is_single }
+-- Returns a list of remarks that are not problems, each with `about` and `note`.
+local function list_notes(report)
+  local outdated = {}
+  for _, node in ipairs(report.nodes) do
+    if node.outdated then outdated[#outdated + 1] = node.address end
+  end
+  return { outdated[1] and { about = table.concat(outdated, ", "), note = release.OUTDATED } }
+end
+
+return { problems = diagnose, notes = list_notes, count = count, find_damage = find_damage,
+  is_single = is_single }

@@ -11,6 +11,7 @@ local node_status = require "dqlite.cluster.node_status"
 local probe = require "dqlite.cluster.probe"
 local protection = require "dqlite.util.protection"
 local write_probe = require "dqlite.command.write_probe"
+local release = require "dqlite.util.release"
 local server_version = require "dqlite.command.server_version"
 
 local math, table, ipairs, pairs, setmetatable = math, table, ipairs, pairs, setmetatable
@@ -61,6 +62,7 @@ local function describe_node(node, status, leader)
     lag_entries = nil, -- this and lag_seconds are filled in later, from the leader's report
     lag_seconds = nil,
     version = nil, -- of libdqlite
+    outdated = status.libdqlite_version and status.libdqlite_version < release.CURRENT,
     behind = nil, -- whether its member list differs from the leader's
     clock_skew = nil, -- seconds, if it is too large
     guarded = node.guarded,

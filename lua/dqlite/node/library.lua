@@ -39,6 +39,8 @@ local library = {
   version = release.dotted(node_core.version_number()),
   release = release.name(oldest),
   is_tested = is_tested,
+  is_outdated = oldest < release.CURRENT,
+  installed = protection.NONE,
   -- The size limit for one Raft message.
   max_message_bytes = max_message_bytes > 0 and max_message_bytes or math.huge,
   -- Since 1.18.3, a snapshot can be read only with the compression setting that wrote it.
@@ -58,7 +60,7 @@ library.needs_trial = not library.is_trusted and setting ~= "0"
 -- @treturn number the installed protections. If there are none, `library.obstacle` says why
 function library.install(wanted)
   local installed, obstacle = node_core.install(wanted)
-  library.obstacle = obstacle
+  library.installed, library.obstacle = installed, obstacle
   if installed == protection.ALL then library.max_message_bytes = math.huge end
   for _, name in ipairs(LIMITS) do library.features[name] = installed ~= protection.NONE end
   return installed

@@ -3,7 +3,13 @@
 
 local math = math
 
-local release = {}
+local release = {
+  --- The version for production, which `make libdqlite` builds.
+  CURRENT = 11807,
+  --- What the log and `luadqlite status` say about any earlier version.
+  OUTDATED = "a libdqlite before 1.18.7 is suitable only for development and for upgrading. For"
+    .. " production, use lua-dqlite's Debian packages or `make libdqlite`: see docs/older-nodes.md",
+}
 
 -- Version numbers that do not identify one release, because some releases did not increment the
 -- number. 11000 is reported by 1.11.1, and also by two older, unsupported releases.

@@ -272,7 +272,7 @@ describe("a guarded node", function()
     fill("DELETE FROM t WHERE rowid > 50", 50)
     local done = plain.execute(raw, "VACUUM")
     if select(2, raw.channel.core:node_features()) == 2 then
-      assert.matches("install 1%.18%.5 or later", done.message)
+      assert.matches("install 1%.18%.7", done.message)
     else
       assert.equal("RESULT", done.name)
     end

@@ -17,7 +17,7 @@ static int refuse_vacuum(struct dqn_client *client, int action,
   if (action != SQLITE_ATTACH || !name || *name) return SQLITE_OK;
   dqn_refuse(client, SQLITE_AUTH,
              "VACUUM would destroy the database with this version of dqlite: "
-             "install 1.18.5 or later");
+             "install 1.18.7");
   return SQLITE_DENY;
 }
 

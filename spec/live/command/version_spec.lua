@@ -1,0 +1,56 @@
+-- What the command says about the version of libdqlite.
+-- Tags: #versions
+local cjson = require "cjson"
+local eventually = require "spec.support.eventually"
+local library = require "dqlite.node.library"
+local release = require "dqlite.util.release"
+local scratch = require "spec.support.scratch"
+local services = require "spec.support.services"
+local subprocess = require "spec.support.subprocess"
+
+local IS_OUTDATED = require "dqlite.node_core".version_number() < 11807
+
+describe("the version of libdqlite", function()
+  local cluster
+
+  setup(function() cluster = services.start(3) end)
+  teardown(function() cluster:stop() end)
+
+  it("that is recommended is the one that `make libdqlite` builds", function()
+    local pinned = scratch.read "tools/libdqlite.sha256":match "dqlite_([%d.]+)%.orig"
+    assert.equal(pinned, release.dotted(release.CURRENT))
+    assert.matches(pinned, release.OUTDATED, 1, true)
+  end)
+
+  it("is shown by --version, with the protections", function()
+    local command = subprocess.lua_command("bin/luadqlite", "--version")
+    assert.matches(("libdqlite %s)\nprotections on: guard, disk protection, version-specific"
+      .. " workarounds\n"):format(library.release), subprocess.output_of(command), 1, true)
+    assert.matches("\nprotections off: guard", subprocess.output_of("DQLITE_GUARD=0 " .. command))
+  end)
+
+  it("is the subject of one warning in each log, if it is outdated", function()
+    for _, node in ipairs(cluster) do
+      node:await_event("ready", "")
+      local _, count = node.process:output():gsub("make libdqlite", "")
+      assert.equal(IS_OUTDATED and 1 or 0, count)
+    end
+  end)
+
+  it("is the subject of a note in status, if it is outdated, but never fails --strict", function()
+    local report = eventually("status --strict succeeds", function()
+      local output, status = cluster:run("--json", "status", "--strict")
+      return status == 0 and cjson.decode(output), output
+    end)
+    assert.same({}, report.problems)
+    assert.equal(IS_OUTDATED and 1 or 0, #report.notes)
+    local note = cluster:run "status":match "\nNote on [^\n]*" or ""
+    for _, node in ipairs(cluster) do
+      assert.equal(IS_OUTDATED, note:find(node.address, 1, true) ~= nil)
+    end
+  end)
+
+  it("does not make a temporary database print anything", function()
+    assert.equal("", (subprocess.run 'assert(require "dqlite".temporary():fetchval "SELECT 1")'))
+  end)
+end)
