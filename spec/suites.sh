@@ -17,6 +17,8 @@ luas=${LUA:-lua5.4 luajit}
 # Lua 5.5, if it is installed with the modules that specs need
 newest=$(lua5.5 -l busted -l luv -l cqueues -l cjson -e 'print "lua5.5"' 2>/dev/null)
 own_release=$(. /etc/os-release && echo "${VERSION_CODENAME:-}")
+private_copy=$([ -n "${LIBDQLITE:-}${DQLITE_LIBS:-}" ] || tools/libdqlite.sh path)
+declare -rA libdqlite_of=([bookworm]=1.11.1 [trixie]=1.18.1 [forky]=1.18.7)
 readonly passed='echo 1 passed, 0 failed' # a suite without such a line has failed
 options=() # of run_suites.sh
 suites=()
@@ -37,6 +39,7 @@ compile() {
 # suite KIND TITLE COMMAND
 suite() {
   local command=$exports$3
+  [ -z "$release" ] || command="$support/assert_libdqlite.sh ${libdqlite_of[$release]:-} || exit; $command"
   [ -z "$release" ] || command="$(in_release) bash -c ${command@Q}"
   suites+=("$1:$2$label=$command")
 }
@@ -55,14 +58,16 @@ with() {
 # Prints the start of a command that runs on Debian $release, where the node has assertions.
 # Optimizing would double the time that its build takes.
 in_release() {
-  echo "env DEBIAN_BUILD=$build/debian/$release CFLAGS=-O0 CPPFLAGS=-DDQN_ASSERTIONS \
+  echo "env DEBIAN_BUILD=$build/debian/$release CFLAGS=-O0 CPPFLAGS=-DDQN_ASSERTIONS LIBDQLITE=system \
     $support/in_debian.sh $release"
 }
 
-# on_other_releases FUNCTION ARGUMENT...: adds its suites for each release of Debian but this machine's
+# on_other_releases FUNCTION ARGUMENT...: adds its suites for each release of Debian whose libdqlite
+# this tree does not use
 on_other_releases() {
   local release label log all='bookworm trixie forky'
-  for release in ${RELEASES:-${all/$own_release/}}; do
+  [ -n "$private_copy" ] || all=${all/$own_release/}
+  for release in ${RELEASES:-$all}; do
     label=", $release"
     mkdir -p "$build/debian/$release"
     if log=$($(in_release) make -j "$(nproc)" all spec-modules 2>&1) && [[ $log != *SKIP* ]]; then
@@ -462,6 +467,14 @@ upgrade() {
   with UPGRADE=1 FAULTS='handover rolling kill_all' with_earlier histories upgrade
 }
 
+# A cluster of 2.0.0 moves from each older libdqlite to the private copy, and back.
+upgrade_libdqlite() {
+  local name
+  for name in ${RELEASES:-bookworm trixie}; do
+    suite alone "upgrade of libdqlite, from $name" "spec/faults/upgrade/run.sh $name"
+  done
+}
+
 # `make test`: every part once
 quick() {
   compile LUA=luajit client
@@ -582,6 +595,7 @@ long() {
   all_life_cycles "$(size 25 200)"
   with APPS=1 HISTORY_S=60 histories apps
   upgrade
+  upgrade_libdqlite
   with EVERYWHERE=1 names
   RELEASES=${RELEASES:-$(sample bookworm trixie)} debs
   MACHINES=${MACHINES:-$(sample musl arm64 armhf s390x)} cross
@@ -601,7 +615,7 @@ code_id() {
     git rev-parse HEAD || date +%s%N
     git diff --binary HEAD
     git ls-files -z --others --exclude-standard | xargs -0r sha1sum
-    echo "${LD_LIBRARY_PATH:-}"
+    echo "${LD_LIBRARY_PATH:-} $private_copy"
   } 2>/dev/null | sha1sum | cut -c -12
 }
 
@@ -632,6 +646,7 @@ choose() {
     all) quick; rest ;;
     long) extend_watchdog; resume_long ;;
     servers) on_other_releases node ;;
+    upgrade) extend_watchdog; upgrade_libdqlite ;;
     deb) extend_watchdog; debs ;;
     core) suite alone 'core in C' "make -j $(nproc) run-c-tests" ;;
     unit | oom) each "$target" ;;
@@ -656,12 +671,12 @@ prepare() {
     gate) "$setup" build test all lint install servers && compile built ;;
     all) "$setup" build test all install go && compile built ;;
     long) "$setup" build test all install cross machines && compile built ;;
-    servers) "$setup" servers ;;
+    servers | upgrade) "$setup" servers ;;
     lists | life-cycles) "$setup" build test all servers && compile built ;;
     deb) "$setup" machines ;;
     lint) "$setup" build test lint && compile LUA=lua5.4 all spec-modules ;;
     quick | node) "$setup" build "${target/quick/test}" && compile LUA=lua5.4 all spec-modules ;;
-    histories) "$setup" build node && compile LUA="${LUA:-lua5.4}" all spec-modules ;;
+    histories) "$setup" build node && compile LUA=lua5.4 all && compile all spec-modules ;;
     core | unit | hostile | harmful | asan | schedules | oom) "$setup" build test && compile built ;;
     live | nginx | names | crash | locks | valgrind | hosts | luas | cross | coverage | portable | \
       examples | bench)
@@ -671,8 +686,20 @@ prepare() {
   esac
 }
 
+# Ends this script if the tree loads another libdqlite than it should. The version is unknown if the
+# user has named a library.
+assert_own_libdqlite() {
+  [[ -z ${LD_LIBRARY_PATH:-}${DQLITE_LIBS:-} && $target != @(servers|upgrade|deb) ]] || return 0
+  if [ -n "$private_copy" ]; then
+    quietly $support/assert_libdqlite.sh "$(tools/libdqlite.sh version)"
+  else
+    quietly $support/assert_libdqlite.sh "$(pkg-config --modversion dqlite)"
+  fi
+}
+
 for target; do
   prepare || { echo '0 passed, 1 failed'; exit 1; }
+  assert_own_libdqlite
   choose
 done
 exec "$support/run_suites.sh" ${V:+-v} "${options[@]}" "${suites[@]}"

@@ -30,7 +30,7 @@ with_luarocks() {
 }
 
 # The longest come first. The optimization level is highest where most users build.
-sources=("tarball=./dist.sh lua5.4 '$tarball'"
+sources=('private libdqlite=./libdqlite.sh' "tarball=./dist.sh lua5.4 '$tarball'"
   'make install, lua5.4=./make.sh lua5.4 luajit' 'make install, luajit=./make.sh luajit lua5.4')
 rocks=("$(with_luarocks lua5.4 -O2 pack)" "$(with_luarocks luajit -O0 pack)" "$(with_luarocks lua5.1 -O0)")
 rocks+=("luarocks, from 1.1.0=./upgrade.sh '$tarball' '$dir/release'")
