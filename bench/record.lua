@@ -4,6 +4,9 @@
 local machine = require "bench.support.machine"
 local scratch = require "spec.support.scratch"
 
+assert(not require "dqlite.node.library".is_outdated,
+  "benchmarks are recorded with the libdqlite for production: run `make libdqlite` first")
+
 local RESULTS = "docs/internals/benchmark-results.md"
 local RUN_PART = "test -e $path || { timeout --foreground 6m $command -s SETUP=true BUILD=$build"
   .. " >$path.new && mv $path.new $path; }"

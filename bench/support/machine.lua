@@ -1,7 +1,7 @@
 -- Shell commands, and a description of the machine for the head of the results.
 local machine = {}
 
-local PACKAGES = "libdqlite0 libsqlite3-0 lua5.4 libluajit2-5.1-2 lua-luv gcc golang-go"
+local PACKAGES = "libsqlite3-0 lua5.4 libluajit2-5.1-2 lua-luv gcc golang-go"
   .. " golang-github-canonical-go-dqlite-dev nginx libnginx-mod-http-lua wrk redis-server"
   .. " lua-nginx-redis mariadb-server-core postgresql etcd-server"
 
@@ -24,6 +24,7 @@ function machine.describe()
   return table.concat({
     "* Date: " .. os.date "!%Y-%m-%d",
     "* Commit: " .. output_of "git rev-parse --short HEAD",
+    "* libdqlite: " .. require "dqlite.node.library".release,
     ("* Machine: %s, %s cores, %s GB of memory, Linux %s"):format(
       output_of "sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -n 1", output_of "nproc",
       output_of "free --giga":match "%d+", output_of "uname -r"),
