@@ -176,8 +176,8 @@ function Server:opened_session(opts)
   return raw
 end
 
--- Servers from 1.17 to 1.18.1 destroy data if they have several databases (docs/limits.md). So the
--- tests there share one as far as possible.
+-- Servers from 1.17 to 1.18.1 destroy data if they have several databases (docs/older-nodes.md). So
+-- the tests there share one as far as possible.
 local features = require "spec.support.server_features"
 local SHARES = features.auto_recovery and not features.snapshot_strategy
 

@@ -1,8 +1,8 @@
 --- Keeps a retried read from crashing one node after another. An unguarded node crashes when it
--- reads a value of the wrong type from a column declared as a date or a boolean (docs/limits.md,
--- Dates and booleans). A read therefore becomes "suspected" if the node closes the connection while
--- running it. Before the same SQL runs again, its values are checked through expressions, which
--- have no declared type and are safe to read.
+-- reads a value of the wrong type from a column declared as a date or a boolean
+-- (docs/older-nodes.md, Dates and booleans). A read therefore becomes "suspected" if the node
+-- closes the connection while running it. Before the same SQL runs again, its values are checked
+-- through expressions, which have no declared type and are safe to read.
 -- @module dqlite.client.typed_columns
 
 local core = require "dqlite.core"

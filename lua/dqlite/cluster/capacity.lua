@@ -43,7 +43,7 @@ local function message_warning(bytes, members)
     problem = ("the databases total %s, and the untested libdqlite at %s may not accept more"
       .. " than 524 MB at once. Above that, it could not catch up after missing many writes, and a"
       .. " new machine with that version could not join"):format(core.format_size(bytes), members),
-    advice = "upgrade lua-dqlite, or see \"Copy the data by hand\" in docs/running-a-cluster.md",
+    advice = "upgrade lua-dqlite, or see \"Copy the data by hand\" in docs/older-nodes.md",
   }
 end
 

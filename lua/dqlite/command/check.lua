@@ -1,6 +1,6 @@
 --- `luadqlite check`: verifies that all replicas of a database are intact and identical, and looks
--- for values that crash unguarded nodes (docs/limits.md, Dates and booleans). It examines dumps,
--- since a long SELECT can cost the leader its leadership.
+-- for values that crash unguarded nodes (docs/older-nodes.md, Dates and booleans). It examines
+-- dumps, since a long SELECT can cost the leader its leadership.
 -- @module dqlite.command.check
 
 local copy = require "dqlite.command.copy"

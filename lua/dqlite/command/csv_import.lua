@@ -15,7 +15,7 @@ local null = core.null
 local BATCH_BYTES = 4e6 -- per transaction; a much larger one can trigger a leader election
 local ROW_OVERHEAD_BYTES = 40 -- the estimated size of a row beyond its text
 
--- ---- values that crash unguarded nodes (docs/limits.md, Dates and booleans) ----
+-- ---- values that crash unguarded nodes (docs/older-nodes.md, Dates and booleans) ----
 
 -- Validates a value for a date column. Returns the text, or false if it is a fractional or huge
 -- number, which SQLite would store as a REAL.
