@@ -251,7 +251,7 @@ end
 -- @treturn dqlite.error|nil the error
 
 --- Restores an SQLite file, from `dump` or anywhere else, into a new or empty database. Everything
--- is preserved, and foreign keys are not checked. A file above about 5 MB takes several
+-- but locks is preserved, and foreign keys are not checked. A file above about 5 MB takes several
 -- transactions, so that other writers can work in between. If the restore is interrupted, run it
 -- again; it starts over. Until it completes, the database has a table `dqlite_restoring`.
 --
@@ -263,8 +263,8 @@ end
 -- @tparam string|table files the file name, or the result of `dump` without `to`
 -- @tparam[opt] RestoreOptions opts
 -- @tparam[opt=false] bool opts.replace drop the database's contents, in the first transaction
--- @tparam[opt] function opts.save called before the first of several transactions drops the old
--- contents, so that it can back them up. It returns true, or nil and an error that ends the restore
+-- @tparam[opt] function opts.save called before the old contents are dropped, so that it can back
+-- them up. It returns true, or nil and an error that ends the restore
 -- @tparam[opt] number opts.timeout seconds for each statement; default: the cluster's
 -- @tparam[opt] fun(copied:int,size:int,longest:number) opts.progress called after each transaction
 -- with the bytes copied so far, the size of the file, and the seconds for which building the

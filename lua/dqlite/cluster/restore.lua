@@ -85,7 +85,8 @@ local function empty(conn, entry)
 end
 
 local function query_rows(file, entry)
-  return file:query(("SELECT %s FROM %s NOT INDEXED"):format(entry.columns, entry.name))
+  return file:query(("SELECT %s FROM %s NOT INDEXED%s"):format(entry.columns, entry.name,
+    entry.filter))
 end
 
 -- ---- transactions ----
@@ -260,7 +261,7 @@ end
 
 -- Counts the rows in the file now, and queues the comparison with the database.
 function Restore:compare_count(entry)
-  local rows, err = self.file:select(schemas.COUNT .. entry.name)
+  local rows, err = self.file:select(schemas.count_query(entry))
   if not rows then return nil, err end
   return self:add(0, function(conn)
     local wanted, found, failed = rows[1][1], schemas.count_rows(conn, entry)
@@ -286,12 +287,16 @@ function Restore:write(is_atomic)
   return self:commit(true)
 end
 
--- Does all that must succeed before several transactions replace the old contents.
-function Restore:protect_old_data()
+-- Does all that must succeed before the old contents are replaced. A single transaction needs no
+-- rehearsal, except that a restore which is bound to fail should save nothing.
+function Restore:protect_old_data(is_atomic)
+  local save = self.save
+  if is_atomic and not save then return true end
   local done, err = self:rehearse()
   if not (done and self.has_old_data) then return done, err end
-  done, err = self:check_transaction_size()
-  if done and self.save then done, err = self.save() end
+  if not is_atomic then done, err = self:check_transaction_size() end
+  self.save = nil -- once is enough if the restore starts over
+  if done and save then done, err = save() end
   if done or err then return done, err end
   return refuse "the function `save` must return true once it has saved the database"
 end
@@ -300,10 +305,12 @@ end
 function Restore:run()
   local done, err
   if self.replace and self.size <= self.max_bytes then
+    done, err = self:protect_old_data(true)
+    if not done then return nil, err end
     done, err = self:write(true)
     if not is_too_large(err) then return done, err end
   end
-  done, err = self:protect_old_data()
+  done, err = self:protect_old_data(false)
   if not done then return nil, err end
   repeat
     done, err = self:write(false)

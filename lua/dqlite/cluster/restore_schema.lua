@@ -9,6 +9,7 @@
 
 local contents = require "dqlite.cluster.database"
 local errors = require "dqlite.error"
+local locks = require "dqlite.shared.lock"
 local source = require "dqlite.cluster.restore_source"
 local statement_info = require "dqlite.client.statement_info"
 
@@ -69,12 +70,21 @@ local function read_columns(file, name)
   return (rowid and rowid .. ", " or "") .. table.concat(columns, ", ")
 end
 
+-- Returns the WHERE clause, if any, for the rows to restore. A restored lock would block everyone
+-- until it expires, and let its former holder write again.
+local function filter_of(file, name)
+  local filter = " WHERE NOT " .. locks.IS_ENTRY
+  return name == '"dqlite_dict"' and file:query("SELECT mark FROM dqlite_dict" .. filter) and filter
+    or ""
+end
+
 -- Adds a row of OBJECTS to the result of `read`. Returns an error, or nil.
 local function add_object(result, file, row)
   local kind, name, sql, literals = row[1], row[2], row[3], row[4]
   if kind == "table" then
     local columns, err = read_columns(file, name)
-    append(result.tables, { name = name, columns = columns, is_internal = INTERNAL[name] ~= nil })
+    append(result.tables, { name = name, columns = columns, filter = filter_of(file, name),
+      is_internal = INTERNAL[name] ~= nil })
     for _, text in ipairs(INTERNAL[name] or { sql }) do append(result.before_rows, text) end
     return err
   elseif kind == "index" then
@@ -89,8 +99,8 @@ end
 --- Reads the schema of a file. All names in the result are quoted.
 -- @tparam table file of dqlite.cluster.restore_source
 -- @treturn table|nil the lists `before_rows` (statements that create the tables), `tables` (`name`,
--- `columns`, `is_internal`), `indexes` and `virtual_tables` (`name`, `sql`), and `after_rows`
--- (statements for views, triggers and the header). A restore processes them in this order
+-- `columns`, `filter`, `is_internal`), `indexes` and `virtual_tables` (`name`, `sql`), and
+-- `after_rows` (statements for views, triggers and the header). A restore follows this order
 -- @treturn dqlite.error|nil
 function schemas.read(file)
   local rows, err = file:select(OBJECTS)
@@ -133,12 +143,14 @@ local function create(conn, entry)
   return conn:execute(entry.sql)
 end
 
---- The start of a query that counts the rows of a table.
-schemas.COUNT = "SELECT count(*) FROM main."
+--- Returns a query that counts the rows of a table, except those that a restore leaves out.
+function schemas.count_query(entry)
+  return "SELECT count(*) FROM main." .. entry.name .. entry.filter
+end
 
 --- Returns the number of rows in a table, or nil and an error.
 function schemas.count_rows(conn, entry)
-  return conn:fetchval(schemas.COUNT .. entry.name)
+  return conn:fetchval(schemas.count_query(entry))
 end
 
 local function lacks_extension(message)

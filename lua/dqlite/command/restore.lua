@@ -28,10 +28,9 @@ Examples:
 
 The file is checked and the restore is rehearsed first. Nothing is changed if either fails.
 
-With --replace and a file under 5 MB, applications see the old contents until the new contents are
-complete. A larger file is restored in many steps. The old contents are saved to a new file in the
-current directory and removed, and the new contents appear table by table. Stop any applications
-that write: later writes are not in the saved file.
+With --replace, the old contents are first saved to a new file in the current directory. Stop any
+applications that write: later writes are not in the saved file. With a file under 5 MB, readers see
+the old contents until the new ones are complete. A larger file is restored table by table.
 
 The cluster stays available, but writes wait for several seconds while a large index is built. An
 index larger than 100 MB requires a single-node cluster: see "Rebuild a cluster" in docs/backups.md.
@@ -54,7 +53,7 @@ local function save(context, database)
   if not size then
     return errors.refuse("nothing was changed, because the old contents could not be saved: %s. Fix"
       .. " that and try again. Only if you no longer need the old contents, add --no-save",
-      errors.describe(err))
+      output.describe(err))
   end
   output.write(errors.visible(database), ": the old contents are saved in ", path, "\n")
   output.flush()
@@ -106,7 +105,7 @@ local function restore_set(context, dir)
     local done, err = restore_entry(context, entry)
     if not done then
       failures[#failures + 1] =
-        ("  %s: %s"):format(errors.visible(entry.database), errors.describe(err))
+        ("  %s: %s"):format(errors.visible(entry.database), output.describe(err))
     end
   end
   if not failures[1] then return true end

@@ -29,7 +29,10 @@ local math, table, ipairs, setmetatable, type = math, table, ipairs, setmetatabl
 local Lock = {}
 Lock.__name = "dqlite.lock"
 
-local locks = {}
+local locks = {
+  -- An SQL condition for the rows of dqlite_dict that belong to locks and their waiters
+  IS_ENTRY = "dict IN ('dqlite.locks', 'dqlite.turns')",
+}
 
 local OPTIONS = { ttl = check.seconds, timeout = check.seconds_or_none }
 
@@ -182,10 +185,10 @@ function locks.take(pool, loop, name, opts)
 end
 
 -- Resets the lock's expiry; returns nil and "lost" if the row is no longer this holder's. `db` is
--- the pool, or the connection of a transaction.
+-- the pool, or the connection of a transaction. A restore may have removed the whole table.
 local function renew(self, db, ...)
   local done, err = db:execute(RENEW, { self.key, self.mark, self.tries, self.ttl }, ...)
-  if not done then return nil, err end
+  if not done then return nil, entries.is_missing(err) and "lost" or err end
   if done.rows_affected == 0 then return nil, "lost" end
   return true
 end
@@ -222,7 +225,7 @@ function Lock:unlock()
   if self.is_unlocked then return true end
   local params = { self.key, self.mark, "dqlite.locks" }
   local done, err = self.pool:execute(DELETE, params, entries.IDEMPOTENT)
-  if not done then return nil, err end
+  if not (done or entries.is_missing(err)) then return nil, err end
   self.is_unlocked = true
   return true
 end

@@ -116,6 +116,36 @@ describe("cluster:restore", function()
     assert.same(run(small, SCHEMA), run(copy_of(database), SCHEMA))
   end)
 
+  it("leaves out locks and their waiters, but no other entries", function()
+    for _, bytes in ipairs { 1, 6e6 } do
+      local name = new_name()
+      local pool = assert(object:pool { database = name })
+      assert(pool:execute(("CREATE TABLE t AS SELECT zeroblob(%d)"):format(bytes)))
+      local before, lock = copy_of(name), assert(pool:lock("job", { ttl = 3600 }))
+      assert(pool:dict "settings":set("job", 1))
+      assert(pool:execute [[INSERT INTO dqlite_dict
+        VALUES ('dqlite.turns', 'job', 0, 'number', 0, 1e12, 1)]])
+      assert(object:restore(name, copy_of(name), { replace = true }))
+      assert.same({ "settings" }, pool:fetchcol "SELECT dict FROM dqlite_dict")
+      assert.same({ nil, "lost" }, { lock:transaction(error) })
+      lock = assert(pool:lock("job", { timeout = 0 }))
+      assert(object:restore(name, before, { replace = true }))
+      assert.same({ nil, "lost" }, { lock:transaction(error) })
+      assert.same({ nil, "lost" }, { lock:renew() })
+      assert.is_true(lock:unlock())
+      pool:close()
+    end
+  end)
+
+  it("refuses a file that really has a NULL in a NOT NULL column", function()
+    for _, kind in ipairs { "", "WITHOUT ROWID" } do
+      local path = new_file("CREATE TABLE t (k PRIMARY KEY, v /**/) " .. kind,
+        "INSERT INTO t VALUES (1, 1), (2, NULL)", "PRAGMA writable_schema = ON",
+        "UPDATE sqlite_schema SET sql = replace(sql, '/**/', 'NOT NULL')")
+      assert.matches("NULL value in t.v", select(2, object:restore(new_name(), path)).message)
+    end
+  end)
+
   it("loses nothing if the file cannot be restored", function()
     local database, filler = old_database(), [[INSERT INTO t WITH RECURSIVE n (i) AS
       (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 10) SELECT i, zeroblob(1000000) FROM n]]
