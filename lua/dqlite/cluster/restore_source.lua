@@ -10,7 +10,7 @@ local sql = require "dqlite.client.statement_info"
 local typed_columns = require "dqlite.client.typed_columns"
 
 local math, os, table, ipairs, pairs = math, os, table, ipairs, pairs
-local error, setmetatable, type = error, setmetatable, type
+local error, next, setmetatable, type = error, next, setmetatable, type
 
 local source = {}
 
@@ -219,26 +219,52 @@ local function find_failing_column(self)
   end
 end
 
+-- SQLite would optimize "IS NULL" away for these columns.
+local NOT_NULL_COLUMNS = [[
+SELECT printf('NULL value in %s.%s', s.name, c.name),
+  printf('SELECT 1 FROM "%w" NOT INDEXED WHERE typeof("%w") = ''null'' LIMIT 1', s.name, c.name)
+FROM sqlite_schema AS s CROSS JOIN temp.pragma_table_xinfo(s.name) AS c
+WHERE s.type = 'table' AND s.rootpage > 0 AND c."notnull"]]
+
+-- Takes the set of the integrity check's complaints about NULLs, and returns one that reading the
+-- rows does not refute. SQLite 3.40 tests the wrong column of some WITHOUT ROWID tables.
+local function confirm_nulls(self, complaints)
+  local is_refuted = {}
+  for _, each in ipairs(next(complaints) and self:select(NOT_NULL_COLUMNS) or {}) do
+    if complaints[each[1]] then
+      local rows = self:select(each[2])
+      if not rows or rows[1] then return errors.visible(each[1]) end
+      is_refuted[each[1]] = true
+    end
+  end
+  for text in pairs(complaints) do
+    if not is_refuted[text] then return errors.visible(text) end
+  end
+end
+
 -- Runs SQLite's integrity check. Returns the first `damage`, and the first `violation`, which is a
 -- row that no INSERT could store. What ordinary SQL can cause is not damage: a violated CHECK, a
 -- value from ADD COLUMN, or an inconsistent virtual table. Virtual tables are unusable afterwards.
 local function check_integrity(self)
-  local found = { violation = find_failing_column(self) }
+  local found, nulls = { violation = find_failing_column(self) }, {}
   self.file:drop_modules()
   self:select "PRAGMA writable_schema = RESET"
   self:select "PRAGMA ignore_check_constraints = ON"
   local rows, err = self:query "PRAGMA integrity_check(2000000000)"
   repeat
     if rows then rows, err = self:rows(1) end
-    if not rows then return found.violation and not is_corruption(err) and found or nil, err end
-    local text = rows[1] and rows[1][1] or "ok"
-    if text:find "^non%-%u+ value in " then
+    if not rows and (is_corruption(err) or not found.violation) then return nil, err end
+    local text = rows and rows[1] and rows[1][1] or "ok"
+    if text:find "^NULL value in " then
+      nulls[text] = true
+    elseif text:find "^non%-%u+ value in " then
       found.violation = found.violation or ("%s, which its STRICT table does not allow:"
         .. " update or drop that column"):format(errors.visible(text))
     elseif not (text == "ok" or text:find "^NUMERIC value in " or text:find "^TEXT value in ") then
       found.damage = errors.visible(text:gsub("^%*%*%*.-\n", ""):match "[^\n]*") -- no heading
     end
   until text == "ok" or found.damage
+  found.damage = found.damage or confirm_nulls(self, nulls)
   return found
 end
 

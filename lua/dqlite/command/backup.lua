@@ -108,7 +108,7 @@ local function dump_one(context, staging, database)
   local ok, path = pcall(backup_set.path, staging, database) -- a long name needs lua-dqlite-node
   if not ok then return { database = database, fault = path } end
   local size, err = copy.from_cluster(context, database, path, true)
-  return { database = database, path = path, size = size, fault = err and errors.describe(err) }
+  return { database = database, path = path, size = size, fault = err and output.describe(err) }
 end
 
 local function dump_all(context, staging)
@@ -139,13 +139,28 @@ local function has_new_data(copies)
   return false
 end
 
+local function replace_path(text, old, new)
+  return (text:gsub(old:gsub("%p", "%%%0"), function() return new end))
+end
+
+-- A rejected copy belongs to no set, so `dir` has only the latest one of each database.
+local function keep_rejected(copies, staging, dir)
+  for _, each in ipairs(copies) do
+    local rejected = each.fault and each.path and each.path .. backup_set.REJECTED
+    if rejected and backup_set.exists(rejected) then
+      backup_set.install(rejected, replace_path(rejected, staging, dir))
+      each.fault = replace_path(each.fault, staging, dir)
+    end
+  end
+end
+
 -- Prints the good copies. Returns true if there are no others, or else nil and their faults.
 local function report(context, copies, staging, set)
   local lines = { "some databases were not backed up; their last good copies, if any, are kept:" }
   context:progress()
   for _, each in ipairs(copies) do
     if each.fault then
-      local fault = each.fault:gsub(staging:gsub("%p", "%%%0"), function() return set end)
+      local fault = replace_path(each.fault, staging, set)
       lines[#lines + 1] = ("  %s: %s"):format(errors.visible(each.database), fault)
     else
       print_copy(backup_set.path(set, each.database), each.size)
@@ -161,6 +176,7 @@ local function copy_all(context, dir, keep, staging)
   err = err or find_objection(result, dir, keep)
   if err then return nil, err end
   local copies, set = result.copies, keep and backup_set.dated_path(dir) or dir
+  keep_rejected(copies, staging, dir)
   if not has_new_data(copies) then return report(context, copies, staging, set) end
   local protected =
     backup_set.write(dir, set, copies, staging, function(...) context:progress(...) end)

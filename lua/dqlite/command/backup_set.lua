@@ -21,6 +21,7 @@ local error, io, ipairs, os, pcall, string, table, tonumber =
 
 local backup_set = {
   UNRESTORABLE = ".unrestorable", -- the suffix of a copy that is intact, but cannot be restored
+  REJECTED = ".rejected", -- the suffix of a copy that did not pass the integrity check
 }
 
 local MANIFEST, STAGING = "MANIFEST", ".dqlite-incomplete"

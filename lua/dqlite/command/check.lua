@@ -140,7 +140,7 @@ local function check_copies(context, database)
   if not size then return nil, err end
   local list = replicas.check(context, database, health, size)
   if list[1] then return { replicas = list, size = size } end
-  return nil, "no cluster member is responding: see `luadqlite status`"
+  return nil, copy.NO_RESPONSE
 end
 
 function check.run(args, context)

@@ -6,6 +6,7 @@ local contents = require "dqlite.cluster.database"
 local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local output = require "dqlite.command.output"
 local requests = require "dqlite.protocol.requests"
 local schemas = require "dqlite.cluster.restore_schema"
 local source = require "dqlite.cluster.restore_source"
@@ -16,7 +17,9 @@ local io, math, ipairs, pcall, require, type = io, math, ipairs, pcall, require,
 
 local LINEARIZABLE = require "dqlite.config.options".new { consistency = "linearizable" }
 
-local copy = {}
+local copy = {
+  NO_RESPONSE = "no node is responding: see `luadqlite status`. If they are slow, raise --timeout",
+}
 
 local HEARTBEAT_SECONDS = 1 -- within this time, a follower learns of all earlier commits
 
@@ -77,7 +80,7 @@ local function find_current_node(context, health, database)
   if not health.leader then return nil, "there is no leader" end
   local address, err = find_by_write(context:cluster(), health, context:options()), nil
   if not address then address, err = find_by_read(context:cluster(), database) end
-  return address, err and ("the leader cannot be confirmed (%s)"):format(errors.describe(err))
+  return address, err and ("the leader cannot be confirmed (%s)"):format(output.describe(err))
 end
 
 local function find_any_voter(health)
@@ -119,16 +122,19 @@ function copy.can_verify()
   return (pcall(require, "dqlite.node_core"))
 end
 
-local function keep_unrestorable(file, path, err)
-  local kept = path .. backup_set.UNRESTORABLE
+local function keep(file, path)
   local done, reason =
-    backup_set.copy_file(type(file) == "number" and "/proc/self/fd/" .. file or file, kept)
-  return ("the copy is intact, but cannot be restored (%s). %s"):format(errors.describe(err),
-    done and "It was kept as " .. kept or "It could not be kept: " .. reason)
+    backup_set.copy_file(type(file) == "number" and "/proc/self/fd/" .. file or file, path)
+  return done and "It was kept as " .. path or "It could not be kept: " .. reason
 end
 
---- Verifies a copy, if SQLite is installed. A copy that is intact but cannot be restored is saved
--- next to `path`, so that it does not replace one that can.
+local function keep_unrestorable(file, path, err)
+  return ("the copy is intact, but cannot be restored (%s). %s"):format(errors.describe(err),
+    keep(file, path .. backup_set.UNRESTORABLE))
+end
+
+--- Verifies a copy, if SQLite is installed. A copy that fails is saved next to `path`: it must not
+-- replace a good one, but most of its rows may be readable.
 -- @tparam string|int file its name, or a descriptor
 -- @tparam string origin the address or the directory of the node
 -- @tparam string database
@@ -138,10 +144,12 @@ end
 function copy.verify(file, origin, database, path)
   if not copy.can_verify() then return nil end
   local damage, err, violation = source.find_damage(file)
-  if err then return "it cannot be verified: " .. errors.describe(err) end
-  if damage then
-    return ("the copy from %s is corrupt (%s). Run `luadqlite check %s`"):format(origin, damage,
-      errors.visible(database))
+  if err then
+    return ("it cannot be verified: %s. %s"):format(errors.describe(err),
+      keep(file, path .. backup_set.REJECTED))
+  elseif damage then
+    return ("the copy from %s is corrupt (%s). Run `luadqlite check %s`. %s"):format(origin, damage,
+      errors.visible(database), keep(file, path .. backup_set.REJECTED))
   end
   if source.is_unfinished(file) then
     return "a restore of this database is running, or was interrupted and must be repeated (it has"
@@ -158,7 +166,7 @@ local function choose_node(context, health, database, path, must_be_current)
   local address, reason = find_current_node(context, health, database)
   if address then return address end
   address = health.leader or find_any_voter(health)
-  if not address then return nil, "no node is responding: see `luadqlite status`" end
+  if not address then return nil, copy.NO_RESPONSE end
   if must_be_current then return nil, reason .. ": see `luadqlite status`" end
   if copy.exists(path) then
     return nil, ("%s, so the copy may be older than %s. Give the copy a new name")

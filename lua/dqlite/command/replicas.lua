@@ -11,6 +11,7 @@ local copy = require "dqlite.command.copy"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local native = require "dqlite.util.native"
+local output = require "dqlite.command.output"
 local source = require "dqlite.cluster.restore_source"
 local write_probe = require "dqlite.command.write_probe"
 
@@ -81,7 +82,8 @@ local function list_replicas(health)
     if node.role == "voter" or node.role == "standby" then
       local replica = { address = node.address, leads = node.address == health.leader }
       if not node.answers or node.waits then
-        fail(replica, "unchecked", node.error and node.error.message or "it has no data yet")
+        fail(replica, "unchecked",
+          node.error and output.describe(node.error) or "it has no data yet")
       end
       list[#list + 1] = replica
     end
@@ -110,7 +112,7 @@ local function fetch(job, replica, checks_integrity)
   end)
   if checksums then return checksums end
   local is_corrupt = errors.is_error(err) and err.name == "SQLITE_CORRUPT"
-  fail(replica, is_corrupt and "corrupt" or "unchecked", errors.describe(err))
+  fail(replica, is_corrupt and "corrupt" or "unchecked", output.describe(err))
 end
 
 -- Commits a test write and waits until each follower has applied it. A follower that times out is
@@ -126,7 +128,7 @@ local function synchronize(job)
     if not replica.state
       and not write_probe.await(job.cluster:node(replica.address), number, deadline) then
       fetch(job, replica, true)
-      fail(replica, "unchecked", "it is not storing new writes")
+      fail(replica, "unchecked", "it is not storing new writes, or needs a longer --timeout")
     end
   end
   return true
@@ -225,7 +227,7 @@ function replicas.check(context, database, health, size)
   local compared, err = compare(job)
   for _, replica in ipairs(job.replicas) do
     if not compared and fetch(job, replica, true) then
-      fail(replica, "uncompared", errors.describe(err))
+      fail(replica, "uncompared", output.describe(err))
     end
     fail(replica, "intact")
   end

@@ -75,6 +75,9 @@ local function restore_file(context, database, path)
     end,
   })
   context:progress()
+  if not done and (err.kind == "no_leader" or err.kind == "busy") then
+    err = errors.with(err, { message = err.message .. ". To wait longer, use --timeout" })
+  end
   if not done and saved then
     err = errors.with(err, { message = err.message .. ". The old contents are in " .. saved })
   end

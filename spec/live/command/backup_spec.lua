@@ -13,10 +13,12 @@ local subprocess = require "spec.support.subprocess"
 local watchdog = require "spec.support.watchdog"
 local write_probe = require "dqlite.command.write_probe"
 
+local COMMAND = subprocess.output_of "pwd":gsub("\n", "") .. "/bin/luadqlite"
+
 local nodes, node, place
 
 local function command(...)
-  return subprocess.lua_command("bin/luadqlite", "--cluster", table.concat(nodes:addresses(), ","),
+  return subprocess.lua_command(COMMAND, "--cluster", table.concat(nodes:addresses(), ","),
     "--timeout", tostring(watchdog.SECONDS), ...)
 end
 
@@ -25,8 +27,9 @@ local function shell(line)
   return (output:gsub(place:gsub("%p", "%%%0"), "."))
 end
 
+-- `restore --replace` writes to the current directory.
 local function run(...)
-  return shell(command(...))
+  return shell(("cd %s && %s"):format(nodes.scratch.path, command(...)))
 end
 
 local function on_terminal(line)
@@ -323,7 +326,7 @@ describe("a backup set", function()
     nodes = cluster.start { nodes = 1, latency = cluster.NO_ELECTIONS }
     node = nodes:leader()
     assert.matches("there are no databases.*status 1", backup_all("--keep", "1"))
-    assert.matches("^%S+Z $", list())
+    assert.matches("^%S+Z shop.db.rejected $", list())
     local said = run("restore", place)
     assert.equal(first, said:match "backup of shop failed.-date: (%S+Z)")
     assert.matches("shop: restored\nwiki: restored\n.*half: its backup failed.*status 1", said)
@@ -462,6 +465,45 @@ describe("luadqlite", function()
     assert.matches("shop: dropped", run("drop", "shop"))
   end)
 
+  it("backs up, checks and restores a WITHOUT ROWID table whose key is not first", function()
+    run("sql", "shop", [[CREATE TABLE "a.b" ("c""" INT NOT NULL, g TEXT AS (k) STORED NOT NULL,
+      k TEXT PRIMARY KEY) WITHOUT ROWID; INSERT INTO "a.b" VALUES (7, 'x'), (8, 'y')]])
+    assert.matches("^./a.db: ", backup "a.db")
+    assert.matches("^./b.db: ", run("backup", "shop", place .. "/b.db"))
+    assert.matches("^shop: the only copy is intact", run("check", "shop"))
+    assert.equal("copy: restored\n", run("restore", "copy", place .. "/a.db"))
+  end)
+
+  it("keeps a corrupt copy under another name", function()
+    backup_all()
+    node:stop()
+    local path, offset = damage.find(node.dir, "key 10")
+    damage.forge(path, offset + 5, "1")
+    node:restart()
+    local KEPT = "is corrupt.*kept as ./shop.db.rejected\nstatus 1"
+    assert.matches(KEPT, backup "shop.db")
+    assert(os.remove(place .. "/shop.db.rejected"))
+    assert.matches(KEPT, run("backup", "shop", place .. "/shop.db"))
+    assert(os.remove(place .. "/shop.db.rejected"))
+    assert.matches(KEPT, run("backup", "--all", place))
+    assert.same({ 1 }, values_in("shop.db.rejected", "SELECT count(*) FROM t"))
+    assert.is_nil((source.find_damage(place .. "/shop.db")))
+  end)
+
+  it("mentions --timeout if a copy takes too long", function()
+    local SLOW = [[require "dqlite.protocol.requests".dump = function()
+      return nil, require "dqlite.error".new { kind = "timeout", message = "slow" } end]]
+    backup_all()
+    for _, words in ipairs { "check shop", "restore --replace shop shop.db", "restore --replace .",
+      "backup --all ." } do
+      assert.matches("slow; use %-%-timeout.*status 1", shell(("cd %s && %s %s"):format(place,
+        subprocess.lua_command("-e", SLOW, COMMAND, "--cluster", node.address), words)))
+    end
+    node:freeze()
+    assert.matches("%-%-timeout", run("--timeout", "0.2", "restore", "new", place .. "/shop.db"))
+    assert.matches("%-%-timeout", run("--timeout", "0.2", "check", "shop"))
+  end)
+
   it("imports a dump with sqlite_stat4 and Inf", function()
     scratch.write(place .. "/dump", [[BEGIN TRANSACTION;
       CREATE TABLE "Inf's" (a, b, c);
@@ -497,8 +539,7 @@ describe("luadqlite", function()
   end)
 end)
 
-describe("luadqlite restore --replace in several transactions", function()
-  local COMMAND = subprocess.output_of "pwd":gsub("\n", "") .. "/bin/luadqlite"
+local function replacing(bytes)
   local SAVED = "shop%.saved%-%S+%.sqlite"
 
   local function replace(dir, ...)
@@ -508,7 +549,7 @@ describe("luadqlite restore --replace in several transactions", function()
 
   before_each(function()
     start()
-    run("sql", "shop", "CREATE TABLE photos AS SELECT zeroblob(6e6) AS v")
+    run("sql", "shop", ("CREATE TABLE photos AS SELECT zeroblob(%d) AS v"):format(bytes))
     run("backup", "shop", place .. "/a.db")
     run("sql", "shop", "UPDATE t SET v = 'newer'")
   end)
@@ -528,10 +569,12 @@ describe("luadqlite restore --replace in several transactions", function()
 
   it("saves nothing of an unfinished restore", function()
     local object = assert(dqlite.cluster(node.address, patient()))
-    assert.has_error(function()
-      object:restore("shop", place .. "/a.db", { replace = true, progress = error })
-    end)
+    run("drop", "shop")
+    assert.has_error(function() object:restore("shop", place .. "/a.db", { progress = error }) end)
     assert.equal("shop: restored\n", replace(place))
     assert.equal("a.db ", list())
   end)
-end)
+end
+
+describe("luadqlite restore --replace in one transaction", function() replacing(1) end)
+describe("luadqlite restore --replace in several transactions", function() replacing(6e6) end)

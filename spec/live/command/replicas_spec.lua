@@ -125,6 +125,7 @@ describe("luadqlite backup", function()
     forge(nodes.nodes[1], "key 10")
     assert.matches("not written: the copy from .* is corrupt.+luadqlite check shop.+status 1\n$",
       run("backup", "shop", dir .. "/shop.db"))
+    assert(os.remove(dir .. "/shop.db.rejected"))
     assert.equal(before, damage.fingerprint(dir))
   end)
 end)

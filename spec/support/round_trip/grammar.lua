@@ -53,6 +53,7 @@ grammar.definition = {
   "(a <key>, b, schema, name, type, wr, hidden, page_count, user_version)", -- as in pragma_*
   "(<extra>, a <key>, b, <extra>)", "(a <key>, b ANY) STRICT", "<rare_definition>",
   "(a <type> PRIMARY KEY <conflict>, b <type>, <extra>) WITHOUT ROWID", "<rare_definition>",
+  "(b <type> NOT NULL, a <type> PRIMARY KEY) WITHOUT ROWID", -- the key is last
 }
 grammar.rare_definition = {
   "(a <key>, b, rowid, oid, _rowid_)", "(a, b, rowid INTEGER PRIMARY KEY)",
