@@ -94,10 +94,11 @@ dqlite.temporary = clusters.temporary
 -- @table Migration
 -- @is string|fun(conn:dqlite.connection):...
 
---- Applies a database's pending migrations, each in its own transaction. `PRAGMA user_version`
--- counts the applied ones. Any number of programs may do this concurrently: each migration is
--- applied once. If the leader is lost, the migration is retried, which repeats any side effects of
--- a function.
+--- Applies a database's pending migrations, each in its own transaction, and records them in the
+-- table `dqlite_migrations`. If an applied migration was edited, renumbered or removed, it changes
+-- nothing and returns an error of the kind "value". Any number of programs may do this
+-- concurrently: each migration is applied once. If the leader is lost, the migration is retried,
+-- which repeats any side effects of a function.
 -- @function migrate
 -- @tparam dqlite.pool|Strict pool if it is strict, failures are raised, and functions get a strict
 -- connection
@@ -105,8 +106,12 @@ dqlite.temporary = clusters.temporary
 -- @tparam[opt] MigrateOptions opts
 -- @tparam[opt] number opts.timeout seconds for all migrations together; default: the pool's timeout
 -- @tparam[opt] string opts.dir instead of the list: a directory of numbered files, such as
--- 001_notes.sql
--- @treturn int|nil the version of the database, which is the number of migrations
+-- 001_notes.sql, 20260105090000_notes.sql or V1__notes.sql. Other SQL files cause a warning
+-- @tparam[opt=false] bool opts.allow_newer succeed although the database has migrations that this
+-- program does not know, provided that none is pending
+-- @tparam[opt] int|string opts.baseline run nothing, but record the migrations up to this version
+-- as applied: to adopt an existing database, or to accept an edit
+-- @treturn int|nil the number of applied migrations, which is also `PRAGMA user_version`
 -- @treturn dqlite.error|nil the error; migrations before the failed one stay applied
 dqlite.migrate = migrations.run
 

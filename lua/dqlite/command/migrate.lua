@@ -1,28 +1,61 @@
 --- `luadqlite migrate`: applies the schema migrations in a directory (dqlite.shared.migrate).
 -- @module dqlite.command.migrate
 
+local migration_list = require "dqlite.shared.migration_list"
 local migrations = require "dqlite.shared.migrate"
 local output = require "dqlite.command.output"
+
+local io, ipairs = io, ipairs
 
 local migrate = { summary = "Apply schema migrations from numbered files." }
 
 function migrate.define(command)
   command:argument("database", "The database name.")
   command:argument("dir", "A directory with files such as 001_notes.sql, 002_tags.sql.")
+  command:mutex(
+    command:flag("--status", "List the applied, pending and changed migrations; change nothing."),
+    command:option("--baseline", "Run nothing; record the migrations up to VERSION as applied.")
+      :argname "VERSION")
+  command:flag("--allow-newer", "Accept applied migrations that have no file, if none is pending.")
   command:epilog [[
-Each file is applied only once, no matter how often or where you run this command. --timeout covers
-all the files together.]]
+Each file is applied only once, no matter how often or where you run this command. If an applied
+file was edited, renumbered or removed, nothing is changed. --timeout covers all files together.]]
+end
+
+local function warn(message)
+  output.flush()
+  io.stderr:write("luadqlite: warning: ", message, "\n")
+end
+
+local function print_status(history, args, context)
+  local rows = {}
+  for i, each in ipairs(history:describe()) do
+    rows[i] = { each.version, each.name, each.state, each.applied_at }
+  end
+  context:print_table({ "VERSION", "NAME", "STATE", "TIME" }, rows)
+  local _, conflict = migrations.check(history, args.allow_newer)
+  if conflict then warn(conflict.message) end
+end
+
+local function print_version(history, args)
+  local pending = #history:pending()
+  output.write(("%s: version %s%s\n"):format(args.database, history:latest(),
+    pending > 0 and (", %d pending"):format(pending) or ""))
 end
 
 function migrate.run(args, context)
+  context:cluster() -- a usage error comes first
+  local list, unread = migration_list.read(args.dir, warn)
+  if not list then return nil, unread end
   local pool, err = context:pool(args.database, { max_size = 1 })
   if not pool then return nil, err end
-  context:progress "applying pending migrations"
-  local version, failed = migrations.run(pool, nil, { dir = args.dir })
+  context:progress(args.status and "reading the history" or "migrating")
+  local history, failed = (args.status and migrations.inspect or migrations.update)(pool, list,
+    { baseline = args.baseline, allow_newer = args.allow_newer })
   pool:close()
-  if not version then return nil, failed end
+  if not history then return nil, failed end
   context:progress()
-  output.write(("%s: version %d\n"):format(args.database, version))
+  if args.status then print_status(history, args, context) else print_version(history, args) end
   return true
 end
 

@@ -34,7 +34,16 @@ local RESULT_NEUTRAL =
 
 local ACQUIRE = { timeout = check.seconds }
 
-local MIGRATE = { timeout = check.seconds, dir = check.text }
+local MIGRATE = {
+  timeout = check.seconds,
+  dir = check.text,
+  allow_newer = check.flag,
+  baseline = function(value)
+    if check.text(value) and (check.count_or_none(value) or value > 2 ^ 53) then
+      return "a version: a string, or a whole number up to 2^53"
+    end
+  end,
+}
 
 local POOL_TRANSACTION = {
   timeout = check.seconds,
@@ -96,7 +105,7 @@ function pool_options.acquire(given)
 end
 
 --- Validates the options of `dqlite.migrate`.
--- @tparam[opt] table given `timeout`, `dir`
+-- @tparam[opt] table given `timeout`, `dir`, `allow_newer`, `baseline`
 -- @treturn table
 function pool_options.migrate(given)
   return check.options(given, MIGRATE)

@@ -88,9 +88,10 @@ end
 -- @tparam function should_retry called with an error; returns true to retry even a permanent one
 -- @tparam[opt] function prepare called with the connection before each transaction; returns true,
 -- or nil and an error
+-- @tparam[opt] table opts the options of the transaction
 -- @return what `fn` returns, or nil and an error, which is `ambiguous` if the outcome is still
 -- unknown
-function exactly_once.until_known(pool, fn, seconds, should_retry, prepare)
+function exactly_once.until_known(pool, fn, seconds, should_retry, prepare, opts)
   local applied = false -- the last attempt reached its COMMIT
   local function try(conn)
     local done, err = fn(conn)
@@ -102,7 +103,7 @@ function exactly_once.until_known(pool, fn, seconds, should_retry, prepare)
       local ready, err = prepare(conn)
       if not ready then return nil, err end
     end
-    return conn:transaction(try)
+    return conn:transaction(try, opts)
   end
   local function may_repeat(problem, is_rejected, is_ambiguous)
     if is_rejected then return is_ambiguous end -- in an outage, retry only to resolve a lost COMMIT

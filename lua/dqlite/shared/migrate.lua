@@ -1,17 +1,19 @@
---- Schema migrations. The number of migrations applied is stored in the database's `PRAGMA
--- user_version`, which changes in the same transaction as the schema.
+--- Schema migrations. Each is applied and recorded in one transaction, which first compares the
+-- whole history, so that concurrent callers and retries never apply one twice.
 -- @module dqlite.shared.migrate
 
 local classes = require "dqlite.util.class"
-local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local exactly_once = require "dqlite.shared.exactly_once"
+local histories = require "dqlite.shared.migration_history"
+local migration_list = require "dqlite.shared.migration_list"
 local migration_text = require "dqlite.shared.migration_text"
 local options = require "dqlite.config.pool_options"
+local report = require "dqlite.loop.suspend".report
 local strict = require "dqlite.client.strict"
 
-local io, error, getmetatable, ipairs, pcall = io, error, getmetatable, ipairs, pcall
-local pairs, setmetatable, sort, tonumber, type = pairs, setmetatable, table.sort, tonumber, type
+local error, getmetatable, ipairs, pcall = error, getmetatable, ipairs, pcall
+local pairs, setmetatable, type = pairs, setmetatable, type
 
 local migrations = {}
 
@@ -19,91 +21,8 @@ local refuse = errors.refuse
 
 -- The table `dqlite_restoring` marks an unfinished restore; see dqlite.cluster.restore.
 local IS_UNFINISHED = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'dqlite_restoring'"
-local VERSION = "PRAGMA user_version"
-
--- ---- reading migrations from a directory ----
-
-local function refuse_numbering(dir, problem, ...)
-  return refuse("%s: the files must be numbered from 1, such as 001_notes.sql, but " .. problem,
-    dir, ...)
-end
-
--- Returns `names` if their `numbers` are 1, 2, 3 and so on.
-local function check_sequence(dir, names, numbers)
-  if names[0] then return refuse_numbering(dir, "%s has the number 0", names[0]) end
-  sort(numbers)
-  for i, number in ipairs(numbers) do
-    if number ~= i then
-      return refuse_numbering(dir, "there is no number %d before %s", i, names[number])
-    end
-  end
-  return names
-end
-
--- Returns the file names indexed by their number. Down migrations, such as 001_notes.down.sql, are
--- ignored.
-local function find(dir)
-  local files, _, reason = core.list_files(dir)
-  if not files then return refuse("%s: %s", dir, reason) end
-  sort(files)
-  local names, numbers, unnumbered = {}, {}, nil
-  for _, name in ipairs(files) do
-    local is_sql = name:lower():find "%.sql$" and not name:lower():find "%.down%.sql$"
-    local number = is_sql and tonumber(name:match "^%d*")
-    if number and names[number] then
-      return refuse("%s: %s and %s have the same number", dir, names[number], name)
-    elseif number then
-      names[number], numbers[#numbers + 1] = name, number
-    elseif is_sql then
-      unnumbered = unnumbered or name
-    end
-  end
-  if numbers[1] then return check_sequence(dir, names, numbers) end
-  if unnumbered then return refuse_numbering(dir, "%s does not begin with a number", unnumbered) end
-  return refuse_numbering(dir, "there is no number 1")
-end
-
--- Uses io.open rather than core.read_file, because directories in containers often consist of
--- symbolic links.
-local function read_file(path)
-  local file, reason = io.open(path, "rb")
-  if not file then return nil, reason end
-  local text, fault = file:read "*a"
-  file:close()
-  return text, fault and ("%s: %s"):format(path, fault)
-end
-
-local function read(dir)
-  local names, err = find(dir)
-  if not names then return nil, err end
-  local list = {}
-  for i, name in ipairs(names) do
-    local text, reason = read_file(dir .. "/" .. name)
-    if not text then return refuse("%s", reason) end
-    list[i] = text
-  end
-  return list, names
-end
-
--- ---- migrations given as a list of SQL strings and functions ----
-
-local function check_list(list)
-  if type(list) ~= "table" then
-    errors.misuse("migrations must be a list of SQL strings and functions, not a " .. type(list))
-  end
-  local copy = {}
-  for i, each in pairs(list) do
-    copy[i] = each
-    if type(i) ~= "number" or i ~= 1 and list[i - 1] == nil then
-      errors.misuse("migrations must be a list without gaps or named fields; for a directory,"
-        .. " write migrate(pool, nil, { dir = path })")
-    elseif type(each) ~= "string" and type(each) ~= "function" then
-      errors.misuse(("migration %d must be an SQL string or a function, not a %s"):format(i,
-        type(each)))
-    end
-  end
-  return copy, {}
-end
+local READ_ONLY = { mode = "read" }
+local BRIEFLY = require "dqlite.config.options".new { busy_timeout = 0.2 }
 
 -- ---- foreign keys ----
 
@@ -147,7 +66,7 @@ local function check_keys(conn, before)
   return true
 end
 
--- ---- one migration ----
+-- ---- one transaction ----
 
 -- Returned while a restore is in progress. The migration is retried until its timeout expires.
 local UNFINISHED = errors.new {
@@ -159,9 +78,28 @@ local UNFINISHED = errors.new {
 local Step = {}
 Step.__index = Step
 
+-- A step is one transaction, with its retries. `job` has the `pool`, the `list` of migrations, the
+-- `deadline`, and `allows_newer`.
+local function new_step(job)
+  return setmetatable({
+    job = job,
+    migration = nil, -- the one being applied
+    is_applying = false, -- the last attempt ended inside the migration
+    is_unfinished = false, -- the last attempt found a restore in progress
+    needs_no_keys = false, -- the migration needs foreign keys off
+    orphans = nil, -- once foreign keys are off: the counts of violations that already existed
+  }, Step)
+end
+
+local function name_in(err, migration)
+  if not errors.is_error(err) then return err end
+  return errors.with(err, { message = ("%s: %s"):format(migration.name, err.message) })
+end
+
 -- Runs before each attempt's transaction: turns foreign keys off if an earlier attempt found that
 -- the migration needs that. SQLite ignores the PRAGMA inside a transaction.
 function Step:prepare(conn)
+  self.is_applying = false
   if not self.needs_no_keys then return true end
   local err
   self.orphans, err = turn_keys_off(conn)
@@ -190,75 +128,140 @@ function Step:run_function(conn, fn)
   return true
 end
 
-function Step:apply(conn, migration)
-  local run = type(migration) == "string" and self.run_text or self.run_function
-  local done, err = run(self, conn, migration)
-  if done and self.orphans then done, err = check_keys(conn, self.orphans) end
+-- Applies the next pending migration.
+function Step:apply(conn, history)
+  local is_sound, conflict = history:check(self.job.allows_newer)
+  if not is_sound then return nil, conflict end
+  local pending = history:pending()[1]
+  self.migration = self.migration or pending
+  -- An earlier attempt or another program may have applied it.
+  if not pending or pending ~= self.migration then return history end
+  local body = pending.body
+  local run = type(body) == "string" and self.run_text or self.run_function
+  self.is_applying = true
+  local done, err = run(self, conn, body)
   if not done then return nil, err end
-  return conn:execute(("PRAGMA user_version = %d"):format(self.number))
+  self.is_applying = false
+  if self.orphans then done, err = check_keys(conn, self.orphans) end
+  if not done then return nil, err end
+  return history:save(conn, self.migration)
 end
 
--- Runs inside the transaction: applies the next migration, if any, and returns the new version.
-function Step:advance(conn)
+function Step:read_history(conn)
   local found, err = conn:fetchval(IS_UNFINISHED)
   if not found then return nil, err end
   self.is_unfinished = found == 1
   if self.is_unfinished then return nil, UNFINISHED end
-  local version, unread = conn:fetchval(VERSION)
-  if not version then return nil, unread end
-  local latest = #self.list
-  if version > latest then
-    return refuse("the database is at version %d, but this program knows only %d migrations: use a"
-      .. " newer version of the program", version, latest)
+  return histories.read(conn, self.job.list)
+end
+
+-- Returns the result of action(step, conn, history). Without an action, returns the history, and
+-- does not take the write lock.
+function Step:run(action)
+  local pool = self.job.pool
+  local function try(conn)
+    local history, err = self:read_history(conn)
+    if not (history and action) then return history, err end
+    return action(self, conn, history)
   end
-  -- Nothing to do if the schema is up to date, or if an earlier attempt or another program has
-  -- already applied this migration.
-  if version == latest or self.number and version >= self.number then return version end
-  self.number = version + 1
-  local done, failed = self:apply(conn, self.list[self.number])
-  return done and self.number, failed
+  -- This module's own statements are safe to retry after a lost response, however long they took.
+  local function is_repeatable(problem) return problem.fatal and not self.is_applying end
+  local history, err = exactly_once.until_known(pool, try, self.job.deadline - pool.loop.now(),
+    is_repeatable, function(conn) return self:prepare(conn) end, not action and READ_ONLY or nil)
+  if self.is_unfinished and errors.is_error(err) and err.kind == "timeout" then err = UNFINISHED end
+  return history, self.migration and name_in(err, self.migration) or err
 end
 
--- This module's own statements are safe to retry after a lost response, however long they took.
-local function is_repeatable(problem)
-  local text = problem.sql
-  return problem.fatal
-    and (text == IS_UNFINISHED or text == VERSION or text == TURN_OFF or text == ORPHANS)
+-- ---- the whole run ----
+
+--- Returns true if neither the history nor the text of a pending migration is a reason to refuse a
+-- run; otherwise, nil and the error.
+function migrations.check(history, allows_newer)
+  local is_sound, conflict = history:check(allows_newer)
+  if not is_sound then return nil, conflict end
+  for _, migration in ipairs(history:pending()) do
+    if type(migration.body) == "string" then
+      local statements, err = migration_text.read(migration.body)
+      if not statements then return nil, name_in(err, migration) end
+    end
+  end
+  return true
 end
 
--- Applies the next migration. Returns the version of the database.
-local function apply_next(pool, list, names, deadline)
-  local step = setmetatable({
-    list = list,
-    number = nil, -- the migration being applied
-    is_unfinished = false, -- the last attempt found a restore in progress
-    needs_no_keys = false, -- the migration needs foreign keys off
-    orphans = nil, -- once foreign keys are off: the counts of violations that already existed
-  }, Step)
-  local version, err = exactly_once.until_known(pool, function(conn) return step:advance(conn) end,
-    deadline - pool.loop.now(), is_repeatable, function(conn) return step:prepare(conn) end)
-  if version or not errors.is_error(err) then return version, err end
-  if step.is_unfinished and err.kind == "timeout" then return nil, UNFINISHED end
-  if not step.number then return nil, err end
-  local name = names[step.number] or "migration " .. step.number
-  return nil, errors.with(err, { message = ("%s: %s"):format(name, err.message) })
+-- Reconciles the table and the count. Nothing is pending, so a caller that may not write, or would
+-- have to wait for the write lock, leaves this to a later run. BEGIN raises an error if the caller
+-- itself holds the lock.
+local function try_to_save(conn, job)
+  local ok, has_begun = pcall(conn.execute, conn, "BEGIN IMMEDIATE", BRIEFLY)
+  if not (ok and has_begun) then return end
+  local history = new_step(job):read_history(conn)
+  local is_saved = history and history:check(job.allows_newer) and history:save(conn)
+  conn:execute(is_saved and "COMMIT" or "ROLLBACK")
 end
 
-local function run(pool, list, opts)
+local function apply_pending(job)
+  local history, err = new_step(job):run()
+  if not history then return nil, err end
+  local is_sound, conflict = migrations.check(history, job.allows_newer)
+  if not is_sound then return nil, conflict end
+  while history:pending()[1] do
+    history, err = new_step(job):run(Step.apply)
+    if not history then return nil, err end
+  end
+  if history:needs_saving() then job.pool:with(function(conn) try_to_save(conn, job) end) end
+  return history
+end
+
+local function set_baseline(job, given)
+  local version = migration_list.parse_version(given) or errors.visible(given)
+  return new_step(job):run(function(_, conn, history)
+    local done, err = history:set_baseline(version)
+    if not done then return nil, err end
+    if history.count < history.stored_count then
+      report(("the baseline lowers PRAGMA user_version from %d to %d: all later migrations will"
+        .. " run"):format(history.stored_count, history.count))
+    end
+    return history:save(conn)
+  end)
+end
+
+local function new_job(pool, list, settings)
+  pool:bind()
+  return { pool = pool, list = list, allows_newer = settings.allow_newer,
+    deadline = pool.loop.now() + (settings.timeout or pool.settings.timeout) }
+end
+
+--- Returns the history (dqlite.shared.migration_history), or nil and the error. Changes nothing.
+-- @tparam table pool
+-- @tparam table list from dqlite.shared.migration_list
+function migrations.inspect(pool, list)
+  return new_step(new_job(pool, list, {})):run()
+end
+
+--- Applies the pending migrations or sets a baseline. Returns the history, or nil and the error.
+-- @tparam table pool
+-- @tparam table list from dqlite.shared.migration_list
+-- @tparam table settings the options of dqlite.migrate
+function migrations.update(pool, list, settings)
+  local job = new_job(pool, list, settings)
+  if settings.baseline then return set_baseline(job, settings.baseline) end
+  return apply_pending(job)
+end
+
+local function run(pool, given, opts)
   if getmetatable(pool) ~= "dqlite.pool" then
     errors.misuse "migrate takes a pool: see dqlite.create_pool"
   end
   local settings = options.migrate(opts)
-  if settings.dir and list ~= nil then errors.misuse "migrate takes a list or `dir`, not both" end
-  local found, names = (settings.dir and read or check_list)(settings.dir or list)
-  if not found then return nil, names end
-  pool:bind()
-  local deadline = pool.loop.now() + (settings.timeout or pool.settings.timeout)
-  local version, err
-  repeat
-    version, err = apply_next(pool, found, names, deadline)
-  until version == nil or version == #found
-  if version then return version end
+  local list, history, err
+  if settings.dir and given ~= nil then errors.misuse "migrate takes a list or `dir`, not both" end
+  if settings.dir then
+    list, err = migration_list.read(settings.dir, report)
+  else
+    list = migration_list.convert(given)
+  end
+  if list then history, err = migrations.update(pool, list, settings) end
+  if history then return history.count end
   return nil, err
 end
 

@@ -210,7 +210,7 @@ status 1
     "copy: restored\nluadqlite: the database has tables or views: restore into a new one, or use"
       .. " the option `replace` (--replace)\nstatus 1\n" },
   { [[luadqlite sql copy "DROP TABLE t; CREATE TABLE u (a)"
-      luadqlite restore --replace copy $HOME/shop.db
+      luadqlite restore --replace --no-save copy $HOME/shop.db
       luadqlite sql copy "SELECT name, (SELECT count(*) FROM t) AS rows FROM sqlite_schema"]],
     "copy: restored\nname  rows\nt     2\n" },
   { [[luadqlite sql copy "CREATE TABLE u (a INTEGER PRIMARY KEY AUTOINCREMENT)"
@@ -228,6 +228,14 @@ status 1
       echo "CREATE" >$HOME/m/2.sql; luadqlite migrate notes $HOME/m]],
     "notes: version 1\nnotes: version 1\nluadqlite: sql: 2.sql: incomplete input (SQLITE_ERROR, 1)"
       .. " at N1\nstatus 1\n" },
+  { [[cd $HOME; : >m/2.sql; luadqlite migrate notes m; echo "SELECT 1" | tee m/2.sql >m/V7__x.sql
+      luadqlite migrate notes m --status 2>log | cut -c -27; cut -c -37 log
+      luadqlite migrate notes m --baseline 2; luadqlite migrate notes m
+      mv m/V7__x.sql m/U7__x.sql; luadqlite migrate notes m --allow-newer 2>&1 | cut -c -42]],
+    "notes: version 2\nVERSION  NAME       STATE  \n1        1.sql      applied\n"
+      .. "2        2.sql      changed\n7        V7__x.sql  pending\n"
+      .. "luadqlite: warning: 2.sql has changed\nnotes: version 2, 1 pending\nnotes: version 7\n"
+      .. "luadqlite: warning: m/U7__x.sql is ignored\nnotes: version 7\n" },
 }
 
 describe("luadqlite", function()

@@ -27,7 +27,12 @@ describe("dqlite.migrate", function()
   after_each(function() pool:close(0) end)
 
   local function tables()
-    return assert(pool:fetchcol "SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY name")
+    return assert(pool:fetchcol [[SELECT name FROM sqlite_schema
+      WHERE type = 'table' AND name <> 'dqlite_migrations' ORDER BY name]])
+  end
+
+  local function forget_history()
+    assert(pool:script "DROP TABLE IF EXISTS dqlite_migrations; PRAGMA user_version = 0")
   end
 
   it("applies what is missing, in order", function()
@@ -82,7 +87,7 @@ describe("dqlite.migrate", function()
     for _, action in ipairs { "CASCADE", "SET NULL", "SET DEFAULT", "RESTRICT" } do
       for name, way in pairs(ways) do
         assert(pool:script "DROP TABLE IF EXISTS bookings; DROP TABLE IF EXISTS rooms")
-        assert(pool:execute "PRAGMA user_version = 0")
+        forget_history()
         local list = { BOOKINGS:format("ON DELETE " .. action), way }
         local version, err = dqlite.migrate(pool, list)
         assert.equal(2, version, name .. ": " .. tostring(err))
@@ -184,18 +189,14 @@ describe("dqlite.migrate", function()
       { { ["1_a.sql"] = "CREATE TABLE b (n)", ["2.sql"] = "x" }, "^2.sql: near \"x\"" },
       { { ["1.up.sql"] = "-- only a comment", ["1.down.sql"] = "x", ["2.SQL"] = "" }, 2 },
       { { ["1.sql"] = "ROLLBACK" }, "^1.sql: ROLLBACK cannot run" },
-      { { ["1.sql"] = "", ["3.sql"] = "" }, "there is no number 2 before 3.sql" },
-      { { ["0.sql"] = "", ["1.sql"] = "" }, "numbered from 1,.* 0.sql has the number 0" },
-      { { ["20260102_b.sql"] = "", ["20260101_a.sql"] = "" }, "no number 1 before 20260101_a.sql" },
-      { { ["V1__a.sql"] = "" }, "V1__a.sql does not begin with a number" },
       { { ["2.sql"] = "", ["02.sql"] = "" }, "have the same number" },
-      { {}, "there is no number 1" },
+      { {}, "has no migrations" },
     }
     for _, case in ipairs(cases) do
       local dir, wanted = place:fresh "migrations", case[2]
       subprocess.output_of("mkdir " .. subprocess.quote(dir))
       for name, text in pairs(case[1]) do scratch.write(dir .. "/" .. name, text) end
-      assert(pool:execute "PRAGMA user_version = 0")
+      forget_history()
       local version, err = dqlite.migrate(pool, nil, { dir = dir })
       if type(wanted) == "number" then
         assert.equal(wanted, version, tostring(err))

@@ -1,5 +1,6 @@
 -- Which statements of a migration's text are to run.
 
+local checksum = require "dqlite.shared.migration_text".checksum
 local read = require "dqlite.shared.migration_text".read
 
 -- What each text comes to; false: it is refused. Of files with two parts, only A is to run.
@@ -25,6 +26,14 @@ local CASES = {
   { "-- migrate\nA;\n-- rollback\nB", false, "'-- rollback' seems to undo" },
   { "-- Up script\nA;\n-- Down script\nB", "A" },
   { "A;\n---- create above / drop below ----\nB", false, "drop below ----' seems to undo" },
+  { "-- Thumbs up\nA;\n-- Thumbs down\nB", false, "'-- Thumbs down' seems to undo" },
+  { "-- +other Up\nA;\n-- +other Down\nB", false, "'-- +other Down' seems to undo" },
+  { "-- up\nA;\n-- undo\nB", false, "'-- undo' seems to undo" },
+  { "-- migrate:up\nA;\n-- scale down\nB;\n-- migrate:down\nC", false, "'-- scale down' seems" },
+  { "-- migrate:up\nA;\n-- migrate:down\nB;\n-- up\nB;\n-- scale down\nB", "A" },
+  { "-- Up\nA;\n-- Down: drop it\nB", false, "remove those statements" },
+  { "-- Up Migration\nA;\n-- Down Migration -- undo it\nB", false, "seems to undo" },
+  { "-- Up\nA;\n-- Down-payments too\nB;\n-- Download: new\nC", "A;\nB;\nC" },
   -- comments that are none of these
   { "A;\n-- no rollback", "A" },
   { "A;\n/* down\nthe road */ B;\n/* down */ C", "A;\nB;\nC" },
@@ -48,6 +57,23 @@ describe("the text of a migration", function()
       local statements, err = read(text)
       assert.equal(wanted or nil, statements, text)
       if reason then assert.matches(reason, err.message, 1, true) end
+    end
+  end)
+
+  it("has a checksum that ignores only comments, white space and down sections", function()
+    local TEXT = [[UPDATE "a b" SET c = 'd  e', f = 1.5e+3 - x'0A' WHERE [g]>=.5; END]]
+    local STORED = "2242b1930e5afe2d" -- databases keep these, so it must never change
+    for _, text in ipairs {
+      TEXT, "\239\187\191" .. TEXT .. ";;\r\n", "-- Thumbs down\n" .. TEXT,
+      "-- migrate:up\n" .. TEXT .. "\n-- migrate:down\nB",
+      [[UPDATE"a b"SET/**/c='d  e',f=1.5e+3-x'0A' -- it's
+        WHERE[g] >= .5 ;END]],
+    } do
+      assert.equal(STORED, checksum(text), text)
+    end
+    for old, new in pairs { ["a b"] = "ab", ["d  e"] = "d e", ["T c"] = "Tc", [";"] = "",
+      ["'d"] = "'/**/d", c = "C", END = "-- END" } do
+      assert.not_equal(STORED, checksum((TEXT:gsub(old, new))), old)
     end
   end)
 

@@ -242,6 +242,41 @@ static int tokens(lua_State *L)
   return 1;
 }
 
+/* Adds bytes and a NUL to a 64-bit FNV-1a hash. */
+static uint64_t hash_token(uint64_t hash, struct dqc_bytes token)
+{
+  for (size_t i = 0; i <= token.len; i++)
+    hash = (hash ^ (i < token.len ? token.ptr[i] : 0u)) * 0x100000001b3u;
+  return hash;
+}
+
+/* sql_checksum(text) -> 16 hexadecimal digits that do not depend on comments,
+ * white space between tokens, or needless semicolons. Databases store these
+ * for their migrations, so the result for a text must never change. */
+static int sql_checksum(lua_State *L)
+{
+  static const struct dqc_bytes SEMICOLON = {(const uint8_t *)";", 1};
+  struct dqc_bytes text = dql_check_bytes(L, 1);
+  struct dqc_token token;
+  uint64_t hash = 0xcbf29ce484222325u;
+  int in_statement = 0;
+  char digits[16];
+  while ((token = dqc_token_first(text)).kind != DQC_TOKEN_END) {
+    text.ptr += token.bytes.len;
+    text.len -= token.bytes.len;
+    if (token.kind == DQC_TOKEN_SEMI) in_statement = 0;
+    if (token.kind == DQC_TOKEN_SEMI || token.kind == DQC_TOKEN_SPACE)
+      continue;
+    if (!in_statement) hash = hash_token(hash, SEMICOLON);
+    hash = hash_token(hash, token.bytes);
+    in_statement = 1;
+  }
+  for (size_t i = sizeof digits; i-- > 0; hash >>= 4)
+    digits[i] = "0123456789abcdef"[hash & 15];
+  lua_pushlstring(L, digits, sizeof digits);
+  return 1;
+}
+
 void dql_register_scan(lua_State *L)
 {
   static const luaL_Reg metamethods[] = {{"__gc", sql_gc}, {NULL, NULL}};
@@ -253,4 +288,6 @@ void dql_register_scan(lua_State *L)
   lua_setfield(L, -2, "scan");
   lua_pushcfunction(L, tokens);
   lua_setfield(L, -2, "tokens");
+  lua_pushcfunction(L, sql_checksum);
+  lua_setfield(L, -2, "sql_checksum");
 }

@@ -1,0 +1,314 @@
+-- What dqlite.migrate does when the migrations and a database's history differ. The last test
+-- generates such changes; SEEDS=n SEED=n runs more. Needs no DQLITE_SERVERS.
+-- Tags: #versions #concurrent
+local cluster = require "spec.support.cluster"
+local dqlite = require "dqlite"
+local in_loop = require "spec.support.in_loop"
+local patient = require "spec.support.patient"
+local random = require "spec.support.random"
+local scratch = require "spec.support.scratch"
+local subprocess = require "spec.support.subprocess"
+local uv = require "luv"
+
+local SEED, SEEDS = tonumber(os.getenv "SEED" or 1), tonumber(os.getenv "SEEDS" or 2)
+
+local nodes, pool
+local databases = 0
+
+local function open(opts)
+  opts.database = ("history_%d_"):format(databases)
+  return assert(dqlite.create_pool(nodes:addresses(), patient(opts)))
+end
+
+local function logging(word)
+  return ("INSERT INTO log VALUES ('%s')"):format(word)
+end
+
+local function read_log()
+  return table.concat(assert(pool:fetchcol "SELECT word FROM log ORDER BY rowid"), " ")
+end
+
+local function read_state()
+  return { read_log(), (pool:fetchval "PRAGMA user_version"),
+    (pool:fetchall "SELECT * FROM dqlite_migrations") }
+end
+
+local function write_directory(files)
+  local dir = nodes.scratch:fresh "migrations"
+  assert(uv.fs_mkdir(dir, 448))
+  for name, text in pairs(files) do scratch.write(("%s/%s.sql"):format(dir, name), text) end
+  return dir
+end
+
+-- "1_a 2_b=x" stands for 1_a.sql, which logs "a", and 2_b.sql, which logs "x".
+local function directory_of(words)
+  local files = {}
+  for word in words:gmatch "%S+" do files[word:match "[^=]+"] = logging(word:sub(-1)) end
+  return write_directory(files)
+end
+
+local function migrate(given, opts)
+  if type(given) == "table" then return dqlite.migrate(pool, given, opts) end
+  return dqlite.migrate(pool, nil, setmetatable({ dir = directory_of(given) }, { __index = opts }))
+end
+
+local function refused(pattern, given, opts)
+  local before = read_state()
+  local count, err = migrate(given, opts)
+  assert.is_nil(count)
+  assert.equal("value", err.kind)
+  assert.matches(pattern, err.message)
+  assert.same(before, read_state())
+end
+
+local function set_count(count)
+  assert(pool:execute("PRAGMA user_version = " .. count))
+end
+
+local function describe_with_pool(title, body)
+  describe(title, function()
+    setup(function() nodes = cluster.start { nodes = 1 } end)
+    teardown(cluster.stop_all)
+    before_each(function()
+      databases = databases + 1
+      pool = open {}
+      assert(pool:execute "CREATE TABLE log (word)")
+    end)
+    after_each(function() pool:close(0) end)
+    body()
+  end)
+end
+
+describe_with_pool("a directory of migrations", function()
+  for _, words in ipairs {
+    "0_a 2_b 010_c", "V1__a V1.9__b V1_10__c",
+    "2026-01-05-090000_a 2026-01-05-100000_b 2026_02_01_c",
+    "20260105090000000001_a 20260105090000000002_b 20260105090000000010_c",
+    "20260105_9_a 20260105_10_b 20260106T080000Z_c",
+  } do
+    it("runs in the order " .. words, function()
+      for _ = 1, 2 do assert.equal(3, migrate(words)) end
+      assert.equal("a b c", read_log())
+      assert.equal(3, pool:fetchval "PRAGMA user_version")
+    end)
+  end
+
+  it("may have other SQL files, which are reported and never run", function()
+    local dir = write_directory { V2__a = "", U2__a = "x", ["V2__a.down"] = "x",
+      ["3.rollback"] = "x" }
+    assert(os.rename(write_directory { up = "x" }, dir .. "/4_a"))
+    local output = subprocess.run([[local dqlite = require "dqlite"
+      print(dqlite.migrate(dqlite.temporary(), nil, { dir = ... }))]], dir)
+    assert.equal("3.rollback.sql up.sql U2__a.sql 1\n",
+      (output:gsub("[^\n]*/(%S+) is ignored[^\n]*\n", "%1 ")))
+  end)
+end)
+
+describe_with_pool("the history of migrations", function()
+  it("refuses a change, and names the file and the way out", function()
+    assert.equal(2, migrate "1_a 2_b")
+    refused("^2_b.sql has changed.*baseline.* version 2$", "0_z 1_a 2_b=x")
+    refused("^3_b.sql was already applied as 2_b.sql. Move it back", "1_a 2_c 3_b")
+    refused("^3_b.sql was already applied as 2_b.sql", "1_a 3_b=x")
+    refused("^version 2 was applied as 2_b.sql, but is now 2_c.sql. If that is the same", "1_a 2_c")
+    refused("^1_a.sql was applied, but is missing", "2_b 3_c")
+  end)
+
+  it("notices a change in a list, except inside a function", function()
+    local a, b, nothing = logging "a", logging "b", function() end
+    assert.equal(2, migrate { a, nothing })
+    assert.equal(2, migrate { a, error })
+    refused("^migration 2 was already applied as migration 1", { nothing, a })
+    refused("^migration 2 has changed", { a, b, nothing })
+    refused("^migration 4: .*seems to undo", { a, nothing, b, "-- Thumbs down\n" .. b })
+  end)
+
+  it("is only read if nothing is pending, whatever the pool's options", function()
+    local list = { logging "a", function() end }
+    local other = open { max_rows = 1, null = false, blobs = "wrap", max_size = 1 }
+    assert.equal(2, dqlite.migrate(other, list))
+    local writer = nodes:leader():connect { database = pool.settings.database }
+    for _, change in ipairs { "SELECT 1", "DROP TABLE dqlite_migrations" } do
+      assert(writer:script(change))
+      assert(writer:execute "BEGIN IMMEDIATE")
+      assert.equal(2, dqlite.migrate(other, list))
+      assert(writer:execute "ROLLBACK")
+    end
+    writer:close()
+    other:close()
+  end)
+
+  it("may be newer than the program, if that is allowed and nothing is pending", function()
+    local allow = { allow_newer = true }
+    assert.equal(3, migrate "1_a 2_b 3_c")
+    refused("allow_newer", "1_a 2_b")
+    assert.equal(3, migrate("1_a 2_b", allow))
+    refused("3_c.sql was applied.*use that version$", "1_a 2_b 4_d", allow)
+    refused("has changed", "1_a 2_b=x", allow)
+    set_count(5)
+    assert.equal(5, migrate("1_a 2_b 3_c 4_d", allow))
+    assert.equal(5, migrate("1_a 2_b 3_c 4_d", { baseline = 2 }))
+    assert.equal(6, migrate "1_a 2_b 3_c 4_d 5_e 6_f")
+    assert.equal("a b c f", read_log())
+  end)
+
+  it("takes over what 2.0.0 has applied, on every run", function()
+    set_count(1)
+    assert.equal(1, migrate "1_a")
+    refused("has changed", "1_a=x")
+    set_count(2)
+    assert.equal(4, migrate "1_a V1.5__c 2_b 9_d")
+    assert.equal("c d", read_log())
+    set_count(5)
+    refused("cannot be matched.*baseline", "1_a V1.5__c 2_b 5_e 9_d")
+  end)
+
+  it("wins over a lower count", function()
+    assert.equal(2, migrate "1_a 2_b")
+    set_count(0)
+    assert.equal(2, migrate "1_a 2_b")
+    assert.equal(2, pool:fetchval "PRAGMA user_version")
+    assert.equal("a b", read_log())
+  end)
+
+  for words, count in pairs { ["0_a 1_b 3_c"] = 2, ["1_a 3_c"] = 2, ["V1__a V3__c"] = 1,
+    ["1_a 2_b 3_c"] = 70, ["1_a 2_c"] = -1 } do
+    it(("needs a baseline for the count %d with %s"):format(count, words), function()
+      set_count(count)
+      refused("baseline", words)
+      migrate(words, { allow_newer = true })
+      refused("baseline", words)
+      assert(migrate(words, { baseline = words:match "(%S+) %S+$" .. ".sql" }))
+      assert(migrate(words))
+      assert.equal("c", read_log())
+    end)
+  end
+
+  it("takes a baseline that runs nothing, skips nothing and forgets nothing", function()
+    assert.equal(2, migrate("1_a 3_c 4_d", { baseline = "003" }))
+    refused("no migration with the version 2", "1_a 3_c", { baseline = 2 })
+    refused("^2_b.sql is pending", "1_a 2_b 3_c=x", { baseline = 3 })
+    refused("already applied", "1_a 3_b 4_c", { baseline = 3 })
+    refused("but is now 1_b.sql", "1_b 3_c", { baseline = 3 })
+    refused("is missing", "3_c", { baseline = 3 })
+    assert.equal(2, migrate("1_a=x 3_c=y 4_d", { baseline = 1 }))
+    refused("^3_c.sql has changed", "1_a=x 3_c=y 4_d")
+    assert.equal(3, migrate("1_a=x 3_c=y 4_d", { baseline = 4 }))
+    assert.equal(4, migrate "1_a=x 2_b 3_c=y 4_d")
+    assert.equal("b", read_log())
+  end)
+end)
+
+-- ---- generated changes ----
+
+-- `files` maps each version to a `name`, the `word` that it logs, and a `comment`. A change gets a
+-- version in use, an unused one, and a new word.
+local function insert(files, _, unused, word)
+  files[unused] = { name = word, word = word, comment = "" }
+end
+
+local CHANGES = {
+  insert, insert, insert, insert,
+  function(files, used, _, word) files[used].word = word end,
+  function(files, used, _, word) files[used].name = word end,
+  function(files, used, _, word) files[used].comment = ("  /* %s */\r\n"):format(word) end,
+  function(files, used) files[used] = nil end,
+  function(files, used, unused) files[unused], files[used] = files[used], nil end,
+  function(files, used, unused, word) -- a merge
+    files[unused] = files[used]
+    insert(files, nil, used, word)
+  end,
+}
+
+local function versions_of(files)
+  local versions = {}
+  for version in pairs(files) do versions[#versions + 1] = version end
+  table.sort(versions)
+  return versions
+end
+
+local function change_randomly(applied, rng, round)
+  local files = {}
+  for version, file in pairs(applied) do files[version] = setmetatable({}, { __index = file }) end
+  for i = 1, rng:upto(3) do
+    local versions, unused = versions_of(files), rng:upto(200) - 1
+    while files[unused] do unused = unused + 1 end
+    local change = versions[2] and rng:pick(CHANGES) or insert
+    change(files, versions[1] and rng:pick(versions), unused, ("w%d_%d"):format(round, i))
+  end
+  return files
+end
+
+-- Returns a loop that loses some responses, by ending the connection once they have arrived.
+local function lossy_loop(rng, counts)
+  local loop = in_loop.hooked {}
+  local connect, sleep = loop.connect, loop.sleep
+  function loop.sleep(seconds) return sleep(math.min(seconds, 0.001)) end
+  function loop.connect(...)
+    local stream, is_cut = assert(connect(...)), false
+    local function recv(_, session, deadline)
+      if is_cut then return nil, "closed", "injected" end
+      local done, kind, reason = stream:recv(session, deadline)
+      if not (session:is_busy() and rng:chance(0.04)) then return done, kind, reason end
+      is_cut, counts.lost = true, counts.lost + 1
+      return recv()
+    end
+    return setmetatable({ core_socket = false, recv = recv }, { __index = function(_, name)
+      return stream[name] and function(_, ...) return stream[name](stream, ...) end
+    end })
+  end
+  return loop
+end
+
+-- Returns the count or the error kind that each caller gets.
+local function run_concurrently(callers, files)
+  local texts, tasks, results = {}, {}, {}
+  for version, file in pairs(files) do
+    texts[version .. "_" .. file.name] = file.comment .. logging(file.word)
+  end
+  local opts = { dir = write_directory(texts) }
+  for i, caller in ipairs(callers) do tasks[i] = dqlite.spawn(dqlite.migrate, caller, nil, opts) end
+  for i, task in ipairs(tasks) do
+    local count, err = task:wait()
+    results[i] = count or err.kind == "value" and "refused" or tostring(err)
+  end
+  return results
+end
+
+local function keeps_all(applied, files)
+  for version, file in pairs(applied) do
+    if not files[version] or files[version].word ~= file.word then return false end
+  end
+  return true
+end
+
+describe_with_pool("a run is refused as a whole, or applies each migration once,", function()
+  for seed = SEED, SEED + SEEDS - 1 do
+    it(("with SEED=%d SEEDS=1"):format(seed), function()
+      local rng, counts, applied, words = random(seed), { lost = 0, refused = 0 }, {}, {}
+      local loop = lossy_loop(random(seed), counts)
+      local opts = { loop = loop, min_size = 0 }
+      local first, second = open(opts), open(opts)
+      for round = 1, 30 do
+        local files, before = change_randomly(applied, rng, round), read_state()
+        local results = run_concurrently({ first, first, second }, files)
+        local expected = keeps_all(applied, files) and #versions_of(files) or "refused"
+        assert.same({ expected, expected, expected }, results)
+        if expected == "refused" then
+          counts.refused = counts.refused + 1
+          assert.same(before, read_state())
+        else
+          for _, version in ipairs(versions_of(files)) do
+            if not applied[version] then words[#words + 1] = files[version].word end
+          end
+          applied = files
+          assert.equal(table.concat(words, " "), read_log())
+          assert.equal(#words, pool:fetchval "PRAGMA user_version")
+        end
+      end
+      first:close(0)
+      second:close(0)
+      assert.is_true(counts.lost > 0 and counts.refused > 0)
+    end)
+  end
+end)
