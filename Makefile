@@ -113,7 +113,7 @@ libdqlite:
 	@$(SETUP) build libdqlite
 	@tools/libdqlite.sh fetch
 	@tools/libdqlite.sh build
-	@$(foreach l,$(built_luas),$(MAKE) LUA=$l node &&) :
+	@$(foreach l,$(built_luas),$(MAKE) LUA=$l node || echo 'Run make for $l again to use the copy.';)
 	@echo "The library is in $$(tools/libdqlite.sh path)."
 
 $(out)/dqlite/core.so: $(call objects,$(client_sources))

@@ -10,7 +10,8 @@ description = {
 The modules `dqlite.app` and `dqlite.node`, which run a dqlite node (SQLite
 replicated by Raft) in a Lua program or for the `luadqlite node` command.
 Requires Linux, libdqlite 1.11.1 or newer, SQLite and libuv (Debian:
-libdqlite-dev, libsqlite3-dev, libuv1-dev).]],
+libdqlite-dev, libsqlite3-dev, libuv1-dev). For production, run `make libdqlite`
+first: the rock then includes a private copy of libdqlite 1.18.7 (LGPL).]],
   homepage = "https://github.com/lua-dqlite/lua-dqlite",
   license = "MIT",
   maintainer = "lua-dqlite authors",

@@ -18,8 +18,9 @@ version=$(sed -n 's/.* dqlite_\(.*\)\.dsc$/\1/p' "$pins")
 system=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release 2>/dev/null | tr -cd a-z)
 readonly copy=libdqlite/$version-$system-$HOSTTYPE
 
+# The URL of a mirror may contain a password.
 fail() {
-  printf '%s\n' "libdqlite: $1" "${@:2}" >&2
+  printf '%s\n' "libdqlite: $1" "${@:2}" | sed -E 's|://[^/ ]*@|://|g' >&2
   exit 1
 }
 
@@ -68,6 +69,7 @@ fail_to_fetch() { # REASON
 # and hooks. An older system may lack the key of this suite, and a snapshot's lists have expired.
 configure_apt() {
   mkdir -p "$scratch"/{lists/partial,cache,empty,download}
+  install -m 600 /dev/null "$scratch/sources.list"
   printf "deb-src [trusted=yes check-date=no check-valid-until=no] %s $suite main\n" "$@" \
     >"$scratch/sources.list"
   cat >"$scratch/apt.conf" <<END
@@ -129,6 +131,8 @@ build() {
   need dpkg-source
   echo "Building libdqlite $version. This takes about a minute."
   make_scratch
+  install -m 700 /dev/null "$scratch/probe"
+  [ -x "$scratch/probe" ] || fail "programs cannot run in ${scratch%/*}. Set TMPDIR to another directory."
   compile >"$scratch/log" 2>&1 || fail 'the build failed:' "$(tail -n 30 "$scratch/log")"
   rm -rf "$copy" "$copy.new"
   install -D -m 644 -t "$copy.new" "$scratch"/dqlite/{.libs/libdqlite.so.0,include/dqlite.h}

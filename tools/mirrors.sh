@@ -5,4 +5,4 @@ format='$(REPO_URI)'
 {
   apt-get indextargets --format "$format" 'Origin: Debian' 'Label: Debian' | grep -v '^cdrom:' ||
     apt-get indextargets --format "$format" --no-release-info 'Component: main'
-} | awk '!seen[$0]++'
+} | awk '!/^cdrom:/ && !seen[$0]++'

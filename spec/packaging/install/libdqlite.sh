@@ -45,7 +45,8 @@ builds_from_tarball() {
 tar -xC "$scratch" -f "$("$root/tools/dist.sh" "$source.tar.gz")" && cd "$source" && rm -rf libdqlite || exit 1
 step 'a pinned version' pin 1.0
 step 'a build never downloads' fails_with 'is not in libdqlite/source' tools/libdqlite.sh build
-step 'an unreachable mirror' fails_with 'cannot download' make libdqlite DEBIAN_MIRROR=file:/none
+step 'an unreachable mirror' fails_with 'cannot download dqlite 1.0-1 from none://host/.' \
+  make libdqlite DEBIAN_MIRROR=none://mei:secret@host/
 step 'the mirror moves on' publish 2.0
 for text in 'does not have dqlite 1.0-1' libdqlite/source DEBIAN_MIRROR=; do
   step "the error says '$text'" fails_with "$text" make libdqlite
