@@ -46,30 +46,31 @@ function Writes.is_blocked()
   return false
 end
 
-local function busy_timeout_of(call, conn)
-  return (call.settings or conn.settings).busy_timeout
+local function busy_timeout_of(entry, conn)
+  return (entry.settings or conn.settings).busy_timeout
 end
 
-local function can_send(exchange, call)
-  if call.list then return atomic.can_send(exchange.conn, call.list) end
-  local info = examined[call.text]
-  return not (info.returning and calls.must_wrap(exchange:configure(call), info))
+local function can_send(exchange, entry)
+  if entry.list then return atomic.can_send(exchange.conn, entry.list) end
+  local info = examined[entry.text]
+  return not (info.returning and calls.must_wrap(exchange:configure(entry), info))
 end
 
 -- Enqueues the queued writes that have this `busy_timeout`, and returns their latest deadline. None
 -- waits for the lock beyond the earliest deadline, since it would hold up those behind it.
 local function send(exchange, busy_timeout)
   local queue, conn, list, earliest, latest = exchange.queue, exchange.conn, {}, math.huge, 0
-  for call in function(_, after) return queue:oldest("write", after) end do
+  for entry in function(_, after) return queue:oldest("write", after) end do
     if #list == MAX_CALLS then break end
-    if busy_timeout_of(call, conn) == busy_timeout then
-      list[#list + 1] = call
-      earliest, latest = math.min(earliest, call.deadline), math.max(latest, call.deadline)
+    if busy_timeout_of(entry, conn) == busy_timeout then
+      list[#list + 1] = entry
+      local deadline = entry.call.deadline
+      earliest, latest = math.min(earliest, deadline), math.max(latest, deadline)
     end
   end
   conn.core:set_deadline(earliest)
-  for _, call in ipairs(list) do
-    if can_send(exchange, call) then exchange:send(call) else queue:finish(call, "again") end
+  for _, entry in ipairs(list) do
+    if can_send(exchange, entry) then exchange:send(entry) else queue:finish(entry, "again") end
     if conn.core:pending() >= senders.MAX_BYTES then break end
   end
   return latest
@@ -83,7 +84,7 @@ local function receive(exchange, deadline)
   conn:postpone_close(true)
   for i = 1, exchange.sent do
     if not conn.channel.stream then break end
-    local value, err = exchange:receive(exchange.calls[i], deadline)
+    local value, err = exchange:receive(exchange.entries[i], deadline)
     if err and not errors.is_error(err) then break end
     values[i], failures[i] = value, err or false
   end

@@ -18,6 +18,7 @@ local may_inherit = require "dqlite.util.check".may_inherit
 local new_dedicated = require "dqlite.pool.dedicated"
 local options = require "dqlite.config.pool_options"
 local outages = require "dqlite.pool.outage"
+local records = require "dqlite.pool.call_record"
 local retry = require "dqlite.client.retry"
 local volatility = require "dqlite.pool.volatility"
 
@@ -47,11 +48,11 @@ end
 
 --- Creates an empty cache.
 -- @tparam table pool
--- @tparam function run_until runs a statement on the pool, bypassing the cache (dqlite.pool.calls)
-function caches.new(pool, run_until)
+-- @tparam function run_statement runs one on the pool, bypassing the cache (dqlite.pool.calls)
+function caches.new(pool, run_statement)
   return setmetatable({
     pool = pool,
-    run_until = run_until,
+    run_statement = run_statement,
     texts = {}, -- SQL text -> method -> parameters -> entry; see `key_of`
     order = {}, -- the same entries, oldest first, at the indexes `first` to `last`
     first = 1,
@@ -162,23 +163,23 @@ local function query_version(conn, deadline)
 end
 
 -- A call that can fall back on a stale result does so instead of retrying.
-local function may_retry(pool, err, deadline, cutoff)
-  return retry.is_lost(err) and cutoff ~= outages.FALLBACK and pool:is_open()
-    and not pool.outage:rejects(deadline, cutoff)
+local function may_retry(pool, err, call)
+  return retry.is_lost(err) and call.cutoff ~= outages.FALLBACK and pool:is_open()
+    and not pool.outage:rejects(call)
 end
 
 -- Reads `data_version` on a new connection, and retries like any other read (dqlite.pool.calls): a
 -- failure to connect is final unless the call has already lost a connection.
-local function reconnect(pool, deadline, cutoff, was_lost)
+local function reconnect(pool, call, was_lost)
   local tries = 0
   while true do
-    local channel, result = pool.outage:connect(deadline, cutoff)
+    local channel, result = pool.outage:connect(call)
     local conn = channel and connection.new(channel, pool.settings)
-    if conn then conn, result = query_version(conn, deadline) end
+    if conn then conn, result = query_version(conn, call.deadline) end
     if conn then return conn, result end
     tries, was_lost = tries + 1, was_lost or channel ~= nil
-    local again = was_lost and may_retry(pool, result, deadline, cutoff)
-    if not (again and retry.pause(pool.loop, tries, deadline)) then return nil, result end
+    local again = was_lost and may_retry(pool, result, call)
+    if not (again and retry.pause(pool.loop, tries, call.deadline)) then return nil, result end
     pool.observer:retried(result, tries)
   end
 end
@@ -194,22 +195,22 @@ end
 
 -- Reads `data_version`, on the previous connection if that still goes to the leader. Returns the
 -- connection and the value, or nil and an error.
-local function read_version(self, deadline, cutoff)
+local function read_version(self, call)
   local pool, conn = self.pool, self.reader
-  if not self.dedicated:take() then return reconnect(pool, deadline, cutoff, false) end
-  local limit = pool.outage:check_limit(deadline, cutoff)
+  if not self.dedicated:take() then return reconnect(pool, call, false) end
+  local limit = pool.outage:check_limit(call)
   local version, before = self.version, self.data_version
   local kept, data_version = query_version(conn, limit)
   if data_version == before and version.needs_catalog and version.catalog == nil then
     kept, data_version = read_catalog(version, data_version, conn, limit)
   end
   if kept then return kept, data_version end
-  return reconnect(pool, deadline, cutoff, true)
+  return reconnect(pool, call, true)
 end
 
-local function check_version(self, now, deadline, cutoff)
+local function check_version(self, now, call)
   self.checking_since = now
-  local ok, conn, data_version = pcall(read_version, self, deadline, cutoff)
+  local ok, conn, data_version = pcall(read_version, self, call)
   self.checking_since = false
   self.check_done:signal()
   if not ok then error(conn, 0) end
@@ -225,30 +226,30 @@ local function check_version(self, now, deadline, cutoff)
 end
 
 -- Waits for another caller's query, which began at `began`. Returns true, or nil and an error.
-local function wait(pool, done, began, deadline, cutoff)
+local function wait(pool, done, began, call)
   local outage = pool.outage
-  if outage:rejects(deadline, cutoff) then return outage:reject() end
-  if pool.loop.now() >= deadline then
+  if outage:rejects(call) then return outage:reject() end
+  if pool.loop.now() >= call.deadline then
     return nil, outage:error() or errors.new {
       kind = "timeout",
       message = "the leader did not confirm or refresh the cached result in time",
       retryable = true,
     }
   end
-  done:wait(math.min(outage:limit(deadline, cutoff), began + TAKEOVER_SECONDS))
+  done:wait(math.min(outage:limit(call), began + TAKEOVER_SECONDS))
   return true
 end
 
 -- Ensures that `data_version` was read at the time `since` or later, by querying it or by waiting
 -- for another caller's query. Returns true, or nil and an error.
-local function ensure_checked(self, since, deadline, cutoff)
+local function ensure_checked(self, since, call)
   local loop = self.pool.loop
   while self.checked_at < since do
     local now = loop.now()
     if not self.checking_since or now - self.checking_since > TAKEOVER_SECONDS then
-      return check_version(self, now, deadline, cutoff)
+      return check_version(self, now, call)
     end
-    local ok, err = wait(self.pool, self.check_done, self.checking_since, deadline, cutoff)
+    local ok, err = wait(self.pool, self.check_done, self.checking_since, call)
     if not ok then return nil, err end
     if not self.checking_since then self.check_done:signal() end -- wake the next waiter
   end
@@ -293,34 +294,34 @@ local function store(self, entry)
   return entry
 end
 
--- Below, `call` is a table with `name`, `params`, `opts` (without the cache's options), `began`,
--- `deadline`, `stale`, `since` (the result must have been valid at that time or later) and
+-- Below, `read` is a table with `name`, `params`, `opts` (without the cache's options), `began`,
+-- `timeout`, `stale`, `since` (the result must have been valid at that time or later) and
 -- `until_commit` (see dqlite.config.pool_options).
 
 -- Returns the last time at which a result is known to have been valid. The cache's connection
 -- cannot see temporary tables and views, so any query may be volatile in a pool that has them.
-local function valid_at(self, entry, call)
+local function valid_at(self, entry, read)
   local version = entry.version
   if entry.is_stable == nil and version.catalog then
     entry.is_stable = not self.pool.slots.has_temporary
       and volatility.is_stable(entry.text, version.catalog)
   end
-  if entry.is_stable or call.until_commit then return math.max(entry.sent, version.seen) end
+  if entry.is_stable or read.until_commit then return math.max(entry.sent, version.seen) end
   return entry.sent
 end
 
-local function is_valid(self, entry, call, version)
-  return entry.version == version and valid_at(self, entry, call) >= call.since
+local function is_valid(self, entry, read, version)
+  return entry.version == version and valid_at(self, entry, read) >= read.since
 end
 
 -- Runs the statement, stores its result, and wakes the callers that wait for it.
-local function refresh(self, entry, call, cutoff)
+local function refresh(self, entry, read, call)
   local version, began = self.version, self.pool.loop.now()
   local run = entry.run and entry.run.version == version and entry.run
     or { version = version, began = began, done = false, outcome = false }
   entry.run, run.began = run, began
-  local ok, value, err = pcall(self.run_until, self.pool, call.deadline, cutoff, call.name,
-    entry.text, call.params, call.opts)
+  local ok, value, err = pcall(self.run_statement, self.pool, call, read.name,
+    entry.text, read.params, read.opts)
   if entry.run == run then entry.run = false end
   run.outcome = ok and err == nil and "succeeded" or "failed"
   if run.done then run.done:signal() end
@@ -339,55 +340,58 @@ end
 
 -- Waits for another caller's run of the statement, if there is one; otherwise runs it. An error is
 -- not shared, since it may be due to that caller's options.
-local function join_or_refresh(self, entry, call, cutoff)
+local function join_or_refresh(self, entry, read, call)
   while can_join(self, entry.run) do
     local run = entry.run
     self.pool.queue:unblock()
     run.done = run.done or loops.cond(self.pool.loop)
-    local ok, err = wait(self.pool, run.done, run.began, call.deadline, cutoff)
+    local ok, err = wait(self.pool, run.done, run.began, call)
     if not ok then return nil, err end
     if run.outcome then run.done:signal() end -- wake the next waiter
-    if is_valid(self, entry, call, run.version) or is_valid(self, entry, call, self.version) then
+    if is_valid(self, entry, read, run.version) or is_valid(self, entry, read, self.version) then
       return entry.value
     end
     if run.outcome == "failed" then break end
   end
-  return refresh(self, entry, call, cutoff)
+  return refresh(self, entry, read, call)
 end
 
 -- Returns the cached result if it is still valid; otherwise a new one.
-local function run(self, entry, call, cutoff)
-  local ok, err = ensure_checked(self, call.since, call.deadline, cutoff)
+local function run(self, entry, read, call)
+  local ok, err = ensure_checked(self, read.since, call)
   if not ok then return nil, err end
-  if not call.until_commit then self.version.needs_catalog = true end
+  if not read.until_commit then self.version.needs_catalog = true end
   entry = store(self, entry)
-  if is_valid(self, entry, call, self.version) then return entry.value end
-  return join_or_refresh(self, entry, call, cutoff)
+  if is_valid(self, entry, read, self.version) then return entry.value end
+  return join_or_refresh(self, entry, read, call)
 end
 
 -- True if the cached result was last known to be valid at most `stale` seconds before the call, so
 -- that it may be returned if the leader is unreachable.
-local function may_be_stale(self, entry, call)
-  return entry.version and call.began - valid_at(self, entry, call) <= call.stale
+local function may_be_stale(self, entry, read)
+  return entry.version and read.began - valid_at(self, entry, read) <= read.stale
+end
+
+local function new_fallback_call(read, seconds)
+  return records.set_wait(records.new(read.began, seconds), read.began + seconds, outages.FALLBACK)
 end
 
 -- True if the leader seems reachable, judging by a trivial query with a short timeout. The call's
 -- own statement cannot serve as the test, because it may be slow even on a healthy leader.
-local function is_leader_up(self, entry, call)
+local function is_leader_up(self, entry, read)
   local pool = self.pool
-  local deadline = math.min(call.began + outages.FALLBACK_AFTER_SECONDS, call.deadline)
-  if not ensure_checked(self, call.since, deadline, outages.FALLBACK) then
-    return pool.outage:last_contact() > call.began and not pool.outage:error()
+  local call = new_fallback_call(read, math.min(outages.FALLBACK_AFTER_SECONDS, read.timeout))
+  if not ensure_checked(self, read.since, call) then
+    return pool.outage:last_contact() > read.began and not pool.outage:error()
   end
-  if is_valid(self, entry, call, self.version) or self.checked_at >= call.began then return true end
-  local _, err = self.run_until(pool, deadline, outages.FALLBACK, "fetchval", "SELECT 1",
-    NO_PARAMS, LEADER_READ)
+  if is_valid(self, entry, read, self.version) or self.checked_at >= read.began then return true end
+  local _, err = self.run_statement(pool, call, "fetchval", "SELECT 1", NO_PARAMS, LEADER_READ)
   return not (err and err.fatal)
 end
 
-local function run_or_stale(self, entry, call)
-  if not is_leader_up(self, entry, call) then return entry.value end
-  local value, err = run(self, entry, call, outages.FALLBACK)
+local function run_or_stale(self, entry, read)
+  if not is_leader_up(self, entry, read) then return entry.value end
+  local value, err = run(self, entry, read, new_fallback_call(read, read.timeout))
   if err == nil then return value end
   if err.fatal or err.kind == "timeout" then return entry.value end
   return nil, err
@@ -433,12 +437,11 @@ function Cache:call(name, text, params, opts)
   local group, key = key_of(name, params)
   if shape then group = group .. "\1" .. text_of_all(shape) end
   local entry, now = find(self, text, group, key) or new_entry(text, group, key), pool.loop.now()
-  local seconds = lifecycle.timeout_of(opts, pool.settings)
-  local call = { name = name, params = core.copy(params), opts = others, began = now,
-    deadline = now + seconds, since = math.max(self.written_at, now - max_age), stale = stale,
-    until_commit = until_commit[opts] }
-  if may_be_stale(self, entry, call) then return run_or_stale(self, entry, call) end
-  return run(self, entry, call, outages.cutoff(now, seconds))
+  local read = { name = name, params = core.copy(params), opts = others, began = now,
+    timeout = lifecycle.timeout_of(opts, pool.settings), stale = stale,
+    since = math.max(self.written_at, now - max_age), until_commit = until_commit[opts] }
+  if may_be_stale(self, entry, read) then return run_or_stale(self, entry, read) end
+  return run(self, entry, read, records.new(now, read.timeout))
 end
 
 return caches

@@ -15,15 +15,15 @@ local executemany = require "dqlite.client.executemany"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.pool_options"
-local outages = require "dqlite.pool.outage"
 local pipeline = require "dqlite.client.pipeline"
 local pool_slots = require "dqlite.pool.slots"
+local records = require "dqlite.pool.call_record"
 local restore_id = require "dqlite.client.last_insert_id".restore
 local retry = require "dqlite.client.retry"
 local script = require "dqlite.client.script"
 local statement_info = require "dqlite.client.statement_info"
 
-local error, ipairs, pcall, select, type = error, ipairs, pcall, select, type
+local math, error, ipairs, pcall, select, type = math, error, ipairs, pcall, select, type
 
 local shortcuts = {}
 local pool_calls = { shortcuts = shortcuts }
@@ -33,7 +33,6 @@ local BEGIN = core.wants.BEGIN -- returned by a C call that needs Lua's setup be
 local Connection = connection.Connection
 local check_independent, examined = statement_info.check_independent, statement_info.examined
 local copy_arguments, split = call_options.copy_arguments, call_options.split
-local cutoff_of = outages.cutoff
 local go_on, give_ready = calls.resume, checkout.give_ready
 local take_ready, put_ready = pool_slots.take_ready, pool_slots.put_ready
 
@@ -42,11 +41,11 @@ local take_ready, put_ready = pool_slots.take_ready, pool_slots.put_ready
 --- Checks out a connection for the application, within `seconds`. Returns it, or nil and the error.
 function pool_calls.acquire(pool, seconds)
   pool:bind()
-  local now = pool.loop.now()
-  local deadline, cutoff = now + seconds, cutoff_of(now, seconds)
-  local slot, err = pool.queue:take(now, deadline, cutoff)
+  local call = records.new(pool.loop.now(), seconds)
+  call.deadline, call.is_internal = math.huge, false
+  local slot, err = pool.queue:take(call, call.began)
   if not slot then return nil, err end
-  return checkout.lease(pool, slot, deadline, cutoff, false, false)
+  return checkout.lease(pool, slot, call)
 end
 
 -- Returns a connection to the pool, then returns or re-raises the results of pcall.
@@ -66,35 +65,27 @@ function pool_calls.with(pool, conn, fn, ...)
   return give_back(pool, conn, false, pcall(fn, ...))
 end
 
--- Returns a call's deadline and its cutoff (the call fails fast if an outage began before that
--- time). Both derive from its timeout. Invalid options are reported later, by the call itself.
-local function limits_of(pool, opts)
+-- Invalid options are reported later, by the call itself.
+local function new_call(pool, opts)
   pool:bind()
-  local now, seconds = pool.loop.now(), lifecycle.timeout_of(opts, pool.settings)
-  return now + seconds, cutoff_of(now, seconds)
+  return records.new(pool.loop.now(), lifecycle.timeout_of(opts, pool.settings))
 end
 
--- Returns what all attempts of a call have in common.
-local function new_call(opts, deadline, cutoff)
-  local is_idempotent = type(opts) == "table" and opts.idempotent or false
-  return {
-    deadline = deadline, cutoff = cutoff,
-    may_repeat = true, -- retry if it was definitely not applied
-    is_idempotent = is_idempotent, -- also retry if it was partly applied
-    once_more = is_idempotent, -- also retry once if the outcome is unknown
-    doubt = false, -- see retry.final_error
-    is_read = false, -- it will not wait for the write lock
-    is_reported = false, -- the queue reports it to `on_event`
-  }
+-- Applies the option `idempotent` to a call, and returns the call.
+local function with_retries(call, opts)
+  call.is_idempotent = type(opts) == "table" and opts.idempotent or false
+  call.once_more = call.is_idempotent
+  return call
 end
 
 -- Checks out a connection for an attempt, within `acquire_timeout`. See checkout.lease.
-local function take(pool, call, is_internal)
+local function take(pool, call)
   local now = pool.loop.now()
-  local limit = pool.queue:limit(now, call.deadline)
-  local slot, err = pool.queue:take(now, limit, call.cutoff, nil, call.is_read)
+  call.acquire_by = call.deadline
+  records.limit_wait(call, pool, now)
+  local slot, err = pool.queue:take(call, now)
   if not slot then return nil, err end
-  return checkout.lease(pool, slot, limit, call.cutoff, is_internal, call.deadline)
+  return checkout.lease(pool, slot, call)
 end
 
 local function use_once_more(call, err)
@@ -117,12 +108,12 @@ local function run(pool, call, err, method, ...)
       pool.observer:retried(err, tries)
     end
     local conn, refused
-    conn, err, refused = take(pool, call, true)
+    conn, err, refused = take(pool, call)
     tries, was_lost, result = tries + 1, was_lost or conn or refused, nil
     if conn then
       result, err = give_back(pool, conn, true, conn:pcall(call.is_reported, method, conn, ...))
       if err == nil then return restore_id(pool, result) end
-    elseif pool.outage:rejects(call.deadline, call.cutoff) then
+    elseif pool.outage:rejects(call) then
       break
     end
   end
@@ -147,9 +138,10 @@ local function run_plan(conn, _, plan)
 end
 
 -- Runs a statement on a connection of its own. `err` and `reported` are from Queue:submit.
-local function run_alone(pool, deadline, cutoff, err, reported, name, text, ...)
+local function run_alone(pool, call, err, reported, name, text, ...)
   local _, opts = ...
-  local call, method = new_call(opts, deadline, cutoff), Connection[name]
+  local method = Connection[name]
+  with_retries(call, opts)
   if name == "atomic" then
     method = run_plan
   else -- a linearizable read writes on a node that cannot confirm its leadership
@@ -166,24 +158,26 @@ local function run_alone(pool, deadline, cutoff, err, reported, name, text, ...)
 end
 
 -- Runs a statement on a shared connection, and on its own if the sender gives it back.
-local function run_shared(pool, sender, deadline, cutoff, ...)
-  local state, value, err, reported = pool.queue:submit(sender, deadline, cutoff, ...)
-  if state ~= "done" then return run_alone(pool, deadline, cutoff, err, reported, ...) end
+local function run_shared(pool, sender, call, ...)
+  local state, value, err, reported = pool.queue:submit(sender, call, ...)
+  if state ~= "done" then return run_alone(pool, call, err, reported, ...) end
   if err then return nil, err end
+  local deadline = call.deadline
+  records.recycle(call)
   return restore_id(pool, value, deadline)
 end
 
--- Runs a statement method with an explicit deadline, which must not be later than the timeout in
--- the call's options allows.
-local function run_until(pool, deadline, cutoff, name, text, ...)
+-- Runs a statement method. The record's deadline must not be later than the timeout in the call's
+-- options allows. The record cannot be used afterwards.
+local function run_statement(pool, call, name, text, ...)
   local info, _, opts = examined[text], ...
   local sender = info.can_multiplex and pool.reads
     or info.can_batch and not (type(opts) == "table" and opts.consistency) and pool.writes
   if sender and sender:accepts(info) then
-    return run_shared(pool, sender, deadline, cutoff, name, text, ...)
+    return run_shared(pool, sender, call, name, text, ...)
   end
   pool:bind()
-  return run_alone(pool, deadline, cutoff, nil, nil, name, text, ...)
+  return run_alone(pool, call, nil, nil, name, text, ...)
 end
 
 --- Runs a call with its own timeout and no other options.
@@ -195,8 +189,7 @@ end
 -- @return what the call returns
 function pool_calls.within(pool, seconds, name, text, ...)
   if not pool.loop then pool:bind() end
-  local now = pool.loop.now()
-  return run_until(pool, now + seconds, cutoff_of(now, seconds), name, text, ...)
+  return run_statement(pool, records.new(pool.loop.now(), seconds), name, text, ...)
 end
 
 -- Serves a read with the option `max_age` through the pool's result cache, created on first use.
@@ -206,25 +199,22 @@ local function fetch_cached(self, name, text, params, opts)
   if entry then return entry.value end
   local info = examined[text]
   if info.problem or info.kind == "unknown" then -- let the call report what is wrong with the SQL
-    return run(self, new_call(nil, limits_of(self, opts)), nil, Connection[name],
-      copy_arguments(text, params))
+    return run(self, new_call(self, opts), nil, Connection[name], copy_arguments(text, params))
   elseif name == "execute" or not info.is_read then
     errors.misuse "option 'max_age' applies only to fetch calls whose statement writes nothing"
   end
   self:bind()
-  return cache_of(self, run_until):call(name, text, params, opts)
+  return cache_of(self, run_statement):call(name, text, params, opts)
 end
 
 local function enqueue(pool, name, text, ...)
   local params, opts = ...
-  local deadline, cutoff = limits_of(pool, type(params) == "table" and opts)
-  return run_until(pool, deadline, cutoff, name, text, ...)
+  return run_statement(pool, new_call(pool, type(params) == "table" and opts), name, text, ...)
 end
 
 local function multiplex(pool, seconds, ...)
   if not pool.reads:is_available() then return enqueue(pool, ...) end
-  local now = pool.loop.now()
-  return run_shared(pool, pool.reads, now + seconds, cutoff_of(now, seconds), ...)
+  return run_shared(pool, pool.reads, records.new(pool.loop.now(), seconds), ...)
 end
 
 -- Completes a call that C has begun on the fast path, and retries it if that is safe.
@@ -240,11 +230,11 @@ local function complete(pool, conn, info, name, want, result, err, ...)
     if info.is_read then return result end
     return restore_id(pool, result)
   end
-  local began, deadline = conn.core:times()
+  local began = conn.core:times()
   give_back(pool, conn, true, ok, result)
   local _, params, opts = ...
   local seconds = lifecycle.timeout_of(type(params) == "table" and opts, pool.settings)
-  return run_alone(pool, deadline, cutoff_of(began, seconds), err, nil, name, ...)
+  return run_alone(pool, records.new(began, seconds), err, nil, name, ...)
 end
 
 for _, name in ipairs(calls.NAMES) do
@@ -283,7 +273,7 @@ end
 
 -- Runs a connection method with retries. `opts` are the call's options, `...` its arguments.
 local function run_with(pool, opts, method, ...)
-  return run(pool, new_call(opts, limits_of(pool, opts)), nil, method, ...)
+  return run(pool, with_retries(new_call(pool, opts), opts), nil, method, ...)
 end
 
 function shortcuts.executemany(self, text, list, opts)
@@ -294,7 +284,9 @@ function shortcuts.executemany(self, text, list, opts)
     return run_with(self, opts, executemany.execute, text, list, opts)
   end
   -- An iterator may yield and cannot be restarted, so there is no retry.
-  local conn, err = take(self, new_call(opts, limits_of(self, opts)), false)
+  local call = new_call(self, opts)
+  call.is_internal = false
+  local conn, err = take(self, call)
   if not conn then return nil, err end
   return pool_calls.with(self, conn, executemany.execute, conn, text, list, opts)
 end
@@ -335,7 +327,7 @@ function shortcuts.pipeline(self, list, opts)
   local batch, err = pipeline.plan(list, opts, self.settings)
   if not batch then return nil, err end
   check_entries(batch)
-  local call = new_call(opts, limits_of(self, opts))
+  local call = with_retries(new_call(self, opts), opts)
   local results, failed = run(self, call, nil, run_pipeline, batch)
   for i, result in ipairs(call.doubt and results or {}) do
     if result.error then results[i] = { error = retry.final_error(result.error, call.doubt) } end
@@ -351,9 +343,9 @@ function shortcuts.atomic(self, list, opts)
   if not (plan.can_group and self.writes and self.writes:accepts()) then
     return restore_ids(self, nil, run_with(self, plan.settings, atomic.perform, plan))
   end
-  local deadline, cutoff = limits_of(self, plan.settings)
-  return restore_ids(self, deadline,
-    run_shared(self, self.writes, deadline, cutoff, "atomic", plan.texts[1], plan, plan.settings))
+  local call = new_call(self, plan.settings)
+  return restore_ids(self, call.deadline,
+    run_shared(self, self.writes, call, "atomic", plan.texts[1], plan, plan.settings))
 end
 
 -- A script must not leave a transaction open, because the pool would silently roll it back.
@@ -370,7 +362,7 @@ function shortcuts.script(self, text, opts)
   errors.check_self(self)
   local list = script.read(text)
   check_independent(list)
-  local call = new_call(opts, limits_of(self, opts))
+  local call = with_retries(new_call(self, opts), opts)
   call.may_repeat = call.once_more
   return run(self, call, nil, run_script, text, list, call_options.copy(opts))
 end
@@ -393,11 +385,11 @@ end
 function pool_calls.transact(pool, fn, seconds, retries, should_retry)
   pool:bind()
   local loop, has_connected, is_rejected = pool.loop, false, false
-  local began = loop.now()
-  local call = new_call(nil, began + seconds, cutoff_of(began, seconds))
+  local call = records.new(loop.now(), seconds)
+  call.is_internal = false
   local function try()
-    local conn, err, refused = take(pool, call, false)
-    is_rejected = not conn and pool.outage:rejects(call.deadline, call.cutoff)
+    local conn, err, refused = take(pool, call)
+    is_rejected = not conn and pool.outage:rejects(call)
     has_connected = has_connected or conn ~= nil or refused
     if not conn then return nil, err end
     return pool_calls.with(pool, conn, fn, conn)

@@ -14,6 +14,7 @@ local fork = require "dqlite.util.fork"
 local loops = require "dqlite.loop"
 local pool_slots = require "dqlite.pool.slots"
 local queues = require "dqlite.pool.queue"
+local records = require "dqlite.pool.call_record"
 
 local math, error, pcall = math, error, pcall
 
@@ -81,21 +82,21 @@ local function idle_seconds(pool, slot, now)
   return slot.changes == pool.cluster.changes and now - slot.since or math.huge
 end
 
-local function is_alive(pool, slot, deadline, cutoff)
+local function is_alive(pool, slot, call)
   local channel, changes, now = slot.channel, pool.cluster.changes, pool.loop.now()
   local stream, idle = channel.stream, idle_seconds(pool, slot, now)
   if not idle then return false end
   if stream.poll_idle then stream:poll_idle() end
   local works = stream:alive() and (idle <= core.IDLE_PING_SECONDS
-    or responds(slot, now, pool.outage:check_limit(deadline, cutoff)))
+    or responds(slot, now, pool.outage:check_limit(call)))
   if works then pool_slots.set_channel(slot, channel, changes) end
   if not works then pool.cluster:forget(channel.name) end
   return works
 end
 
-local function dial(pool, slot, deadline, cutoff)
+local function dial(pool, slot, call)
   local began = pool.loop.now()
-  local channel, err = pool.outage:connect(deadline, cutoff, slot)
+  local channel, err = pool.outage:connect(call, slot)
   if not channel then
     pool.observer:connect_failed()
     return nil, err
@@ -109,25 +110,25 @@ local function dial(pool, slot, deadline, cutoff)
     channel:is_shareable() and not pool.options.setup)
   pool.observer:connected(channel, slot.since - began)
   if pool.slots.closed or not pool.options.init then return true end
-  return run_hook(pool, pool.options.init, slot.conn, deadline)
+  return run_hook(pool, pool.options.init, slot.conn, call.acquire_by)
 end
 
-local function check_or_dial(pool, slot, deadline, cutoff)
+local function check_or_dial(pool, slot, call)
   if pool.slots.closed then return nil end
   if slot.conn then
-    if is_alive(pool, slot, deadline, cutoff) then return true end
+    if is_alive(pool, slot, call) then return true end
     slot.channel:quit()
     pool_slots.detach(slot)
   end
   local done, err = slot.holder:hold()
-  if done then done, err = dial(pool, slot, deadline, cutoff) end
+  if done then done, err = dial(pool, slot, call) end
   if done then pool.slots:new_lease(slot, slot.conn, pool, on_leak) end
   return done, err
 end
 
 -- Returns the reserved slot with a working connection; or frees it, and returns nil and an error.
-local function ensure_connection(pool, slot, deadline, cutoff)
-  local ok, done, err = pcall(protect, check_or_dial, pool, slot, deadline, cutoff)
+local function ensure_connection(pool, slot, call)
+  local ok, done, err = pcall(protect, check_or_dial, pool, slot, call)
   if ok and done and not pool.slots.closed then return slot end
   pool.slots:drop(slot)
   if not ok then error(done, 0) end
@@ -147,19 +148,17 @@ end
 -- is freed when the connection is garbage-collected.
 -- @tparam table pool
 -- @tparam table slot from dqlite.pool.queue; it is returned to the pool if this fails
--- @tparam number deadline for checking or opening the connection and for `setup`
--- @tparam number|false cutoff fail fast if an outage began before this time; false for never
--- @tparam boolean is_internal true if the application will never see the connection
--- @param limit the deadline for all calls on the connection, or false
+-- @tparam table call from dqlite.pool.call_record. Its `acquire_by` limits checking or opening the
+-- connection and `setup`; its `deadline` limits all calls on the connection
 -- @treturn table|nil the connection
 -- @treturn table|nil the error
 -- @treturn string|nil "setup" if there was a connection, but that hook failed
-function checkout.lease(pool, slot, deadline, cutoff, is_internal, limit)
+function checkout.lease(pool, slot, call)
   if (idle_seconds(pool, slot, pool.loop.now()) or math.huge) > core.IDLE_CHECK_SECONDS then
-    local is_ready, err = ensure_connection(pool, slot, deadline, cutoff)
+    local is_ready, err = ensure_connection(pool, slot, call)
     if not is_ready then return nil, err end
   end
-  is_internal = is_internal and not pool.options.setup -- which may keep a reference
+  local is_internal = call.is_internal and not pool.options.setup -- which may keep a reference
   if not is_internal then
     local is_held, err = slot.holder:hold()
     if not is_held then
@@ -167,9 +166,10 @@ function checkout.lease(pool, slot, deadline, cutoff, is_internal, limit)
       return nil, err
     end
   end
+  local limit = call.deadline < math.huge and call.deadline
   slot.conn:set_limit(limit)
   local conn = pool.slots:use(slot, is_internal)
-  if pool.options.setup then return set_up(pool, conn, deadline, limit) end
+  if pool.options.setup then return set_up(pool, conn, call.acquire_by, limit) end
   return conn
 end
 
@@ -180,9 +180,10 @@ end
 -- @treturn table|nil the error
 function checkout.add(pool, deadline)
   if pool.slots.closed then return nil, queues.closed_error() end
+  local call = records.set_wait(records.new(pool.loop.now(), math.huge), deadline, false)
   local slot = pool.slots:add(running())
   if not slot then return true end
-  local done, err = ensure_connection(pool, slot, deadline, false)
+  local done, err = ensure_connection(pool, slot, call)
   if done then put(pool, slot) end
   return done and true, err
 end

@@ -163,8 +163,8 @@ function lifecycle.bind(pool)
 end
 
 --- Returns the cache of a bound pool, which is created on first use. See caches.new.
-function lifecycle.cache_of(pool, run_until)
-  pool.cache = pool.cache or caches.new(pool, run_until)
+function lifecycle.cache_of(pool, run_statement)
+  pool.cache = pool.cache or caches.new(pool, run_statement)
   return pool.cache
 end
 

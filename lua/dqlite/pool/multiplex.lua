@@ -52,23 +52,23 @@ end
 
 --- True if a call that was sent is stuck behind a slow one, or its exchange has ended without
 -- finishing it, for lack of memory.
-function Reads.is_blocked(call, now)
-  local exchange = call.exchange
-  return not exchange.conn or now - exchange.since > STALL_SECONDS and exchange:oldest() ~= call
+function Reads.is_blocked(entry, now)
+  local exchange = entry.exchange
+  return not exchange.conn or now - exchange.since > STALL_SECONDS and exchange:oldest() ~= entry
 end
 
 -- Sends queued reads until the window is full. From `yield_at` on, the connection is given up if
 -- other callers wait for one.
 local function send(self, exchange, yield_at)
   local pool, conn = self.pool, exchange.conn
-  local call = self.exchange == exchange and pool.queue:oldest "read"
-  if not call or exchange.since >= yield_at and pool.queue:oldest "slot"
+  local entry = self.exchange == exchange and pool.queue:oldest "read"
+  if not entry or exchange.since >= yield_at and pool.queue:oldest "slot"
     or pool.slots.closed or eviction.is_stale(pool, conn.lease.slot) then
     return
   end
-  while call and exchange.sent - exchange.finished < MAX_IN_FLIGHT do
-    exchange:send(call)
-    call = conn.core:pending() < senders.MAX_BYTES and pool.queue:oldest "read"
+  while entry and exchange.sent - exchange.finished < MAX_IN_FLIGHT do
+    exchange:send(entry)
+    entry = conn.core:pending() < senders.MAX_BYTES and pool.queue:oldest "read"
   end
 end
 
@@ -90,11 +90,11 @@ function Reads:serve(exchange)
   self.off_until = prefers_many(self, conn.core) and exchange.since + EXCLUDE_SECONDS or false
   conn.core:set_pipelined(true)
   send(self, exchange, yield_at)
-  for call in exchange.oldest, exchange do
+  for entry in exchange.oldest, exchange do
     local since = exchange.since
-    local value, err = exchange:receive(call, call.deadline)
+    local value, err = exchange:receive(entry, entry.call.deadline)
     if exchange.since - since > STALL_SECONDS then
-      exclude(self, examined[call.text], exchange.since, exchange.since - since)
+      exclude(self, examined[entry.text], exchange.since, exchange.since - since)
     end
     exchange:finish(value, err, err and (not errors.is_error(err) or err.kind == "busy"))
     if not conn.channel.stream then return end

@@ -46,7 +46,7 @@ local REJECTION_SECONDS = 0.001
 -- the failure is no evidence of an outage.
 local MAX_LATE_SECONDS = 0.25
 
---- FALLBACK is a special `cutoff` argument for a call that can return a stale cached result. Such a
+--- FALLBACK is a special `cutoff` for a call that can return a stale cached result. Such a
 -- call waits for a leader only until the outage has lasted FALLBACK_AFTER_SECONDS.
 outages.FALLBACK, outages.FALLBACK_AFTER_SECONDS = math.huge, 1
 
@@ -165,13 +165,12 @@ local function admit(self, now, deadline)
 end
 
 --- Returns how long the calling coroutine may wait for a connection, as an absolute time: its
--- deadline, or earlier during an outage. It also counts the call toward the loop's `max_waiting`
+-- `acquire_by`, or earlier in an outage. It also counts the call toward the loop's `max_waiting`
 -- limit.
--- @tparam number deadline the call's deadline, on the loop's clock
--- @tparam number|false cutoff from `outages.cutoff`
--- @treturn number the deadline or an earlier time, which may have passed
-function Outage:limit(deadline, cutoff)
-  local failover = self.pool.cluster.failover
+-- @tparam table call from dqlite.pool.call_record
+-- @treturn number a time that may have passed
+function Outage:limit(call)
+  local deadline, cutoff, failover = call.acquire_by, call.cutoff, self.pool.cluster.failover
   if not (self.since or failover and failover.silent_since) then return deadline end
   local now = self.loop.now()
   update(self, now)
@@ -192,17 +191,14 @@ end
 
 --- Returns the deadline for testing an existing connection. It is that of `limit`, but allows at
 -- least PROBE_SECONDS even during an outage, since a successful test would end the outage.
-function Outage:check_limit(deadline, cutoff)
-  local limit = self:limit(deadline, cutoff)
-  return math.max(limit, math.min(self.loop.now() + PROBE_SECONDS, deadline))
+function Outage:check_limit(call)
+  return math.max(self:limit(call), math.min(self.loop.now() + PROBE_SECONDS, call.acquire_by))
 end
 
 --- True if the running call must stop waiting because of the outage.
--- @tparam number deadline
--- @tparam number|false cutoff from `outages.cutoff`
-function Outage:rejects(deadline, cutoff)
-  local limit = self:limit(deadline, cutoff)
-  return limit < deadline and limit <= self.loop.now()
+function Outage:rejects(call)
+  local limit = self:limit(call)
+  return limit < call.acquire_by and limit <= self.loop.now()
 end
 
 local function cause(self)
@@ -317,16 +313,15 @@ function Outage:reject()
 end
 
 --- Connects to the leader for a call, unless the call has to fail fast.
--- @tparam number deadline the call's deadline, on the loop's clock
--- @tparam number|false cutoff from `outages.cutoff`
+-- @tparam table call from dqlite.pool.call_record
 -- @tparam[opt] table slot the slot reserved for the connection
 -- @treturn table|nil a channel
 -- @treturn table|nil the error
-function Outage:connect(deadline, cutoff, slot)
-  local now = self.loop.now()
+function Outage:connect(call, slot)
+  local now, deadline = self.loop.now(), call.acquire_by
   update(self, now)
   if not self.since then self.since, self.searched_until = now, now end
-  local since, limit = self.since, self:limit(deadline, cutoff)
+  local since, limit = self.since, self:limit(call)
   local is_probe = limit <= now and limit < deadline
   if is_probe then
     if now < self.searched_until + probe_interval(self) then return self:reject() end
@@ -335,11 +330,11 @@ function Outage:connect(deadline, cutoff, slot)
   if slot then self.dialing[slot] = { generation = slot.generation, deadline = limit } end
   local channel, err = search(self, true, limit, is_probe)
   if slot then self.dialing[slot] = nil end
-  if channel or not cutoff or searches.FINAL[err.kind] then return channel, err end
+  if channel or not call.cutoff or searches.FINAL[err.kind] then return channel, err end
   now = self.loop.now()
   local is_limited = is_probe or limit < deadline and now >= limit
   if is_limited and now < deadline and (self.since or math.huge) > since then
-    return self:connect(deadline, cutoff, slot) -- the outage ended meanwhile; try again
+    return self:connect(call, slot) -- the outage ended meanwhile; try again
   end
   keep_searching(self)
   return nil, is_limited and self.since and cause(self) or err

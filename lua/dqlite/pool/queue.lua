@@ -3,7 +3,7 @@
 --
 -- A call waits either for a slot of its own (`take`), or for a sender to run its statement on a
 -- shared connection (`submit`; see dqlite.pool.sender). A sender waits for its slot like any other
--- caller. Released slots are handed out in FIFO order.
+-- caller. Released slots are handed out in FIFO order. Each wait has an entry, with these states:
 --
 --     queued --> sent --> done     with a slot, a result or an error
 --        |         |----> again    the statement must run on a connection of its own
@@ -12,6 +12,7 @@
 
 local errors = require "dqlite.error"
 local eviction = require "dqlite.pool.eviction"
+local limit_wait = require "dqlite.pool.call_record".limit_wait
 local lock_holder = require "dqlite.client.write_lock".holder
 local loops = require "dqlite.loop"
 
@@ -41,39 +42,38 @@ function queues.new(pool)
     rings = { slot = new_ring(), read = new_ring(), write = new_ring() }, -- queued calls by kind
     waiting = 0, -- how many of them wait for a connection to be released
     reclaim_at = 0, -- the time of the next scan for abandoned slots
-    spare = false, -- finished calls for reuse, linked through their `spare` field
+    spare = false, -- finished entries for reuse, linked through their `spare` field
   }, Queue)
 end
 
--- ---- the states of a call ----
+-- ---- the states of an entry ----
 
-local function leave_backlog(self, call)
-  if call.in_backlog then call.in_backlog, self.waiting = false, self.waiting - 1 end
+local function leave_backlog(self, entry)
+  if entry.in_backlog then entry.in_backlog, self.waiting = false, self.waiting - 1 end
 end
 
-local function set_state(self, call, state)
-  if call.state == "queued" then
-    call.previous.next, call.next.previous = call.next, call.previous
-    if call.waits_since then leave_backlog(self, call) end
+local function set_state(self, entry, state)
+  if entry.state == "queued" then
+    entry.previous.next, entry.next.previous = entry.next, entry.previous
+    if entry.waits_since then leave_backlog(self, entry) end
   end
-  call.state = state
+  entry.state = state
 end
 
 -- Ends a call without its caller. A slot that it was already given is passed on.
-local function cancel(self, call)
-  local slot = call.slot
-  set_state(self, call, "left")
-  call.slot = false
+local function cancel(self, entry)
+  local slot = entry.slot
+  set_state(self, entry, "left")
+  entry.slot = false
   if slot then self.pool.slots:pass_on(slot) end
 end
 
 -- All fields are present, so that no transition can run out of memory.
-local function new_call(self, loop)
-  local call = {
+local function new_entry(self, loop)
+  local entry = {
     loop = loop, state = "left", owner = false, next = false, previous = false, spare = false,
-    began = 0, deadline = 0,
-    cutoff = false, -- fail fast if an outage began before this time
-    limit = false, -- when it must have a connection; false while its sender has one
+    call = false, -- from dqlite.pool.call_record
+    began = 0, -- when it was queued
     waits_since = false, -- when it found all connections in use
     in_backlog = false, -- it counts in `waiting`
     sender = false, -- the sender that needs the slot, on behalf of its oldest call
@@ -86,78 +86,80 @@ local function new_call(self, loop)
     in_doubt = false, -- a lost response would leave its outcome unknown
     reported_at = false, -- the time of its "query_start" event
   }
-  call.cond = loops.cond(loop, function() cancel(self, call) end)
-  return call
+  entry.cond = loops.cond(loop, function() cancel(self, entry) end)
+  return entry
 end
 
 local function obtain(self)
-  local call, loop = self.spare, self.pool.loop
-  if not call or call.loop ~= loop then call = new_call(self, loop) end
-  self.spare, call.spare = call.spare, false
-  return call
+  local entry, loop = self.spare, self.pool.loop
+  if not entry or entry.loop ~= loop then entry = new_entry(self, loop) end
+  self.spare, entry.spare = entry.spare, false
+  return entry
 end
 
-local function push(head, call, now, deadline, cutoff)
-  call.owner, call.began, call.deadline, call.cutoff = loops.running(), now, deadline, cutoff
-  call.state, call.previous, call.next = "queued", head.previous, head
-  head.previous.next, head.previous = call, call
+local function push(head, entry, call, now)
+  entry.owner, entry.call, entry.began = loops.running(), call, now
+  entry.state, entry.previous, entry.next = "queued", head.previous, head
+  head.previous.next, head.previous = entry, entry
 end
 
--- A call that has left is not reused, since its sender may still refer to it.
-local function recycle(self, call)
-  if call.state == "left" then return end
-  for i = 1, call.n do call[i] = nil end
-  call.owner, call.slot, call.value, call.err, call.exchange = false, false, false, false, false
-  call.limit, call.waits_since, call.reported_at, call.list = false, false, false, false
-  call.spare, self.spare = self.spare, call
+-- An entry that has left is not reused, since its sender may still refer to it.
+local function recycle(self, entry)
+  if entry.state == "left" then return end
+  for i = 1, entry.n do entry[i] = nil end
+  entry.owner, entry.slot, entry.value, entry.err = false, false, false, false
+  entry.call, entry.waits_since, entry.reported_at, entry.list = false, false, false, false
+  entry.exchange, entry.spare, self.spare = false, self.spare, entry
 end
 
---- Returns the oldest queued call whose caller is still there, or nil.
+--- Returns the oldest queued entry whose caller is still there, or nil.
 -- @tparam string kind "slot", "read" or "write"
--- @tparam[opt] table after a queued call after which to start
+-- @tparam[opt] table after a queued entry after which to start
 function Queue:oldest(kind, after)
   local head = self.rings[kind]
-  local call = (after or head).next
-  if call == head then return nil end
-  local is_harmless = kind == "read" and not call.waits_since -- not worth the check
-  if is_harmless or not loops.is_waiter_gone(call.loop, call.owner, call.cond) then return call end
-  set_state(self, call, "left")
+  local entry = (after or head).next
+  if entry == head then return nil end
+  local is_harmless = kind == "read" and not entry.waits_since -- not worth the check
+  if is_harmless or not loops.is_waiter_gone(entry.loop, entry.owner, entry.cond) then
+    return entry
+  end
+  set_state(self, entry, "left")
   return self:oldest(kind, after)
 end
 
---- Returns the newest queued call of a kind, or nil.
+--- Returns the newest queued entry of a kind, or nil.
 function Queue:newest(kind)
   return self:oldest(kind) and self.rings[kind].previous
 end
 
 --- Records that a statement was sent. Its caller is woken if it has an event to report.
-function Queue:mark_sent(call, exchange, in_doubt)
-  set_state(self, call, "sent")
-  call.exchange, call.address, call.in_doubt = exchange, exchange.conn.address, in_doubt
-  if self.pool.observer.hook and not call.reported_at then call.cond:signal() end
+function Queue:mark_sent(entry, exchange, in_doubt)
+  set_state(self, entry, "sent")
+  entry.exchange, entry.address, entry.in_doubt = exchange, exchange.conn.address, in_doubt
+  if self.pool.observer.hook and not entry.reported_at then entry.cond:signal() end
 end
 
 --- Ends a call and wakes its caller, unless that has left.
 -- @tparam string state "done" or "again"
-function Queue:finish(call, state, value, err)
-  if call.state == "left" then return end
-  set_state(self, call, state)
-  call.value, call.err = value, err
-  call.cond:signal()
+function Queue:finish(entry, state, value, err)
+  if entry.state == "left" then return end
+  set_state(self, entry, state)
+  entry.value, entry.err = value, err
+  entry.cond:signal()
 end
 
 --- Ends the wait of `next_served` with a slot that is reserved for its owner.
-function Queue:grant(call, slot)
-  call.slot = slot
-  if call.sender then leave_backlog(self, self.rings[call.sender.kind].next) end
-  self:finish(call, "done")
+function Queue:grant(entry, slot)
+  entry.slot = slot
+  if entry.sender then leave_backlog(self, self.rings[entry.sender.kind].next) end
+  self:finish(entry, "done")
 end
 
 --- Ends all queued calls of a kind with "again".
 function Queue:flush(kind)
-  local call = self:oldest(kind)
-  if not call then return end
-  self:finish(call, "again")
+  local entry = self:oldest(kind)
+  if not entry then return end
+  self:finish(entry, "again")
   return self:flush(kind)
 end
 
@@ -174,18 +176,18 @@ end
 --- Returns the call that is to get the next slot, if any.
 -- @tparam number room see Slots:room
 function Queue:next_served(room)
-  local call = self:oldest "slot"
-  if room > 0 or not call then return call end
+  local entry = self:oldest "slot"
+  if room > 0 or not entry then return entry end
   if room < 0 or not lock_holder(self.pool) then return nil end
-  while call and not call.may_exceed do call = self:oldest("slot", call) end
-  return call
+  while entry and not entry.may_exceed do entry = self:oldest("slot", entry) end
+  return entry
 end
 
 --- Gives the extra connection to a read that began to wait before the lock was taken.
 function Queue:unblock()
   local slots = self.pool.slots
-  local call = self:next_served(slots:room())
-  if call then self:grant(call, slots:take_free(call.owner)) end
+  local entry = self:next_served(slots:room())
+  if entry then self:grant(entry, slots:take_free(entry.owner)) end
 end
 
 -- ---- errors ----
@@ -217,79 +219,72 @@ end
 
 -- ---- waiting ----
 
---- Returns the time by which a call must have a connection, according to `acquire_timeout`.
-function Queue:limit(now, deadline)
-  return math.min(deadline, now + (self.pool.options.acquire_timeout or math.huge))
-end
-
 -- Counts a queued call as waiting, or fails it if the backlog is full.
-local function admit(self, call, now)
+local function admit(self, entry, now)
   local pool = self.pool
   local is_full = self.waiting >= pool.options.backlog
-  call.waits_since, call.in_backlog, self.waiting = now, true, self.waiting + 1
+  entry.waits_since, entry.in_backlog, self.waiting = now, true, self.waiting + 1
   if not is_full or lock_holder(pool) == "caller" then return end
-  set_state(self, call, "done")
-  call.err = pool.outage:error(MIN_OUTAGE_SECONDS) or pool_error(true, "all %d connections are in"
+  set_state(self, entry, "done")
+  entry.err = pool.outage:error(MIN_OUTAGE_SECONDS) or pool_error(true, "all %d connections are in"
     .. " use, and %d calls are already waiting for one", pool.slots.max_size, self.waiting)
 end
 
-local function report_wait(self, call)
-  local since, pool = call.waits_since, self.pool
-  call.waits_since = false
-  if pool.slots.closed or call.state == "again" and not call.exchange then return end
-  pool.observer:waited(pool.loop.now() - since, (call.slot or call.exchange) ~= false)
+local function report_wait(self, entry)
+  local since, pool = entry.waits_since, self.pool
+  entry.waits_since = false
+  if pool.slots.closed or entry.state == "again" and not entry.exchange then return end
+  pool.observer:waited(pool.loop.now() - since, (entry.slot or entry.exchange) ~= false)
 end
 
 -- Waits until the call has ended, or until `check` returns no future time to wake up at.
-local function wait(self, call, check, sender)
-  local now, is_woken, kind, reason = call.began
-  while call.state == "queued" or call.state == "sent" do
-    local wake_at = check(self, call, now, sender)
+local function wait(self, entry, check, sender)
+  local now, is_woken, kind, reason = entry.began
+  while entry.state == "queued" or entry.state == "sent" do
+    local wake_at = check(self, entry, now, sender)
     if not wake_at or wake_at <= now then break end
-    is_woken, kind, reason = call.cond:wait(wake_at)
-    if kind or call.state == "done" then break end
-    now = call.loop.now()
+    is_woken, kind, reason = entry.cond:wait(wake_at)
+    if kind or entry.state == "done" then break end
+    now = entry.loop.now()
     if not (is_woken or sender) and now < wake_at then break end -- no other coroutine can run
   end
-  if kind or call.state ~= "done" and call.state ~= "again" then cancel(self, call) end
+  if kind or entry.state ~= "done" and entry.state ~= "again" then cancel(self, entry) end
   if kind then errors.misuse(reason) end
-  if call.waits_since then report_wait(self, call) end
+  if entry.waits_since then report_wait(self, entry) end
 end
 
 -- ---- waiting for a slot ----
 
 -- The pool is not notified when a coroutine is closed, so waiters look for abandoned slots.
-local function check_slot(self, call, now, sender)
+local function check_slot(self, entry, now, sender)
   if sender and not self:oldest(sender.kind) then return nil end
-  if now > call.began and now >= self.reclaim_at then
+  if now > entry.began and now >= self.reclaim_at then
     self.reclaim_at = now + RECLAIM_SECONDS
-    self.pool.slots:reclaim(call.owner)
+    self.pool.slots:reclaim(entry.owner)
     self:unblock()
   end
   local pause = math.min(RECLAIM_SECONDS * (sender and 1 or self.waiting), OUTAGE_CHECK_SECONDS)
-  return math.min(self.pool.outage:limit(call.deadline, call.cutoff), now + pause)
+  return math.min(self.pool.outage:limit(entry.call), now + pause)
 end
 
 -- Returns the error of a call that has not got a connection.
-local function failure(self, call)
-  local pool, now = self.pool, call.loop.now()
+local function failure(self, entry)
+  local pool, now = self.pool, entry.loop.now()
   if pool.slots.closed then return queues.closed_error() end
-  if pool.outage:rejects(call.deadline, call.cutoff) then return select(2, pool.outage:reject()) end
+  if pool.outage:rejects(entry.call) then return select(2, pool.outage:reject()) end
   -- The margin allows for timers that fire early.
-  if (call.limit or call.deadline) - now > 0.01 then return deadlock_error(pool.slots) end
-  return timeout_error(self, now - call.began)
+  if entry.call.acquire_by - now > 0.01 then return deadlock_error(pool.slots) end
+  return timeout_error(self, now - entry.began)
 end
 
 --- Takes a slot, and waits for one if all are in use.
+-- @tparam table call from dqlite.pool.call_record
 -- @tparam number now the loop's current time
--- @tparam number deadline on the same clock
--- @tparam number|false cutoff fail fast if an outage began before this time; false for never
 -- @tparam[opt] table sender the caller, if it is a sender: it waits only while it has queued calls,
 -- which count toward `backlog` in its place
--- @tparam[opt] boolean is_read true if the caller will not wait for the write lock
 -- @treturn table|nil the reserved slot
 -- @treturn table|nil the error
-function Queue:take(now, deadline, cutoff, sender, is_read)
+function Queue:take(call, now, sender)
   local slots, me = self.pool.slots, loops.running()
   if slots.closed then return nil, queues.closed_error() end
   eviction.sweep(self.pool, now)
@@ -297,105 +292,104 @@ function Queue:take(now, deadline, cutoff, sender, is_read)
   if slots:has_free() then return slots:take_free(me) end
   local holder = lock_holder(self.pool)
   local is_holder = holder == "caller" and not sender
-  local extra = (is_holder or holder and is_read) and 1 or 0
+  local extra = (is_holder or holder and call.is_read) and 1 or 0
   if slots:room() + extra > 0 then return slots:take_free(me) end
   if slots:held_by(me) >= slots.max_size + extra then return nil, deadlock_error(slots) end
-  local call, head = obtain(self), self.rings.slot
-  call.may_exceed, call.sender = is_holder or is_read or false, sender or false
-  push(is_holder and head.next or head, call, now, deadline, cutoff) -- the holder goes first
-  if not sender then admit(self, call, now) end
-  local ok, raised = pcall(wait, self, call, check_slot, sender)
+  local entry, head = obtain(self), self.rings.slot
+  entry.may_exceed, entry.sender = is_holder or call.is_read, sender or false
+  push(is_holder and head.next or head, entry, call, now) -- the holder goes first
+  if not sender then admit(self, entry, now) end
+  local ok, raised = pcall(wait, self, entry, check_slot, sender)
   if not ok then
-    cancel(self, call)
+    cancel(self, entry)
     error(raised, 0)
   end
-  local slot = call.slot
-  if not slot then return nil, call.err or failure(self, call) end
-  recycle(self, call)
+  local slot = entry.slot
+  if not slot then return nil, entry.err or failure(self, entry) end
+  recycle(self, entry)
   return slot
 end
 
 -- ---- waiting for a sender ----
 
 -- The caller reports its own statement, so that the hook runs in its nginx request.
-local function report_start(self, call, address, now)
-  if call.waits_since and call.exchange then report_wait(self, call) end
-  call.reported_at, call.address = now, address
-  self.pool.observer:started(address, call.list or call.text)
+local function report_start(self, entry, address, now)
+  if entry.waits_since and entry.exchange then report_wait(self, entry) end
+  entry.reported_at, entry.address = now, address
+  self.pool.observer:started(address, entry.list or entry.text)
 end
 
 --- Reports the end of a statement whose start was reported.
-function Queue:report_end(call, err)
-  self.pool.observer:ended(call.address, call.list or call.text, err,
-    call.loop.now() - call.reported_at)
+function Queue:report_end(entry, err)
+  self.pool.observer:ended(entry.address, entry.list or entry.text, err,
+    entry.loop.now() - entry.reported_at)
 end
 
-local function check_statement(self, call, now, sender)
-  local pool, limit = self.pool, call.deadline
-  local exchange = call.exchange or sender:ensure(now) or call.exchange -- it may be sent at once
-  if not exchange or call.exchange and sender.is_blocked(call, now) then return nil end
+local function check_statement(self, entry, now, sender)
+  local pool, limit = self.pool, entry.call.deadline
+  local exchange = entry.exchange or sender:ensure(now) or entry.exchange -- it may be sent at once
+  if not exchange or entry.exchange and sender.is_blocked(entry, now) then return nil end
   if exchange.conn then
-    if pool.observer.hook and not call.reported_at then
-      report_start(self, call, exchange.conn.address, now)
+    if pool.observer.hook and not entry.reported_at then
+      report_start(self, entry, exchange.conn.address, now)
     end
-  elseif not call.exchange then
-    call.limit = call.limit or self:limit(now, limit)
-    limit = math.min(call.limit, pool.outage:limit(limit, call.cutoff))
-    local must_wait = exchange.is_waiting or now == call.began and not pool.slots:has_free()
+  elseif not entry.exchange then
+    limit_wait(entry.call, pool, now)
+    limit = pool.outage:limit(entry.call)
+    local must_wait = exchange.is_waiting or now == entry.began and not pool.slots:has_free()
     if must_wait and sender.kind == "read" and pool.slots:room() == 0 and lock_holder(pool) then
       self:unblock()
-    elseif must_wait and not call.waits_since then
-      admit(self, call, now)
+    elseif must_wait and not entry.waits_since then
+      admit(self, entry, now)
     end
   end
-  return call.state ~= "done" and math.min(limit, now + sender.CHECK_SECONDS)
+  return entry.state ~= "done" and math.min(limit, now + sender.CHECK_SECONDS)
 end
 
 -- Returns the state and the error of a statement whose caller has stopped waiting.
-local function outcome_of_left(self, call)
-  local now = call.loop.now()
-  if call.exchange and (call.in_doubt or now >= call.deadline) then
-    local about = { address = call.address, sql = call.text, write = call.in_doubt }
+local function outcome_of_left(self, entry)
+  local now = entry.loop.now()
+  if entry.exchange and (entry.in_doubt or now >= entry.call.deadline) then
+    local about = { address = entry.address, sql = entry.text, write = entry.in_doubt }
     return "done", errors.lost("timeout", "no response in time", about)
-  elseif not call.exchange and now >= (call.limit or call.deadline) then
-    return "done", failure(self, call)
+  elseif not entry.exchange and now >= entry.call.acquire_by then
+    return "done", failure(self, entry)
   end
   return "again"
 end
 
 --- Has a sender run a statement on a shared connection, and waits for the outcome.
 -- @tparam table sender from dqlite.pool.sender
--- @tparam number deadline on the loop's clock
--- @tparam number|false cutoff fail fast if an outage began before this time; false for never
+-- @tparam table call from dqlite.pool.call_record
 -- @tparam string name the method: "execute", "fetchval", ...
 -- @tparam string text the statement
 -- @param ... its parameters, or the plan of an atomic list. Options may follow a table
 -- @treturn string "done", or "again" if the caller is to run it, provided that the error allows it
 -- @return the result
 -- @treturn table|nil the error
--- @treturn table|nil the call, if the caller must pass it to `report_end` after running it
-function Queue:submit(sender, deadline, cutoff, name, text, ...)
-  local call, n, params, opts = obtain(self), select("#", ...), ...
-  call.name, call.text, call.n, call.settings = name, text, n, false
+-- @treturn table|nil the entry, if the caller must pass it to `report_end` after running it
+function Queue:submit(sender, call, name, text, ...)
+  local entry, n, params, opts = obtain(self), select("#", ...), ...
+  entry.name, entry.text, entry.n, entry.settings = name, text, n, false
   if name == "atomic" then
-    call.list, call.settings = params, params.settings
+    entry.list, entry.settings = params, params.settings
   elseif n == 2 and type(params) == "table" then
-    call.n, call.settings = 1, opts ~= nil and sender:settings_for(opts)
+    entry.n, entry.settings = 1, opts ~= nil and sender:settings_for(opts)
   end
-  call[1] = params
-  for i = 2, call.n do call[i] = (select(i, ...)) end
-  push(self.rings[sender.kind], call, call.loop.now(), deadline, cutoff)
-  wait(self, call, check_statement, sender)
-  local state, value, err = call.state, call.value, call.err or nil
-  if state == "left" then state, err = outcome_of_left(self, call) end
-  if not call.reported_at and self.pool.observer.hook and call.exchange then
-    report_start(self, call, call.address, call.began)
+  entry[1] = params
+  for i = 2, entry.n do entry[i] = (select(i, ...)) end
+  push(self.rings[sender.kind], entry, call, entry.loop.now())
+  wait(self, entry, check_statement, sender)
+  local state, value, err = entry.state, entry.value, entry.err or nil
+  if state == "left" then state, err = outcome_of_left(self, entry) end
+  if not entry.reported_at and self.pool.observer.hook and entry.exchange then
+    report_start(self, entry, entry.address, entry.began)
   end
-  if call.reported_at then
-    if state == "again" and not err then return state, nil, nil, call end
-    self:report_end(call, err)
+  if entry.reported_at then
+    if state == "again" and not err then return state, nil, nil, entry end
+    self:report_end(entry, err)
   end
-  recycle(self, call)
+  recycle(self, entry)
   return state, value, err
 end
 

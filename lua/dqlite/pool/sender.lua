@@ -5,7 +5,7 @@
 -- * `kind`, that of its calls in dqlite.pool.queue;
 -- * `accepts(info)`, which tells whether a statement should share a connection now;
 -- * `serve(exchange)`, which sends calls and reads their responses;
--- * `CHECK_SECONDS`, how often a caller checks on its call, and `is_blocked(call, now)`.
+-- * `CHECK_SECONDS`, how often a caller checks on its call, and `is_blocked(entry, now)`.
 --
 -- An exchange is the state of one such coroutine. Only the current exchange takes calls from the
 -- queue. If it stalls, a new one replaces it.
@@ -17,6 +17,7 @@ local checkout = require "dqlite.pool.checkout"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.options"
+local records = require "dqlite.pool.call_record"
 local request = require "dqlite.client.request"
 
 local math, pairs, pcall, setmetatable = math, pairs, pcall, setmetatable
@@ -40,60 +41,60 @@ end
 -- ---- sending a call and reading its response ----
 
 --- Applies a call's options to the connection, and returns the connection.
-function Exchange:configure(call)
+function Exchange:configure(entry)
   local conn = self.conn
-  local settings = call.settings or conn.settings
+  local settings = entry.settings or conn.settings
   if conn.configured ~= settings then conn:configure(settings) end
   return conn
 end
 
 --- Enqueues a queued call on the connection. One that is late or invalid returns to its caller.
-function Exchange:send(call)
-  if call.deadline <= self.since then return self.queue:finish(call, "again") end
-  local conn, n = self:configure(call), self.sent + 1
-  self.calls[n] = call -- first, because this may fail to allocate
+function Exchange:send(entry)
+  if entry.call.deadline <= self.since then return self.queue:finish(entry, "again") end
+  local conn, n = self:configure(entry), self.sent + 1
+  self.entries[n] = entry -- first, because this may fail to allocate
   local in_doubt, err
-  if call.list then
-    in_doubt, err = atomic.enqueue(conn, call.list)
+  if entry.list then
+    in_doubt, err = atomic.enqueue(conn, entry.list)
   else
-    in_doubt, err = request.enqueue(conn, call.name, call.text, unpack(call, 1, call.n))
+    in_doubt, err = request.enqueue(conn, entry.name, entry.text, unpack(entry, 1, entry.n))
   end
-  if err then return self.queue:finish(call, "again") end
+  if err then return self.queue:finish(entry, "again") end
   self.sent = n
-  self.queue:mark_sent(call, self, in_doubt)
+  self.queue:mark_sent(entry, self, in_doubt)
 end
 
---- Reads the next response, which must be that of `call`.
+--- Reads the next response, which must be that of `entry`.
 -- @return the result, or nil and the error
-function Exchange:receive(call, deadline)
-  local conn = self:configure(call)
-  conn.core:next_call(call.began, deadline, self.has_failed)
-  local value, err = (call.list and atomic.receive or request.next_result)(conn,
-    call.list or call.text, call.in_doubt)
-  self.has_failed, self.since = err ~= nil, call.loop.now()
+function Exchange:receive(entry, deadline)
+  local conn = self:configure(entry)
+  conn.core:next_call(entry.began, deadline, self.has_failed)
+  local value, err = (entry.list and atomic.receive or request.next_result)(conn,
+    entry.list or entry.text, entry.in_doubt)
+  self.has_failed, self.since = err ~= nil, entry.loop.now()
   return value, err
 end
 
 --- Returns the oldest call that was sent and is not finished, or nil.
 function Exchange:oldest()
-  return self.finished < self.sent and self.calls[self.finished + 1] or nil
+  return self.finished < self.sent and self.entries[self.finished + 1] or nil
 end
 
 --- Finishes the oldest call. After a fatal error, its caller decides whether to retry.
 -- @tparam[opt] boolean must_repeat true if it had no effect, and may succeed on another connection
 function Exchange:finish(value, err, must_repeat)
   local n = self.finished + 1
-  local call = self.calls[n]
-  self.calls[n], self.finished = nil, n
-  if must_repeat then return self.queue:finish(call, "again") end
-  self.queue:finish(call, err and err.fatal and "again" or "done", value, err)
+  local entry = self.entries[n]
+  self.entries[n], self.finished = nil, n
+  if must_repeat then return self.queue:finish(entry, "again") end
+  self.queue:finish(entry, err and err.fatal and "again" or "done", value, err)
 end
 
 --- Finishes the oldest call, whose response will never arrive.
 function Exchange:finish_lost()
-  local call = self:oldest()
-  if not call.in_doubt then request.mark_suspect(self.conn, call.text) end
-  self:finish(nil, request.lost_error(self.conn, call.text, call.in_doubt))
+  local entry = self:oldest()
+  if not entry.in_doubt then request.mark_suspect(self.conn, entry.text) end
+  self:finish(nil, request.lost_error(self.conn, entry.text, entry.in_doubt))
 end
 
 -- ---- the background coroutine ----
@@ -117,16 +118,18 @@ end
 local function check_out_and_serve(self, exchange)
   local pool, queue = self.pool, self.pool.queue
   exchange.since, exchange.is_waiting = math.huge, true
-  local slot = queue:take(pool.loop.now(), math.huge, false, self, self.kind == "read")
+  local call = records.set_wait(exchange.call, math.huge, false, self.kind == "read")
+  local slot = queue:take(call, pool.loop.now(), self)
   exchange.is_waiting = false
   if not slot then return false end
-  local call = queue:newest(self.kind)
-  if not call then return pool.slots:pass_on(slot) end
-  local limit = call.limit or queue:limit(pool.loop.now(), call.deadline)
-  local conn, err = checkout.lease(pool, slot, limit, call.cutoff, true, false)
+  local entry = queue:newest(self.kind)
+  if not entry then return pool.slots:pass_on(slot) end
+  records.set_wait(call, entry.call.acquire_by, entry.call.cutoff)
+  records.limit_wait(call, pool, pool.loop.now())
+  local conn, err = checkout.lease(pool, slot, call)
   if not conn then
-    if call.state == "queued" then queue:finish(call, "done", nil, err) end
-    return pool.loop.now() >= limit
+    if entry.state == "queued" then queue:finish(entry, "done", nil, err) end
+    return pool.loop.now() >= call.acquire_by
   end
   exchange.conn, exchange.since = conn, pool.loop.now()
   local ok, is_usable = conn:pcall(true, serve, self, exchange)
@@ -157,11 +160,12 @@ function Sender:restart()
   if not queue:oldest(self.kind) then return false end
   local exchange = setmetatable({
     queue = queue,
+    call = records.new(loop.now(), math.huge), -- for its own checkouts
     conn = false, -- the pooled connection, while one is checked out
     is_waiting = false, -- for a connection to be released
     is_idle = false, has_work = loops.cond(loop),
     since = loop.now(), -- the time of its last progress; infinite during a checkout
-    calls = {}, sent = 0, finished = 0, -- the calls in flight, from `finished + 1` to `sent`
+    entries = {}, sent = 0, finished = 0, -- those in flight, from `finished + 1` to `sent`
     has_failed = false, -- the last response was an error
   }, Exchange)
   self.exchange = exchange

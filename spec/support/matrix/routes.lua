@@ -88,7 +88,7 @@ local function record(queue)
   local submit = queue.submit
   function queue.submit(self, sender, ...)
     local texts = sender.kind == "read" and routes.multiplexed or routes.batched
-    local text = select(4, ...)
+    local text = select(3, ...)
     local state, value, err, call = submit(self, sender, ...)
     texts[text] = texts[text] or state == "done"
     return state, value, err, call

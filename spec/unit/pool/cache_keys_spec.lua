@@ -10,7 +10,7 @@ describe("a pool's cache", function()
       is_open = function() return true end,
     }
     local queries = 0
-    local cache = caches.new(pool, function(_, _, _, _, _, params)
+    local cache = caches.new(pool, function(_, _, _, _, params)
       queries = queries + 1
       return params[2]
     end)
