@@ -76,7 +76,7 @@ end
 
 -- Calls that begin by taking a slot.
 local TAKES = { acquire = true, with = true, transaction = true, execute = true, fetch = "read",
-  fetchval = "read", executemany = true, pipeline = true, ping = true }
+  fetchval = "read", executemany = true, pipeline = true, ping = "read" }
 
 -- Makes a call with a known limit for its duration. Raises its errors.
 local function call(self, what, seconds, fn, ...)

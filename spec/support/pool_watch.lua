@@ -23,7 +23,7 @@ end
 -- ---- who waits ----
 
 local function is_locked(pool)
-  return write_lock.holder(pool)
+  return write_lock.holder(pool) or pool.slots:oldest_write() < math.huge
 end
 
 -- A read that gets the extra connection is served out of turn.
@@ -174,8 +174,8 @@ local function check_counts(self, stats)
   elseif stats.size > max_size or stats.size < stats.idle + stats.in_use then
     self:blame("size %d of %d, idle %d, in use %d", stats.size, stats.max_size, stats.idle,
       stats.in_use)
-  elseif stats.size > stats.max_size and stats.idle > 1 then
-    self:blame "the extra connection stays although the pool is not full"
+  elseif stats.size > stats.max_size and stats.idle == stats.size then
+    self:blame "the extra connection stays although the pool is idle"
   elseif stats.idle < 0 or stats.in_use < self.holding then
     self:blame("in use %d, but %d are held", stats.in_use, self.holding)
   elseif stats.in_use > self.holding + self.inside + self.lost + self.multiplexed then
@@ -239,7 +239,7 @@ function pool_watch.new(world, server)
     holding = 0, -- number of connections that coroutines hold
     lost = 0, -- number of lost coroutines that may have held one
     multiplexed = world.loop.has_io_threads and MAX_MULTIPLEXED or 0,
-    may_exceed = false, -- the write lock is held, or the extra connection is still there
+    may_exceed = false, -- the write lock is held or needed, or the extra connection is still there
     closing = false,
     queries = nil, -- number of queries when the pool's close returned
     wrong = nil, -- the first violation

@@ -78,6 +78,16 @@ local function with_retries(call, opts)
   return call
 end
 
+-- True if the statements will not wait for the write lock. A linearizable read does wait on a node
+-- that cannot confirm its leadership.
+local function only_reads(pool, infos, opts)
+  for i = 1, #infos do
+    if not infos[i].is_read then return false end
+  end
+  return pool.slots.all_confirm
+    or (type(opts) == "table" and opts.consistency or pool.settings.consistency) == "leader"
+end
+
 -- Checks out a connection for an attempt, within `acquire_timeout`. See checkout.lease.
 local function take(pool, call)
   local now = pool.loop.now()
@@ -140,14 +150,9 @@ end
 -- Runs a statement on a connection of its own. `err` and `reported` are from Queue:submit.
 local function run_alone(pool, call, err, reported, name, text, ...)
   local _, opts = ...
-  local method = Connection[name]
+  local method = name == "atomic" and run_plan or Connection[name]
   with_retries(call, opts)
-  if name == "atomic" then
-    method = run_plan
-  else -- a linearizable read writes on a node that cannot confirm its leadership
-    call.is_read = examined[text].is_read and (pool.slots.all_confirm
-      or (type(opts) == "table" and opts.consistency or pool.settings.consistency) == "leader")
-  end
+  call.is_read = only_reads(pool, name == "atomic" and (...).infos or { examined[text] }, opts)
   if not reported then return run(pool, call, err, method, text, ...) end
   call.is_reported = true
   local ok, value, failure = pcall(run, pool, call, err, method, text, ...)
@@ -271,20 +276,15 @@ for _, name in ipairs(calls.NAMES) do
   end
 end
 
--- Runs a connection method with retries. `opts` are the call's options, `...` its arguments.
-local function run_with(pool, opts, method, ...)
-  return run(pool, with_retries(new_call(pool, opts), opts), nil, method, ...)
-end
-
 function shortcuts.executemany(self, text, list, opts)
   errors.check_self(self)
   check_independent { examined[text] }
   list, opts = executemany.read(list), call_options.copy(opts)
+  local call = new_call(self, opts)
   if type(list) ~= "function" then
-    return run_with(self, opts, executemany.execute, text, list, opts)
+    return run(self, with_retries(call, opts), nil, executemany.execute, text, list, opts)
   end
   -- An iterator may yield and cannot be restarted, so there is no retry.
-  local call = new_call(self, opts)
   call.is_internal = false
   local conn, err = take(self, call)
   if not conn then return nil, err end
@@ -328,6 +328,7 @@ function shortcuts.pipeline(self, list, opts)
   if not batch then return nil, err end
   check_entries(batch)
   local call = with_retries(new_call(self, opts), opts)
+  call.is_read = only_reads(self, batch.infos, opts)
   local results, failed = run(self, call, nil, run_pipeline, batch)
   for i, result in ipairs(call.doubt and results or {}) do
     if result.error then results[i] = { error = retry.final_error(result.error, call.doubt) } end
@@ -340,10 +341,11 @@ function shortcuts.atomic(self, list, opts)
   local plan, err = atomic.plan(list, opts, self.settings)
   if not plan then return nil, err end
   check_entries(plan, true)
-  if not (plan.can_group and self.writes and self.writes:accepts()) then
-    return restore_ids(self, nil, run_with(self, plan.settings, atomic.perform, plan))
-  end
   local call = new_call(self, plan.settings)
+  if not (plan.can_group and self.writes:accepts()) then
+    return restore_ids(self, nil,
+      run_alone(self, call, nil, nil, "atomic", plan.texts[1], plan, plan.settings))
+  end
   return restore_ids(self, call.deadline,
     run_shared(self, self.writes, call, "atomic", plan.texts[1], plan, plan.settings))
 end
@@ -363,12 +365,14 @@ function shortcuts.script(self, text, opts)
   local list = script.read(text)
   check_independent(list)
   local call = with_retries(new_call(self, opts), opts)
-  call.may_repeat = call.once_more
+  call.may_repeat, call.is_read = call.once_more, only_reads(self, list, opts)
   return run(self, call, nil, run_script, text, list, call_options.copy(opts))
 end
 
 function shortcuts.ping(self)
-  return run_with(self, nil, Connection.ping)
+  local call = new_call(self)
+  call.is_read = true
+  return run(self, call, nil, Connection.ping)
 end
 
 -- ---- transactions ----
@@ -381,12 +385,13 @@ end
 -- @tparam number retries the maximum number of retries
 -- @tparam function should_retry called with the error, with true if an outage makes the call fail
 -- fast, and with true if an earlier attempt may have been applied
+-- @tparam[opt] string mode that of the transaction
 -- @return what `fn` returns
-function pool_calls.transact(pool, fn, seconds, retries, should_retry)
+function pool_calls.transact(pool, fn, seconds, retries, should_retry, mode)
   pool:bind()
   local loop, has_connected, is_rejected = pool.loop, false, false
   local call = records.new(loop.now(), seconds)
-  call.is_internal = false
+  call.is_internal, call.is_read = false, mode == "read"
   local function try()
     local conn, err, refused = take(pool, call)
     is_rejected = not conn and pool.outage:rejects(call)
@@ -413,7 +418,7 @@ function pool_calls.transaction(pool, fn, opts)
     return not is_rejected and (retry.is_undone(problem) or use_once_more(call, problem))
   end
   local function apply(conn) return conn:transaction(fn, conn_opts) end
-  return pool_calls.transact(pool, apply, seconds, retries, should_retry)
+  return pool_calls.transact(pool, apply, seconds, retries, should_retry, conn_opts.mode)
 end
 
 return pool_calls

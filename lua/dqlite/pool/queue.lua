@@ -26,6 +26,7 @@ Queue.__index = Queue
 
 local RECLAIM_SECONDS = 0.05 -- between scans for abandoned slots, which the waiters take in turns
 local OUTAGE_CHECK_SECONDS = 0.5 -- how often a waiter checks whether an outage ends its wait
+local LOCK_WAIT_SECONDS = 0.01 -- a shorter wait is not worth opening an extra connection
 local MIN_OUTAGE_SECONDS = 0.5 -- after this long, report the outage instead of a full backlog
 
 -- Returns the head of an empty, doubly linked ring. Its `next` is the oldest call.
@@ -77,7 +78,7 @@ local function new_entry(self, loop)
     waits_since = false, -- when it found all connections in use
     in_backlog = false, -- it counts in `waiting`
     sender = false, -- the sender that needs the slot, on behalf of its oldest call
-    may_exceed = false, -- it may get the extra connection
+    extra = false, -- the kind of extra connection that it may get
     slot = false, value = false, err = false, -- the outcome
     -- A statement. Its `n` parameters are in the array part.
     name = false, text = false, settings = false, n = 0,
@@ -168,26 +169,44 @@ function Queue:close()
   for kind in pairs(self.rings) do self:flush(kind) end
 end
 
--- ---- the extra connection ----
--- All connections may be waiting for a write lock whose holder needs one to finish. So while this
--- program holds the lock, `max_size` may be exceeded by one: by the holder, and by any read, since
--- a read does not wait for the lock, and the holder may be waiting for its result.
+-- ---- extra connections ----
+-- Writers keep their connections while they wait for the write lock. Reads need no lock, and its
+-- holder may even be waiting for one of them. So while writers hold up a full pool, `max_size` may
+-- be exceeded by one connection of each kind:
+--
+-- * "statement", for reads and for any call of the coroutine that holds the lock;
+-- * "transaction", for read-only transactions, whose functions may themselves need the former.
 
---- Returns the call that is to get the next slot, if any.
--- @tparam number room see Slots:room
-function Queue:next_served(room)
+local function allows_extra(self)
+  local pool = self.pool
+  if lock_holder(pool) then return true end
+  local since = pool.slots:oldest_write()
+  if since == math.huge then return false end
+  since = math.min(since, self.rings.slot.next.began or since)
+  return pool.slots.idle_count > 0 or pool.loop.now() - since >= LOCK_WAIT_SECONDS
+end
+
+local function oldest_for(self, extra)
   local entry = self:oldest "slot"
-  if room > 0 or not entry then return entry end
-  if room < 0 or not lock_holder(self.pool) then return nil end
-  while entry and not entry.may_exceed do entry = self:oldest("slot", entry) end
+  while entry and entry.extra ~= extra do entry = self:oldest("slot", entry) end
   return entry
 end
 
---- Gives the extra connection to a read that began to wait before the lock was taken.
+--- Returns the entry that is to get a released slot, if any.
+-- @tparam string|false extra its kind, if it is an extra connection
+function Queue:next_served(extra)
+  local entry = self:oldest "slot"
+  if not (entry and extra) then return entry end
+  return allows_extra(self) and oldest_for(self, extra)
+end
+
+--- Gives the extra connections to reads that began to wait before these were allowed.
 function Queue:unblock()
   local slots = self.pool.slots
-  local entry = self:next_served(slots:room())
-  if entry then self:grant(entry, slots:take_free(entry.owner)) end
+  for extra, is_taken in pairs(slots.extra) do
+    local entry = not is_taken and self:next_served(extra)
+    if entry then self:grant(entry, slots:take_free(entry.owner, extra)) end
+  end
 end
 
 -- ---- errors ----
@@ -262,8 +281,11 @@ local function check_slot(self, entry, now, sender)
     self.reclaim_at = now + RECLAIM_SECONDS
     self.pool.slots:reclaim(entry.owner)
     self:unblock()
+  elseif now > entry.began and entry.extra and not self.pool.slots.extra[entry.extra] then
+    self:unblock()
   end
-  local pause = math.min(RECLAIM_SECONDS * (sender and 1 or self.waiting), OUTAGE_CHECK_SECONDS)
+  local pause = entry.extra and now == entry.began and 2 * LOCK_WAIT_SECONDS
+    or math.min(RECLAIM_SECONDS * (sender and 1 or self.waiting), OUTAGE_CHECK_SECONDS)
   return math.min(self.pool.outage:limit(entry.call), now + pause)
 end
 
@@ -290,13 +312,16 @@ function Queue:take(call, now, sender)
   eviction.sweep(self.pool, now)
   if not slots:has_free() and not self:oldest "slot" then slots:reclaim(me) end
   if slots:has_free() then return slots:take_free(me) end
-  local holder = lock_holder(self.pool)
-  local is_holder = holder == "caller" and not sender
-  local extra = (is_holder or holder and call.is_read) and 1 or 0
-  if slots:room() + extra > 0 then return slots:take_free(me) end
-  if slots:held_by(me) >= slots.max_size + extra then return nil, deadlock_error(slots) end
+  local is_holder = not sender and lock_holder(self.pool) == "caller"
+  local extra = is_holder and "statement"
+    or call.is_read and (call.is_internal and "statement" or "transaction")
+  local may_exceed = extra and allows_extra(self)
+  if may_exceed and not slots.extra[extra] then return slots:take_free(me, extra) end
+  if slots:held_by(me) >= slots.max_size + (may_exceed and 1 or 0) then
+    return nil, deadlock_error(slots)
+  end
   local entry, head = obtain(self), self.rings.slot
-  entry.may_exceed, entry.sender = is_holder or call.is_read, sender or false
+  entry.extra, entry.sender = extra, sender or false
   push(is_holder and head.next or head, entry, call, now) -- the holder goes first
   if not sender then admit(self, entry, now) end
   local ok, raised = pcall(wait, self, entry, check_slot, sender)
@@ -337,11 +362,11 @@ local function check_statement(self, entry, now, sender)
     limit_wait(entry.call, pool, now)
     limit = pool.outage:limit(entry.call)
     local must_wait = exchange.is_waiting or now == entry.began and not pool.slots:has_free()
-    if must_wait and sender.kind == "read" and pool.slots:room() == 0 and lock_holder(pool) then
-      self:unblock()
-    elseif must_wait and not entry.waits_since then
-      admit(self, entry, now)
+    if must_wait and sender.kind == "read" and allows_extra(self) then
+      must_wait = exchange.is_waiting and pool.slots.extra.statement
+      if exchange.is_waiting and not must_wait then self:unblock() end
     end
+    if must_wait and not entry.waits_since then admit(self, entry, now) end
   end
   return entry.state ~= "done" and math.min(limit, now + sender.CHECK_SECONDS)
 end

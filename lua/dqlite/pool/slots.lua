@@ -14,6 +14,8 @@ local server_features = require "dqlite.client.server_features"
 local math, pairs, pcall, setmetatable = math, pairs, pcall, setmetatable
 local running = loops.running
 
+local EXTRA_LINGER_SECONDS = 1
+
 local slots = {}
 
 local Slots = {}
@@ -29,6 +31,8 @@ function slots.new(max_size, queue)
     max_size = max_size,
     queue = queue,
     size = 0, -- the number of slots
+    extra = { statement = false, transaction = false }, -- the slots taken beyond `max_size`
+    extra_until = 0, -- until when a busy pool keeps their connections
     all = {}, -- the set of all slots
     idle = {}, -- idle slots, longest idle first; unused entries are false
     idle_count = 0,
@@ -62,11 +66,24 @@ function Slots:reserve(slot, owner)
   return slot
 end
 
+-- Returns how many more slots any caller may take.
+local function room(self)
+  local extra = self.extra
+  return self.max_size - self.size + self.idle_count + (extra.statement and 1 or 0)
+    + (extra.transaction and 1 or 0)
+end
+
 -- Offers a released slot to the queue. Returns true if a caller has got it.
 local function hand_over(self, slot)
   slot.holder:release()
-  local waiter = not self.closed and self.queue:next_served(self:room() + 1)
+  local extra = self.extra
+  local kind = extra.statement == slot and "statement"
+    or extra.transaction == slot and "transaction"
+  local waiter = not self.closed and (kind or room(self) >= 0) and self.queue:next_served(kind)
   if waiter then self.queue:grant(waiter, self:reserve(slot, waiter.owner)) end
+  if kind and not waiter then
+    extra[kind], self.extra_until = false, self.loop.now() + EXTRA_LINGER_SECONDS
+  end
   return waiter and true
 end
 
@@ -99,20 +116,27 @@ end
 
 -- ---- taking a slot ----
 
---- Returns how many more slots may be taken; -1 while the extra one is (see dqlite.pool.queue).
-function Slots:room()
-  return self.max_size - self.size + self.idle_count
-end
-
 --- True if any caller can take a slot without waiting.
 function Slots:has_free()
-  return self:room() > 0
+  return room(self) > 0
 end
 
 --- Reserves an idle or new slot for the coroutine `owner`. The caller must check for room.
+-- @tparam[opt] string extra makes it the extra connection of this kind (see dqlite.pool.queue)
 -- @treturn table the slot; if it has no `conn`, the caller must connect
-function Slots:take_free(owner)
-  return self.idle_count > 0 and remove_idle(self, self.idle_count, owner) or add(self, owner)
+function Slots:take_free(owner, extra)
+  local slot = self.idle_count > 0 and remove_idle(self, self.idle_count, owner) or add(self, owner)
+  if extra then self.extra[extra] = slot end
+  return slot
+end
+
+--- Returns when the oldest call that needs the write lock began, or infinity if there is none.
+function Slots:oldest_write()
+  local oldest = math.huge
+  for slot in pairs(self.all) do
+    oldest = math.min(oldest, slot.channel and slot.channel.core:needs_lock_since() or oldest)
+  end
+  return oldest
 end
 
 --- Adds a slot, unless the pool is full or closed.
@@ -215,7 +239,7 @@ function slots.take_ready(self, changes)
   if not slot or slot.changes ~= changes then return end
   local now, conn = self.loop.now(), slot.conn
   if now - slot.since > slot.ready_seconds or now >= self.sweep_at then return end
-  if self.has_leak or self.size > self.max_size then return end
+  if self.has_leak or self.size - n >= self.max_size then return end
   slot.holder.thread = running()
   self.idle[n], slot.state, slot.conn = false, "used", false
   self.idle_count, self.used_count, self.acquires = n - 1, self.used_count + 1, self.acquires + 1
@@ -256,20 +280,27 @@ end
 
 -- ---- returning a slot ----
 
+-- A busy pool keeps its extra connections for a while, or it would reopen them all the time.
+local function drop_surplus(self)
+  if self.idle_count == 0 then return end
+  if self.idle_count == self.size or self.loop.now() >= self.extra_until and self:has_free() then
+    self:drop(remove_idle(self, 1, running()))
+  end
+end
+
 --- Returns a slot whose connection can be reused.
 -- @tparam number now the loop's current time
 -- @tparam[opt] table conn the connection, if it was checked out
 function Slots:put(slot, now, conn)
   slot.since, slot.conn = now, conn or slot.conn
   if hand_over(self, slot) then return end
-  -- The extra connection stays only while all others are taken.
-  if self.size > self.max_size and self.idle_count > 0 then return self:drop(slot) end
   local n = self.idle_count + 1
   self.idle[n] = slot -- first, because this may fail to allocate
   self.idle_count = n
   if slot.expires_at < self.sweep_at then self.sweep_at = slot.expires_at end
   if slot.state == "used" then self.used_count = self.used_count - 1 end
   slot.state = "idle"
+  if self.size > self.max_size then drop_surplus(self) end
 end
 
 --- Closes the connection of a slot that is not idle, and frees the slot at once. An unfinished
@@ -284,6 +315,7 @@ function Slots:drop(slot)
   if hand_over(self, slot) then return end
   slot.state, self.all[slot], self.size = "gone", nil, self.size - 1
   if self.closed and self.size == 0 then self.emptied:signal() end
+  if self.size > self.max_size then drop_surplus(self) end
 end
 
 --- Returns a reserved slot that its holder does not need after all.

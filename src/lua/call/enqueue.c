@@ -242,7 +242,7 @@ static int enqueue_in_list(lua_State *L, struct dql_session *s,
       dqc_layout_of(DQC_TO_SERVER, type, params->count > UINT8_MAX);
   message.extra = message.list_flags & DQC_LIST_CONTINUES
                       ? 1 /* only the first statement waits */
-                      : dql_lock_wait(L, s, DQL_WRITES);
+                      : dql_lock_wait(L, s, DQL_WRITES | DQL_LOCKS);
   message.fields[1].bytes =
       params->rewritten ? dqc_buf_view(params->rewritten) : text;
   message.fields[2].values = params->values;

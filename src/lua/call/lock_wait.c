@@ -40,6 +40,14 @@ int dql_lock_deadline(lua_State *L)
   return 2;
 }
 
+int dql_needs_lock_since(lua_State *L)
+{
+  const struct dql_session *s = dql_session_of(L);
+  if (!s->call.needs_lock) return 0;
+  lua_pushnumber(L, s->call.started_at);
+  return 1;
+}
+
 /* Pushes a weak table that maps each coroutine to the set of sessions on which
  * it has begun a transaction. The table is its own metatable, and that of the
  * sets, so their keys are weak too. */
@@ -112,9 +120,9 @@ static int has_other_transaction(lua_State *L, const struct dql_session *s)
 
 uint16_t dql_lock_wait(lua_State *L, struct dql_session *s, uint32_t flags)
 {
-  if (!(flags & (DQL_WRITES | DQL_BEGINS)) ||
-      !dqc_session_is_guarded(&s->core))
-    return 0;
+  if (!(flags & (DQL_WRITES | DQL_BEGINS))) return 0;
+  if (flags & DQL_LOCKS) s->call.needs_lock = 1;
+  if (!dqc_session_is_guarded(&s->core)) return 0;
   lua_Number seconds = deadline_of(s) - dql_now();
   if (has_other_transaction(L, s))
     seconds = minimum(seconds, OWN_TRANSACTION_SECONDS);

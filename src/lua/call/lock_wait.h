@@ -20,6 +20,10 @@ uint16_t dql_lock_wait(lua_State *L, struct dql_session *s, uint32_t flags);
  * overruns, still retry unless last_start has passed. */
 int dql_lock_deadline(lua_State *L);
 
+/* needs_lock_since() -> when the call in progress began | nothing, unless it
+ * has sent a statement that takes the write lock */
+int dql_needs_lock_since(lua_State *L);
+
 #pragma GCC visibility pop
 
 #endif

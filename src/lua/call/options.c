@@ -108,6 +108,7 @@ const luaL_Reg dql_option_methods[] = {
     {"set_max_deadline", session_set_max_deadline},
     {"set_linearizable", session_set_linearizable},
     {"lock_deadline", dql_lock_deadline},
+    {"needs_lock_since", dql_needs_lock_since},
     {"set_list_flags", dql_set_list_flags},
     {"cancel_list", dql_cancel_list},
     {NULL, NULL},

@@ -73,7 +73,7 @@ static void record_duration(struct dql_session *s, int failed)
 
 void dql_leave(struct dql_session *s, int failed)
 {
-  s->call.is_active = 0;
+  s->call.is_active = s->call.needs_lock = 0;
   record_duration(s, failed);
 }
 

@@ -127,6 +127,7 @@ struct dql_call {
   uint8_t skips_preflight; /* Lua has already run the preflight checks */
   uint8_t is_pipelined; /* statements do not wait for earlier responses */
   uint8_t in_doubt; /* losing the response leaves a write's outcome unknown */
+  uint8_t needs_lock; /* it has sent a statement that takes the write lock */
   uint8_t is_internal; /* running the library's own SQL, not the user's */
   uint8_t is_abandoned; /* closing: read responses, send no new statements */
   uint8_t list_flags; /* for the next statement (call/enqueue.c) */
