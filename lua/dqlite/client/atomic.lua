@@ -6,6 +6,7 @@
 -- dqlite.pool.batch, which pipelines several lists and single writes on one connection.
 -- @module dqlite.client.atomic
 
+local core = require "dqlite.core"
 local entries = require "dqlite.client.entries"
 local fallback = require "dqlite.client.atomic_fallback"
 local last_insert_id = require "dqlite.client.last_insert_id"
@@ -15,7 +16,7 @@ local request = require "dqlite.client.request"
 local server_features = require "dqlite.client.server_features"
 local window = require "dqlite.client.window"
 
-local math, setmetatable = math, setmetatable
+local math, ipairs, setmetatable, type = math, ipairs, setmetatable, type
 
 local atomic = {}
 
@@ -61,12 +62,36 @@ function atomic.plan(list, opts, settings, conn)
     bytes = batch.bytes, settings = settings, can_group = can_group(batch, settings) }
 end
 
+--- Returns a plan that runs one statement for each set of parameters, or false if no group could
+-- run it. Returned rows are only counted, and events report the statement once.
+-- @tparam string text
+-- @tparam table info its info, from dqlite.client.statement_info
+-- @tparam table sets not copied; if one is invalid, there is no plan
+-- @tparam table settings those of the call
+-- @tparam function run_refused replaces dqlite.client.atomic_fallback
+function atomic.plan_sets(text, info, sets, settings, run_refused)
+  if not info.can_group or sets[MAX_STATEMENTS + 1] ~= nil then return false end
+  local plan = { entries = {}, texts = { text }, counts = {}, infos = {}, bytes = 0,
+    settings = settings, can_group = true, method = "execute", run_refused = run_refused }
+  for i, set in ipairs(sets) do
+    local bytes = type(set) == "table" and core.check_params(info.numbering, info.text, set)
+    if not bytes then return false end
+    plan.entries[i], plan.counts[i], plan.infos[i] = { params = set }, 0, info
+    plan.bytes = plan.bytes + bytes + #info.text
+  end
+  return can_group(plan, settings) and plan
+end
+
 -- ---- sending a list to a group ----
+
+--- True if a list on this connection can join a group.
+function atomic.is_available(conn)
+  return not conn.level and not conn.core:transaction() and server_features.lists(conn)
+end
 
 --- True if the list may be passed to `enqueue`.
 function atomic.can_send(conn, plan)
-  return plan.can_group and not conn.level and not conn.core:transaction()
-    and server_features.lists(conn)
+  return plan.can_group and atomic.is_available(conn)
 end
 
 --- Queues all statements of a list, or none. It never waits. If it raises, for lack of memory, the
@@ -77,7 +102,7 @@ end
 -- @treturn table|nil the error
 function atomic.enqueue(conn, plan)
   local session, infos, counts = conn.core, plan.infos, plan.counts
-  local last, fetch = #infos, plan.settings.arrays and "fetchall" or "fetch"
+  local last, fetch = #infos, plan.method or plan.settings.arrays and "fetchall" or "fetch"
   for i = 1, last do
     local info, entry = infos[i], plan.entries[i]
     session:set_list_flags(MEMBER + (entry.required and REQUIRED or 0)
@@ -139,14 +164,15 @@ function Exchange:receive()
 end
 
 local function run_in_group(conn, plan)
-  if not atomic.can_send(conn, plan) then return fallback.run(conn, plan) end
+  local run_refused = plan.run_refused or fallback.run
+  if not atomic.can_send(conn, plan) then return run_refused(conn, plan) end
   local exchange = setmetatable({ conn = conn, plan = plan, results = nil, err = nil }, Exchange)
   conn.core:skip_preflight()
   last_insert_id.defer_checks(conn)
   local raised = window.run(conn, WHAT, nil, exchange)
   if raised then return nil, raised end
   last_insert_id.check_ids(conn, request)
-  if exchange.results == false then return fallback.run(conn, plan) end
+  if exchange.results == false then return run_refused(conn, plan) end
   return exchange.results, exchange.err
 end
 

@@ -139,9 +139,10 @@ end
 -- ---- bulk methods: executemany, pipeline and script ----
 
 --- Runs an INSERT, REPLACE, UPDATE or DELETE once for each set of parameters, atomically: in its
--- own transaction, or in a savepoint if one is open. A plain INSERT is rewritten as a multi-row
--- INSERT when that has the same effect. A list of more than 10,000 sets is read during the call,
--- and must not change until it returns.
+-- own transaction, or in a savepoint if one is open. Up to 100 sets take one round trip and share a
+-- commit wherever `atomic` does. Otherwise a plain INSERT is rewritten as a multi-row INSERT when
+-- that has the same effect. A list of more than 10,000 sets is read during the call, and must not
+-- change until it returns.
 -- @tparam string text one statement
 -- @tparam {Parameters,...}|fun():Parameters? list parameter sets, or an iterator that returns them
 -- @tparam[opt] CallOptions opts `timeout` covers the whole call

@@ -1,8 +1,10 @@
---- Implements executemany: one statement with many sets of parameters, applied atomically in a
--- transaction or a savepoint. A plain INSERT is rewritten as a multi-row INSERT. Other statements
--- run once per set, pipelined where that is safe.
+--- Implements executemany: one statement with many sets of parameters, applied atomically. A few
+-- sets are sent as an atomic list where that can share a commit. Otherwise they run in a
+-- transaction or a savepoint: a plain INSERT is rewritten as a multi-row INSERT, and other
+-- statements run once per set, pipelined where that is safe.
 -- @module dqlite.client.executemany
 
+local atomic = require "dqlite.client.atomic"
 local calls = require "dqlite.client.calls"
 local check = require "dqlite.util.check"
 local core = require "dqlite.core"
@@ -291,6 +293,29 @@ local function check_statement(conn, info)
     info.verb .. " cannot run in executemany: use INSERT, REPLACE, UPDATE or DELETE", info)
 end
 
+--- Returns a plan for dqlite.client.atomic, or false if the sets need a transaction of their own.
+-- That includes any invalid call, so that `execute` alone reports what is wrong.
+-- @tparam string text
+-- @tparam table|function list from `read`
+-- @tparam table settings those of the call
+function executemany.plan(text, list, settings)
+  local info = sql.examine(text)
+  if type(list) ~= "table" or info.problem or not info.counts then return false end
+  return atomic.plan_sets(text, info, list, settings, function(conn)
+    if not conn.channel.stream then return nil, conn.channel:closed_error() end
+    local result, err = perform(conn, info, info.text, sets_of(list))
+    return result and { result }, err
+  end)
+end
+
+--- Converts the outcome of such a plan to that of executemany.
+function executemany.total(results, err)
+  if not results then return nil, err end
+  local total = 0
+  for i = 1, #results do total = total + results[i].rows_affected end
+  return { rows_affected = total }
+end
+
 --- See Connection:executemany.
 -- @tparam table conn
 -- @param stmt SQL text or a prepared statement
@@ -300,12 +325,14 @@ function executemany.execute(conn, stmt, list, opts)
   lifecycle.check_usable(conn)
   local info = request.info(conn, stmt)
   local settings = opts == nil and conn.settings or options.call(opts, conn.settings)
-  local next_set = sets_of(list)
   local wrong = check_statement(conn, info)
   if wrong then return lifecycle.reject(conn, wrong) end
+  local plan = atomic.is_available(conn)
+    and executemany.plan(lifecycle.text_of(conn, stmt), list, settings)
+  if plan then return executemany.total(atomic.perform(conn, plan)) end
   local ready, err = lifecycle.begin_with(conn, stmt, settings)
   if not ready then return lifecycle.reject(conn, err) end
-  return lifecycle.finish(conn, perform(conn, info, stmt, next_set))
+  return lifecycle.finish(conn, perform(conn, info, stmt, sets_of(list)))
 end
 
 return executemany

@@ -281,7 +281,12 @@ function shortcuts.executemany(self, text, list, opts)
   check_independent { examined[text] }
   list, opts = executemany.read(list), call_options.copy(opts)
   local call = new_call(self, opts)
-  if type(list) ~= "function" then
+  local plan = self.writes:accepts() and executemany.plan(text, list,
+    opts == nil and self.settings or call_options.call(opts, self.settings))
+  if plan then
+    return executemany.total(
+      run_shared(self, self.writes, call, "atomic", text, plan, plan.settings))
+  elseif type(list) ~= "function" then
     return run(self, with_retries(call, opts), nil, executemany.execute, text, list, opts)
   end
   -- An iterator may yield and cannot be restarted, so there is no retry.

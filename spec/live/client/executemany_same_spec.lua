@@ -197,6 +197,11 @@ live.each("executemany has the same effect as running set by set:", function(ser
         return conn:executemany(text, list)
       end))
       assert.same(expected, run(case, function(conn, text, list)
+        return conn:executemany(text, coroutine.wrap(function() -- never sent as an atomic list
+          for _, set in ipairs(list) do coroutine.yield(set) end
+        end))
+      end))
+      assert.same(expected, run(case, function(conn, text, list)
         local statement, err = conn:prepare(text)
         if not statement then err.index = 1 end
         if not statement then return nil, err end

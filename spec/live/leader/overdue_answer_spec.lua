@@ -88,7 +88,9 @@ local CASES = {
   { "BEGIN", "retryable", of "begin" },
   { "a write in a transaction", "retryable", in_transaction("execute", INSERT) },
   { "COMMIT", "ambiguous", in_transaction "commit" },
-  { "executemany", "retryable", of("executemany", "INSERT INTO t VALUES (?)", { { 1 }, { 2 } }) },
+  { "executemany", "ambiguous", of("executemany", "INSERT INTO t VALUES (?)", { { 1 }, { 2 } }) },
+  { "executemany with an iterator", "retryable",
+    of("executemany", "INSERT INTO t VALUES (?)", function() return { 1 } end) },
 }
 
 -- Asserts that the error names the new leader as its reason.

@@ -70,6 +70,26 @@ describe("writes that find all connections in use", function()
     assert.equal(MANY / 3, stats.query_errors - before.query_errors)
   end)
 
+  it("include executemany, which succeeds, fails or falls back alone", function()
+    local ended = 0
+    open({ nodes = 1 }, { on_event = function(event)
+      if event.name == "query_end" then ended = ended + 1 end
+    end })
+    local before = pool:stats().acquires
+    local results = begin_batch(function(i)
+      local text = i == 2 and INSERT:gsub("INTO", "OR ROLLBACK INTO")
+        or i == 3 and INSERT .. " RETURNING a, a" or INSERT
+      return pool:executemany(text, { { i }, { -i }, { i % 2 == 0 and i or i + MANY } })
+    end)()
+    for i = 1, MANY, 2 do
+      local err = results[i + 1][2]
+      assert.same({ { rows_affected = 3 } }, results[i])
+      assert.same({ "constraint", 3 }, { err.kind, err.index })
+    end
+    assert.same({ MANY / 2 * 3, MANY, 0 }, { count(), ended, pool:stats().atomic_fallbacks })
+    assert.is_true(pool:stats().acquires - before < MANY / 2)
+  end)
+
   it("include atomic lists, each of which succeeds, fails or falls back alone", function()
     local ended = 0
     open({ nodes = 1 }, { on_event = function(event)

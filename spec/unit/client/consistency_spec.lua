@@ -162,7 +162,9 @@ for name, kind in pairs(NODES) do
     it("of the pool does not affect writes or cached reads", function()
       expect(0, "linearizable", function(pool)
         assert(pool:execute(WRITE, {}, { timeout = 1 }))
-        assert(pool:executemany("INSERT INTO t VALUES (?)", { { 1 }, { 2 } }))
+        local sets = { { 1 }, { 2 } } -- through an iterator, since the fake node has no groups
+        assert(pool:executemany("INSERT INTO t VALUES (?)",
+          function() return table.remove(sets) end))
         assert(pool:pipeline { { WRITE } })
         assert(pool:script(WRITE))
         local cached = assert(pool:fetch(READ, {}, { max_age = 1 }))
