@@ -8,6 +8,8 @@
 
 #define EACH "SELECT +value FROM dqlite.json_each"
 
+static uint8_t short_len = DQC_NOT_SHORT;
+
 static int expand(struct dqc_alloc alloc, const char *sql,
                   const char *expected)
 {
@@ -15,6 +17,7 @@ static int expand(struct dqc_alloc alloc, const char *sql,
   struct dqc_buf out;
   size_t number = 0;
   values[1].is_list = 1;
+  values[1].short_len = short_len;
   dqc_buf_init(&out, alloc);
   int rc = dqc_expand_lists(&out, bytes_of(sql), values, 2, &number);
   if (rc == DQC_DONE) CHECK_BYTES(dqc_buf_view(&out), bytes_of(expected));
@@ -56,5 +59,14 @@ int main(void)
   TEST(refuses("a IN (?2, 1)"));
   TEST(refuses("length(?2)"));
   TEST(failing_run("named parameters", 2, expand_named));
+  short_len = 2;
+  TEST(rewrites("? IN (?)",
+                "? IN (json_extract(?,'$[0]'),json_extract(?2,'$[1]'))"));
+  short_len = 0;
+  TEST(rewrites("ON t.a NOT IN (?2)", "ON t.a NOT IN () IN (?2 NOTNULL)"));
+  TEST(rewrites("OR sum(a) + b IN (?2)", "OR sum(a) + b IN (" EACH "(?2))"));
+  TEST(rewrites("(a IN (?2))", "(a IN () IN (?2 NOTNULL))"));
+  TEST(rewrites("OR a THEN b END IN (?2)",
+                "OR a THEN b END IN (" EACH "(?2))"));
   return check_done();
 }

@@ -28,9 +28,12 @@ enum dqc_type {
 #define DQC_VALUE_MAX ((size_t)1000000000)
 #define DQC_PARAMS_MAX ((size_t)32766)
 
+#define DQC_NOT_SHORT UINT8_MAX
+
 struct dqc_value {
   uint8_t type;
   uint8_t is_list; /* a TEXT parameter for dqc_expand_lists; never sent */
+  uint8_t short_len; /* of a list: its length, or DQC_NOT_SHORT */
   union {
     int64_t integer; /* INTEGER, UNIXTIME; BOOLEAN: nonzero is true */
     double real; /* FLOAT */

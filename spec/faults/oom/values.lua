@@ -25,7 +25,8 @@ local function opener(opts)
   return function()
     local conn, server = open()
     for _, text in ipairs { select_of(1), select_of(3), select_of(20), select_of(300),
-      "SELECT :a, ?, @b", "SELECT 1 IN (SELECT +value FROM dqlite.json_each(:a))" } do
+      "SELECT :a, ?, @b", "SELECT 1 IN (json_extract(:a,'$[0]')"
+        .. ("1234"):gsub(".", ",json_extract(?1,'$[%0]')") .. ")" } do
       server:on(text, echo)
     end
     return conn, server

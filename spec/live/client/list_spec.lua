@@ -103,13 +103,17 @@ live.each("dqlite.list in IN (?)", function(server)
       ["''"] = "", ["'[1]'"] = "[1]", NULL = null, FALSE = false,
       ["9007199254740992"] = dqlite.int64 "9007199254740992",
       ["9007199254740993"] = dqlite.int64 "9007199254740993",
+      ["' +9007199254740993'"] = " +9007199254740993",
       ["-9223372036854775808"] = dqlite.int64 "-9223372036854775808" }
     assert(conn:script [[CREATE TABLE v (i INTEGER, r REAL, n NUMERIC, t TEXT, b BLOB,
       c TEXT COLLATE NOCASE, s COLLATE RTRIM); CREATE INDEX vt ON v (t); CREATE INDEX vi ON v (i)]])
-    local lists = { [""] = list {} }
+    local lists, padding = { [""] = list {} }, (", 7"):rep(100)
     for text, value in pairs(values) do
       assert(conn:execute("INSERT INTO v VALUES (?1, ?1, ?1, ?1, ?1, ?1, ?1)", value))
       lists[text], lists[text .. ", 7, 'z'"] = list { value }, list { value, 7, "z" }
+      local long = { value }
+      for i = 2, 101 do long[i] = 7 end
+      lists[text .. padding] = list(long)
     end
     for left in ("i,r,n,t,b,c,s,+t,rowid,t COLLATE NOCASE"):gmatch "[^,]+" do
       local sql = ("SELECT @ IN (?1), @ NOT IN (?1), (SELECT count(*) FROM v WHERE @ IN (?1))"
@@ -120,6 +124,29 @@ live.each("dqlite.list in IN (?)", function(server)
           left .. " IN " .. text)
       end
     end
+  end)
+
+  it("gets the plan of a literal list if it is short", function()
+    assert(conn:script [[CREATE INDEX ta ON t (a);
+      CREATE VIEW totals AS SELECT a, count(*) AS n FROM t GROUP BY a]])
+    local function plan(text, ...)
+      return assert(conn:fetchall("EXPLAIN QUERY PLAN SELECT n FROM totals WHERE a IN " .. text,
+        ...))
+    end
+    local function details(rows)
+      for i, row in ipairs(rows) do rows[i] = row[4] end
+      return rows
+    end
+    for _, length in ipairs { 0, 1, 2, 3, 30, 100 } do
+      local values = {}
+      for i = 1, length do values[i] = i end
+      assert.same(details(plan("(" .. table.concat(values, ",") .. ")")),
+        details(plan("(?)", list(values))), length)
+    end
+  end)
+
+  it("keeps an aggregate if it is empty", function()
+    assert.same({ 0 }, conn:fetchcol("SELECT count(*) + a IN (?) FROM t", list {}))
   end)
 
   it("finds its parameter by name or number, and not in comments or strings", function()

@@ -48,9 +48,11 @@ void dql_push_blob(lua_State *L, struct dqc_bytes bytes)
   push_copy(L, DQC_BLOB, bytes);
 }
 
-void dql_push_list(lua_State *L, struct dqc_bytes json)
+void dql_push_list(lua_State *L, struct dqc_bytes json, uint8_t short_len)
 {
-  push_copy(L, DQC_TEXT, json)->is_list = 1;
+  struct dqc_value *list = push_copy(L, DQC_TEXT, json);
+  list->is_list = 1;
+  list->short_len = short_len;
 }
 
 void dql_push_int64(lua_State *L, int64_t integer)

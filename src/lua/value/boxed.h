@@ -12,7 +12,7 @@
 int dql_boxed_value(lua_State *L, int index, struct dqc_value *value);
 
 void dql_push_blob(lua_State *L, struct dqc_bytes bytes);
-void dql_push_list(lua_State *L, struct dqc_bytes json);
+void dql_push_list(lua_State *L, struct dqc_bytes json, uint8_t short_len);
 void dql_push_int64(lua_State *L, int64_t integer);
 
 /* Adds the constructors to the table on the stack. */

@@ -16,6 +16,15 @@
 /* Limits how far the field `n` may exceed the last element of a list. */
 #define MAX_TRAILING_NILS 1000
 
+/* IN (?) has an expression for each element of a short list (core/in_list.h).
+ * Each takes time to compile, and looks up the whole JSON text in a cache. */
+#define MAX_SHORT_LEN 100
+#define MAX_SHORT_BYTES 16384
+
+/* A double holds all integers up to this one, which has 16 digits. */
+#define MAX_EXACT (INT64_C(1) << 53)
+#define MAX_EXACT_DIGITS 16
+
 /* ---- writing JSON; these return DQC_DONE or DQC_ENOMEM ---- */
 
 static int append(struct dqc_buf *out, const char *text)
@@ -160,6 +169,27 @@ static void read_element(lua_State *L, int i, struct dqc_value *value)
   if (problem) luaL_error(L, "element %d: %s", i, text);
 }
 
+/* True if the value is, or may be the text of, an integer that a double cannot
+ * hold. To compare it with a REAL column, SQLite rounds it if it comes from a
+ * subquery, but not if it is in a list of expressions. */
+static int may_be_rounded(const struct dqc_value *value)
+{
+  size_t digits = 0;
+  if (value->type == DQC_INTEGER)
+    return value->as.integer > MAX_EXACT || value->as.integer < -MAX_EXACT;
+  if (value->type != DQC_TEXT) return 0;
+  for (size_t i = 0; i < value->as.bytes.len; i++) {
+    uint8_t byte = value->as.bytes.ptr[i];
+    int is_sign = digits == 0 && (byte == '-' || byte == '+');
+    if (byte >= '0' && byte <= '9') {
+      digits++;
+    } else if (byte > ' ' && !is_sign) {
+      return 0;
+    }
+  }
+  return digits >= MAX_EXACT_DIGITS;
+}
+
 /* list(table) -> a dqlite.list. An optional field `n` gives the
  * length, so that trailing nils are included. Raises an error for values that
  * JSON cannot hold. */
@@ -170,17 +200,19 @@ static int list(lua_State *L)
   lua_settop(L, 1);
   size_t len = list_len(L);
   struct dqc_buf *out = dql_new_buf(L);
-  int rc = append(out, "[");
+  int rc = append(out, "["), is_short = len <= MAX_SHORT_LEN;
   for (size_t i = 1; !rc && i <= len; i++) {
     lua_rawgeti(L, 1, (int)i);
     read_element(L, (int)i, &value);
+    is_short = is_short && !may_be_rounded(&value);
     if (i > 1) rc = append(out, ",");
     if (!rc) rc = append_value(out, &value);
     lua_pop(L, 1);
   }
   if (!rc) rc = append(out, "]");
   if (rc) return luaL_error(L, "not enough memory");
-  dql_push_list(L, dqc_buf_view(out));
+  is_short = is_short && dqc_buf_len(out) <= MAX_SHORT_BYTES;
+  dql_push_list(L, dqc_buf_view(out), is_short ? (uint8_t)len : DQC_NOT_SHORT);
   dqc_buf_free(out);
   return 1;
 }
