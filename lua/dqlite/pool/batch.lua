@@ -42,8 +42,8 @@ function Writes:accepts()
 end
 
 --- A write that was sent is never sent again on suspicion.
-function Writes.is_blocked()
-  return false
+function Writes:next_check(_, now)
+  return now + self.CHECK_SECONDS
 end
 
 local function busy_timeout_of(entry, conn)

@@ -1,6 +1,9 @@
 --- The sender (dqlite.pool.sender) that pipelines the reads of many coroutines, which is less work
 -- for client and server than a connection for each. Reads that are stuck behind a slow one are sent
--- again, on connections of their own.
+-- again, on connections of their own, and a statement that is often slow is not multiplexed.
+--
+-- A response is expected one round trip after its request, or right after the previous response.
+-- Only the delay beyond that counts against its statement.
 -- @module dqlite.pool.multiplex
 
 local errors = require "dqlite.error"
@@ -9,14 +12,23 @@ local examined = require "dqlite.client.statement_info".examined
 local request = require "dqlite.client.request"
 local senders = require "dqlite.pool.sender"
 
-local math, setmetatable = math, setmetatable
+local math, rawget, setmetatable = math, rawget, setmetatable
 
 local STALL_SECONDS = senders.STALL_SECONDS
 -- Reads without a response. Sending resumes at half that number, so the node is never idle.
 local MAX_IN_FLIGHT = 64
 local MIN_IN_USE = 10 -- multiplexing pays off once this many connections are in use
 local LINGER_SECONDS = 0.001 -- short, since it delays the end of a program
-local EXCLUDE_SECONDS = 10 -- how long multiplexing stays off for a slow statement or server
+local JITTER = 1.25 -- a response may take this many round trips
+local CONFIRM_SECONDS = 0.002 -- lets the loop read what has arrived while this process was busy
+local PING_SECONDS = 1 -- the longest credible round trip, and the interval between measurements
+
+-- A statement is slow if the moving average of its delays exceeds SLOW_SECONDS. No delay counts for
+-- more than STALL_SECONDS, so that a single pause cannot have that effect.
+local SLOW_SECONDS, AVERAGE_WEIGHT = 0.004, 1 / 8
+
+-- How long multiplexing stays off for a slow statement. The time grows while it remains slow.
+local MIN_EXCLUDE_SECONDS, MAX_EXCLUDE_SECONDS, EXCLUDE_GROWTH = 0.25, 10, 4
 
 local multiplex = {}
 
@@ -31,8 +43,10 @@ function multiplex.new(pool)
     exchange = false,
     linger = is_cheap and 1 or LINGER_SECONDS,
     min_in_use = is_cheap and 0 or math.min(MIN_IN_USE, pool.slots.max_size),
-    slow = setmetatable({}, { __mode = "k" }), -- statement -> until when it is not multiplexed
-    off_until = false, -- the same for all statements
+    delays = setmetatable({}, { __mode = "k" }), -- statement -> its recent delays, if it had any
+    off_until = false, -- until when no statement is multiplexed
+    leader = false, round_trip = 0, -- the node's name, and the seconds to it and back
+    ping_at = -math.huge, -- the earliest time to measure that again
   }, Reads)
 end
 
@@ -42,20 +56,58 @@ function Reads:pays_off(info)
   if (not exchange or exchange.is_idle) and slots.size - slots.idle_count < self.min_in_use then
     return false
   end
-  local now, slow_until, off_until = self.pool.loop.now, self.slow[info], self.off_until
-  return not (slow_until and now() < slow_until or off_until and now() < off_until)
+  local now, delays, off_until = self.pool.loop.now, self.delays[info], self.off_until
+  return not (delays and now() < delays.excluded_until or off_until and now() < off_until)
 end
 
 function Reads:accepts(info)
   return self:pays_off(info) and self:is_available()
 end
 
---- True if a call that was sent is stuck behind a slow one, or its exchange has ended without
--- finishing it, for lack of memory.
-function Reads.is_blocked(entry, now)
-  local exchange = entry.exchange
-  return not exchange.conn or now - exchange.since > STALL_SECONDS and exchange:oldest() ~= entry
+-- ---- late responses ----
+
+--- A read is given back if it is stuck behind a slow one, or if its exchange has ended without
+-- finishing it, for lack of memory. It stays while no other connection makes progress either.
+function Reads:next_check(entry, now)
+  local pool, exchange = self.pool, entry.exchange
+  if not exchange.conn then return nil end
+  local oldest = exchange:oldest()
+  if oldest == entry then return now + STALL_SECONDS end
+  local due = math.max(exchange.since, oldest.sent_at + JITTER * self.round_trip) + STALL_SECONDS
+  if now < due then return due end
+  if now < exchange:note_overdue(now) + CONFIRM_SECONDS / 2 then return now + CONFIRM_SECONDS end
+  local is_paused = pool.outage:last_contact() < due and pool.queue:has_waiting_read()
+  return is_paused and now + STALL_SECONDS or nil
 end
+
+-- A pause delays a response on each connection, so overlapping delays count once.
+local function note_delay(self, info, expected_at, now)
+  local delays = self.delays[info] or {
+    average = 0, last_at = -math.huge,
+    excluded_until = -math.huge, exclude_seconds = MIN_EXCLUDE_SECONDS,
+  }
+  local delay = math.min(math.max(now - expected_at, 0), STALL_SECONDS)
+  local is_late = delay > SLOW_SECONDS
+  if is_late and now - delays.last_at < SLOW_SECONDS then return end
+  delays.average = delays.average + (delay - delays.average) * AVERAGE_WEIGHT
+  self.delays[info] = delays.average > SLOW_SECONDS * AVERAGE_WEIGHT and delays or nil
+  if not is_late then return end
+  delays.last_at = now
+  if delays.average > SLOW_SECONDS and now >= delays.excluded_until then
+    delays.excluded_until = now + delays.exclude_seconds
+    delays.exclude_seconds = math.min(delays.exclude_seconds * EXCLUDE_GROWTH, MAX_EXCLUDE_SECONDS)
+  end
+end
+
+-- If all responses were late, either their statements are slow or the node is now further away.
+local function measure_round_trip(self, channel, now)
+  if now < self.ping_at or not channel.stream then return end
+  self.ping_at = now + PING_SECONDS
+  if not channel:ping(now + self.pool.settings.connect_timeout) then return end
+  self.round_trip = math.min(channel.round_trip, PING_SECONDS)
+end
+
+-- ---- sending and receiving ----
 
 -- Sends queued reads until the window is full. From `yield_at` on, the connection is given up if
 -- other callers wait for one.
@@ -79,29 +131,35 @@ local function prefers_many(self, session)
     and session:server_capabilities()
 end
 
--- One slow response may be a pause of the machine, which must not slow the pool down for long.
-local function exclude(self, info, now, seconds)
-  local is_first = now >= (self.slow[info] or 0)
-  self.slow[info] = now + (is_first and math.min(5 * seconds, EXCLUDE_SECONDS) or EXCLUDE_SECONDS)
-end
-
 function Reads:serve(exchange)
   local conn, yield_at = exchange.conn, exchange.since + STALL_SECONDS
-  self.off_until = prefers_many(self, conn.core) and exchange.since + EXCLUDE_SECONDS or false
+  self.off_until = prefers_many(self, conn.core) and exchange.since + MAX_EXCLUDE_SECONDS or false
+  local channel, fastest = conn.channel, math.huge
+  if self.leader ~= channel.name then
+    self.leader, self.round_trip = channel.name, math.min(channel.round_trip, PING_SECONDS)
+  end
   conn.core:set_pipelined(true)
   send(self, exchange, yield_at)
   for entry in exchange.oldest, exchange do
-    local since = exchange.since
+    local expected_at = math.max(exchange.since, entry.sent_at + JITTER * self.round_trip)
     local value, err = exchange:receive(entry, entry.call.deadline)
-    if exchange.since - since > STALL_SECONDS then
-      exclude(self, examined[entry.text], exchange.since, exchange.since - since)
+    local now = exchange.since
+    if now - expected_at > SLOW_SECONDS or self.delays[rawget(examined, entry.text)] then
+      note_delay(self, examined[entry.text], expected_at, now)
+    end
+    if channel.stream and now - entry.sent_at < fastest then
+      fastest = now - entry.sent_at
+      self.round_trip = math.min(self.round_trip, fastest)
     end
     exchange:finish(value, err, err and (not errors.is_error(err) or err.kind == "busy"))
-    if not conn.channel.stream then return end
+    if not channel.stream then return end
     local in_flight = exchange.sent - exchange.finished
     if in_flight <= MAX_IN_FLIGHT / 2 then send(self, exchange, yield_at) end
   end
   request.end_pipeline(conn)
+  if exchange.sent > 0 and fastest > JITTER * self.round_trip + SLOW_SECONDS then
+    measure_round_trip(self, channel, exchange.since)
+  end
 end
 
 return multiplex

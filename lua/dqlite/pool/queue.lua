@@ -83,7 +83,7 @@ local function new_entry(self, loop)
     -- A statement. Its `n` parameters are in the array part.
     name = false, text = false, settings = false, n = 0,
     list = false, -- for `atomic`: the plan, whose first statement is `text`
-    exchange = false, address = false, -- where it was sent
+    exchange = false, address = false, sent_at = 0, -- where and when it was sent
     in_doubt = false, -- a lost response would leave its outcome unknown
     reported_at = false, -- the time of its "query_start" event
   }
@@ -136,6 +136,7 @@ end
 --- Records that a statement was sent. Its caller is woken if it has an event to report.
 function Queue:mark_sent(entry, exchange, in_doubt)
   set_state(self, entry, "sent")
+  entry.sent_at = exchange.since
   entry.exchange, entry.address, entry.in_doubt = exchange, exchange.conn.address, in_doubt
   if self.pool.observer.hook and not entry.reported_at then entry.cond:signal() end
 end
@@ -190,6 +191,11 @@ local function oldest_for(self, extra)
   local entry = self:oldest "slot"
   while entry and entry.extra ~= extra do entry = self:oldest("slot", entry) end
   return entry
+end
+
+--- True if a read is waiting for a slot.
+function Queue:has_waiting_read()
+  return oldest_for(self, "statement") ~= nil
 end
 
 --- Returns the entry that is to get a released slot, if any.
@@ -353,7 +359,10 @@ end
 local function check_statement(self, entry, now, sender)
   local pool, limit = self.pool, entry.call.deadline
   local exchange = entry.exchange or sender:ensure(now) or entry.exchange -- it may be sent at once
-  if not exchange or entry.exchange and sender.is_blocked(entry, now) then return nil end
+  if not exchange then return nil end
+  local check_at = now + sender.CHECK_SECONDS
+  if entry.exchange then check_at = sender:next_check(entry, now) end
+  if not check_at then return nil end
   if exchange.conn then
     if pool.observer.hook and not entry.reported_at then
       report_start(self, entry, exchange.conn.address, now)
@@ -368,7 +377,7 @@ local function check_statement(self, entry, now, sender)
     end
     if must_wait and not entry.waits_since then admit(self, entry, now) end
   end
-  return entry.state ~= "done" and math.min(limit, now + sender.CHECK_SECONDS)
+  return entry.state ~= "done" and math.min(limit, check_at)
 end
 
 -- Returns the state and the error of a statement whose caller has stopped waiting.

@@ -5,7 +5,9 @@
 -- * `kind`, that of its calls in dqlite.pool.queue;
 -- * `accepts(info)`, which tells whether a statement should share a connection now;
 -- * `serve(exchange)`, which sends calls and reads their responses;
--- * `CHECK_SECONDS`, how often a caller checks on its call, and `is_blocked(entry, now)`.
+-- * `CHECK_SECONDS`, how often a caller checks on its queued call;
+-- * `next_check(entry, now)`, which returns when to check on a call that was sent, or nil if that
+--   had better run again on a connection of its own.
 --
 -- An exchange is the state of one such coroutine. Only the current exchange takes calls from the
 -- queue. If it stalls, a new one replaces it.
@@ -78,6 +80,12 @@ end
 --- Returns the oldest call that was sent and is not finished, or nil.
 function Exchange:oldest()
   return self.finished < self.sent and self.entries[self.finished + 1] or nil
+end
+
+--- Returns when the awaited response was first seen to be overdue, which is `now` at the latest.
+function Exchange:note_overdue(now)
+  if self.overdue_at <= self.since then self.overdue_at = now end
+  return self.overdue_at
 end
 
 --- Finishes the oldest call. After a fatal error, its caller decides whether to retry.
@@ -166,6 +174,7 @@ function Sender:restart()
     is_idle = false, has_work = loops.cond(loop),
     since = loop.now(), -- the time of its last progress; infinite during a checkout
     entries = {}, sent = 0, finished = 0, -- those in flight, from `finished + 1` to `sent`
+    overdue_at = -math.huge, -- see Exchange:note_overdue
     has_failed = false, -- the last response was an error
   }, Exchange)
   self.exchange = exchange

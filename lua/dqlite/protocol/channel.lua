@@ -82,6 +82,7 @@ function channels.new(loop, address, settings, name)
     draining = false, -- true while a background task drains unread responses
     finalizer = nil, -- calls on_gc when the channel is garbage-collected
     last_call_at = -math.huge, -- when the last call began, on the loop's clock
+    round_trip = 0, -- seconds, as measured by the last LEADER request
     unsent = false, -- true if the channel failed before any byte of the call was sent
     drain_error = nil, -- the error of a FAILURE response that the last drain discarded
   }, Channel)
@@ -333,6 +334,11 @@ end
 -- @tparam string name the address that the node reported for itself; nil if it is not the leader
 function Channel:set_leader_name(name)
   self.leader_name = name
+end
+
+--- Records the round-trip time of a LEADER request that was sent at this time.
+function Channel:note_round_trip(sent_at)
+  self.round_trip = self.loop.now() - sent_at
 end
 
 --- Records the generation that the node has reported.

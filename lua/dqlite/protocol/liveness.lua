@@ -34,10 +34,12 @@ end
 function liveness.ping(self, deadline)
   self.core:send("LEADER", {})
   self.is_pinging = true
+  local sent_at = self.loop.now()
   local answer, err = self:reply(deadline)
   self.is_pinging, self.last_call_at = false, self.loop.now()
-  if answer then return true end
-  return nil, err
+  if not answer then return nil, err end
+  self:note_round_trip(sent_at)
+  return true
 end
 
 return liveness

@@ -68,8 +68,10 @@ end
 -- @treturn string|nil the leader's address; "" if the node knows none
 -- @treturn table|string the error; or the leader's id
 function requests.read_leader(channel, deadline)
+  local sent_at = channel.loop.now()
   local name, err = channel:reply(deadline)
   if not name then return nil, with_tls_hint(channel, err) end
+  channel:note_round_trip(sent_at)
   local address, id = channel.core:leader()
   if address == "" or id ~= "0" then return address, id end
   return nil, channel:fail("protocol", "the server reported a leader without an id")

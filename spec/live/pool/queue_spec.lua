@@ -130,23 +130,6 @@ describe("the queue of a pool", function()
     end)
   end
 
-  it("stops multiplexing a read for long only if it is slow more than once", function()
-    local SLOW =
-      "WITH c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT ?) SELECT max(i) FROM c"
-    local rows = 500000
-    local function excluded_seconds(slow_calls)
-      run_many(saturate(), function(i)
-        return assert(pool:fetchval(SLOW, i <= slow_calls and rows or 1))
-      end)
-      local _, excluded_until = next(pool.reads.slow)
-      -- How many rows make a read only slightly slow depends on the machine.
-      rows = excluded_until and math.ceil(rows / 2) or rows * 3
-      return excluded_until and excluded_until - pool.loop.now()
-    end
-    eventually("a short exclusion", function() return (excluded_seconds(1) or math.huge) < 5 end)
-    eventually("a long exclusion", function() return (excluded_seconds(3) or 0) > 5 end)
-  end)
-
   for _, option in ipairs { "timeout", "busy_timeout" } do
     it("lets each write of a batch wait for the lock as its " .. option .. " allows", function()
       local held = saturate { timeout = live.FOREVER, busy_timeout = live.FOREVER }

@@ -48,8 +48,10 @@ function Stream:respond(frames)
 end
 
 local function expect(self, count)
-  for _ = 1, count do
-    self.last_due = math.max(self.last_due, self.world.time + latency(self))
+  local arrival = self.network.arrival
+  for i = self.queued - count + 1, self.queued do
+    self.last_due = math.max(self.last_due,
+      arrival and arrival(self, self.incoming[i]) or self.world.time + latency(self))
     self.world:after(self.last_due - self.world.time, function() deliver(self) end)
   end
 end
@@ -226,6 +228,7 @@ function network.new(world, rates)
     world = world,
     nodes = {}, -- by address
     any = nil, -- a function of a stream that returns the node for any other address
+    arrival = nil, -- a function of a stream and a frame that returns when that frame arrives
     deaf = {}, -- addresses, as keys
     rates = rates or {},
     latency = 0.005, -- seconds, at most
