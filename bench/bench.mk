@@ -1,7 +1,7 @@
 # Benchmarks. The Makefile includes this file.
 
 .PHONY: bench bench-failover bench-nginx bench-size bench-writes bench-instructions
-.PHONY: bench-record bench-charts
+.PHONY: bench-mixed bench-record bench-charts
 lua54 := eval "$$($(MAKE) -s env LUA=lua5.4)" && lua5.4
 
 ## make bench              compare this client with C and Go; BENCH=--help lists the options
@@ -30,7 +30,13 @@ bench-writes: built $(BUILD)/bench/delay $(BUILD)/bench/reroute.so
 	@$(SETUP) test all bench
 	@$(lua54) bench/writes/run.lua --build $(BUILD) $(BENCH)
 
-## make bench-record       run those five, write docs/internals/benchmark-results.md, draw the charts
+## make bench-mixed        compare mixes of reads and writes, and reads beside other work, with PostgreSQL
+bench-mixed: built $(BUILD)/bench/delay $(BUILD)/bench/reroute.so
+	@$(SETUP) test all bench
+	@$(lua54) bench/writes/run.lua --build $(BUILD) --systems lua-dqlite postgresql --delays 2 --rounds 5 \
+	  --loads 95/5 50/50 reads beside-report beside-query beside-database $(BENCH)
+
+## make bench-record       run those six, write docs/internals/benchmark-results.md, draw the charts
 bench-record: built $(addprefix $(BUILD)/bench/,c go delay reroute.so)
 	@$(SETUP) test all bench
 	@$(lua54) bench/record.lua $(BUILD)

@@ -70,8 +70,8 @@ local function writes_panel(delay_ms, title)
     local values = {}
     for _, row in ipairs(rows_of "Writes") do
       if row.load == "put" and row["added ms"] == delay_ms and row.system == system then
-        values[#values + 1] = value_of(row["writes/s"])
-        panel.ticks[#values] = row.writers
+        values[#values + 1] = value_of(row["calls/s"])
+        panel.ticks[#values] = row.callers
       end
     end
     panel.curves[i] = { label = system, is_ours = system == OURS, values = values }

@@ -21,6 +21,7 @@ local PARTS = {
     "--systems lua-dqlite postgresql --loads pgbench --rounds 5 --seconds 2" },
   { title = "Pool options", target = "bench-writes",
     "--systems lua-dqlite --loads options:put options:get --delays 0 --rounds 5" },
+  { title = "Mixed loads", target = "bench-mixed", "--seconds 2" },
   { title = "Clients", target = "bench" },
   { title = "Large databases", target = "bench-size", "--compare --sizes 3 300" },
 }

@@ -1,4 +1,4 @@
--- The loads of make bench-writes. `take_sample(cluster, load, seconds)` returns the `count` and
+-- The loads of run.lua. `take_sample(cluster, load, seconds)` returns the `count` and
 -- `rate` of writes, their latencies `p50` and `p99` in seconds, the number of `errors`, the
 -- `last_error`, and the members' `cpu` seconds and peak `memory`. Except under nginx it also
 -- returns `fairness`: the slowest writer's count divided by the fastest writer's, and the number of
@@ -9,7 +9,8 @@ local with_pgbench = require "bench.writes.with_pgbench"
 local with_writers = require "bench.writes.with_writers"
 
 local loads = { NAMES = { "put", "pool", "transaction", "dict:set", "dict:incr", "options:put",
-  "options:get", "pgbench" } }
+  "options:get", "pgbench", "95/5", "50/50", "reads", "beside-report", "beside-query",
+  "beside-database" } }
 
 local MAX_PROCESSES, DEFAULT_WRITERS = 4, 64
 
@@ -22,6 +23,20 @@ end
 local function tpcb_variant(label, kinds, operation, take_sample)
   return { label = label, kinds = kinds, operation = operation,
     take_sample = tpcb.verified(take_sample) }
+end
+
+-- All callers are in one process. The `neighbour` is an operation that another process repeats.
+local function mixed(operation, writers, neighbour, prepare)
+  return { kinds = "dqlite postgresql", take_sample = with_writers, processes = 1,
+    operation = operation, writers = writers, neighbour = neighbour, prepare = prepare }
+end
+
+local function create_other_database(cluster)
+  if cluster.has_other then return end
+  if cluster.system.kind == "postgresql" then cluster.query "CREATE DATABASE other" end
+  cluster.query("CREATE TABLE kv (k text PRIMARY KEY, v text)", "other")
+  cluster.query("CREATE TABLE counters (id integer, n integer)", "other")
+  cluster.has_other = true
 end
 
 -- `kinds` lists the kinds of system that can run the load, and `prepare(cluster)` runs before the
@@ -42,6 +57,12 @@ local DEFINITIONS = {
     tpcb_variant("plain", "postgresql", "plain", with_pgbench),
     tpcb_variant("pipelined", "postgresql", "pipelined", with_pgbench),
   } },
+  ["95/5"] = mixed("mix:5", { 64 }),
+  ["50/50"] = mixed("mix:50", { 64 }),
+  reads = mixed("get", { 8, 64 }),
+  ["beside-report"] = mixed("get", { 8 }, "report:400"),
+  ["beside-query"] = mixed("get", { 64 }, "report:15"),
+  ["beside-database"] = mixed("get", { 8 }, "put@other", create_other_database),
 }
 
 --- Returns the loads that the options select, one for each number of writers.

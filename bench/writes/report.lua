@@ -4,9 +4,9 @@ local statistics = require "bench.support.statistics"
 
 local report = {}
 
-report.HEADER = markdown.header { "added ms", "load", "writers", "processes", "system", "writes/s",
+report.HEADER = markdown.header { "added ms", "load", "callers", "processes", "system", "calls/s",
   "first / this", "p50 ms", "p99 ms", "slowest / fastest", "errors",
-  "servers' CPU us/write", "peak MB" }
+  "servers' CPU us/call", "peak MB", "neighbour's calls/s" }
 
 local function median(samples, field, factor)
   local value = statistics.median(samples, field)
@@ -26,7 +26,8 @@ function report.line(row, samples, first)
     markdown.summary(statistics.column(samples, "rate")),
     samples == first and "-" or markdown.summary(statistics.rate_ratios(first, samples)),
     median(samples, "p50", 1e3), median(samples, "p99", 1e3), median(samples, "fairness", 1),
-    markdown.integer(errors), median(costs, "cpu", 1e6), markdown.integer(memory / 1e6) }
+    markdown.integer(errors), median(costs, "cpu", 1e6), markdown.integer(memory / 1e6),
+    median(samples, "neighbour_rate", 1) }
 end
 
 return report

@@ -1,9 +1,9 @@
--- make bench-writes: durable writes per second of lua-dqlite, etcd and PostgreSQL, each with three
--- members on this machine.
+-- make bench-writes and bench-mixed: calls per second of lua-dqlite, etcd and PostgreSQL, each with
+-- three members on this machine.
 --
 -- A module in servers/ is a function of a sandbox, a network, the system and the largest number of
 -- writers. It starts a cluster and returns the addresses for clients and the members' processes.
--- An SQL server also returns `query(sql)`, whose result is the number that the statement selects.
+-- An SQL server also returns `query(sql, database)`, whose result is the number that it selects.
 local harness = require "bench.support.harness"
 local loads = require "bench.writes.loads"
 local machine = require "bench.support.machine"
@@ -23,10 +23,11 @@ local function read_options()
     .. " runs its nodes."):args "2-3":count "*":argname { "<name>", "<dir>", "<shell>" }
   parser:option("--loads", "Default: all. put: single writes from up to four processes; pool: from"
     .. " one; transaction: read a counter and write it; dict: in nginx; pgbench: its"
-    .. " transaction of five statements; options: a pool with and without a hook and limits.")
+    .. " transaction of five statements; options: a pool with and without a hook and limits. The"
+    .. " others are those of make bench-mixed.")
     :args "+":choices(loads.NAMES)
   parser:option("--writers", "Default: 1 4 16 64 256 for put, 1 64 for pgbench, 128 for options,"
-    .. " otherwise 64."):args "+":convert(tonumber)
+    .. " 8 for some reads, otherwise 64."):args "+":convert(tonumber)
   parser:option("--delays", "Milliseconds added to a round trip between members. Default: 0 2.")
     :args "+":convert(tonumber)
   parser:option("--dir", "Directory for the data, on a disk. Default: the build directory.")

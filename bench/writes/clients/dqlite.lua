@@ -31,17 +31,21 @@ end
 local OPERATIONS = {
   put = function(pool) return pool:execute(PUT, data.random_key(), data.random_value()) end,
   get = function(pool) return pool:fetchval(GET, data.random_key()) end,
+  report = function(pool, rows) return pool:fetchval(data.REPORT, rows) end,
   transaction = function(pool) return pool:transaction(increment) end,
   tpcb_transaction = function(pool) return pool:transaction(run_each) end,
   tpcb_atomic = function(pool) return pool:atomic(tpcb.random_statements()) end,
 }
 
+function OPERATIONS.mix(pool, percent)
+  return OPERATIONS[math.random(100) <= percent and "put" or "get"](pool)
+end
+
 function client.run(operation, addresses, writers, work)
-  local name, suffix = operation:match "([^+]*)(.*)"
-  local options = suffix == "+options" and OPTIONS or nil
+  local options = operation.has_options and OPTIONS or { database = operation.database }
   dqlite.run(function()
     local pool, tasks = assert(dqlite.create_pool(addresses, options)), {}
-    local function write() return OPERATIONS[name](pool) end
+    local function write() return OPERATIONS[operation.name](pool, operation.number) end
     assert(pool:fetchval "SELECT 1") -- finds the leader
     for i = 1, writers do tasks[i] = dqlite.spawn(work, write) end
     for _, task in ipairs(tasks) do task:wait() end

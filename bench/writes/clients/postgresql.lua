@@ -10,6 +10,8 @@ local HEADER, HEADER_BYTES = ">c1I4", 5 -- type, and a length that includes itse
 
 local STATEMENTS = {
   put = "INSERT INTO kv VALUES ($1, $2) ON CONFLICT (k) DO UPDATE SET v = excluded.v",
+  get = "SELECT v FROM kv WHERE k = $1",
+  report = data.REPORT,
   begin = "BEGIN",
   select = "SELECT n FROM counters WHERE id = $1 FOR UPDATE",
   update = "UPDATE counters SET n = $1 WHERE id = $2",
@@ -43,9 +45,10 @@ local function connect(address)
   end
 end
 
-local function open_session(address)
+local function open_session(address, database)
   local request = connect(address)
-  assert(request(message("", (">I4zzx"):pack(PROTOCOL_3, "user", "postgres"))))
+  assert(request(message("", (">I4zzzzx"):pack(PROTOCOL_3, "user", "postgres",
+    "database", database or "postgres"))))
   for name, sql in pairs(STATEMENTS) do
     assert(request(message("P", (">zzI2"):pack(name, sql, 0)) .. SYNC))
   end
@@ -64,6 +67,18 @@ function OPERATIONS.put(request)
   return execute(request, "put", data.random_key(), data.random_value())
 end
 
+function OPERATIONS.get(request)
+  return execute(request, "get", data.random_key())
+end
+
+function OPERATIONS.mix(request, percent)
+  return OPERATIONS[math.random(100) <= percent and "put" or "get"](request)
+end
+
+function OPERATIONS.report(request, rows)
+  return execute(request, "report", rows)
+end
+
 -- The row is locked, so a failure before the commit would be a bug in the benchmark.
 function OPERATIONS.transaction(request)
   local id = data.random_id()
@@ -75,8 +90,8 @@ end
 function client.run(operation, addresses, writers, work)
   for _ = 1, writers do
     stream.spawn(function()
-      local request = open_session(addresses[1])
-      work(function() return OPERATIONS[operation](request) end)
+      local request = open_session(addresses[1], operation.database)
+      work(function() return OPERATIONS[operation.name](request, operation.number) end)
     end)
   end
   uv.run()

@@ -5,8 +5,8 @@ local nodes = require "bench.support.nodes"
 local quote = require "spec.support.subprocess".quote
 local statistics = require "bench.support.statistics"
 
-local function query(addresses, sql)
-  local conn = assert(dqlite.connect(addresses))
+local function query(addresses, sql, database)
+  local conn = assert(dqlite.connect(addresses, { database = database }))
   local value, err = conn[sql:find "^SELECT" and "fetchval" or "execute"](conn, sql)
   conn:close()
   assert(not err, err)
@@ -27,5 +27,5 @@ return function(sandbox, network, system)
   conn:close()
   cluster:close()
   return addresses, statistics.column(members, "process"),
-    function(sql) return query(addresses, sql) end
+    function(...) return query(addresses, ...) end
 end

@@ -17,8 +17,9 @@ local function run(command, ...)
   machine.output_of(machine.POSTGRESQL .. command:format(...))
 end
 
-local function psql(port, sql)
-  return ("psql -X -At -h 127.0.0.1 -p %d -U postgres -c %s"):format(port, subprocess.quote(sql))
+local function psql(port, sql, database)
+  return ("psql -X -At -h 127.0.0.1 -p %d -U postgres -d %s -c %s"):format(port,
+    database or "postgres", subprocess.quote(sql))
 end
 
 local function await(port, sql, expected)
@@ -48,5 +49,5 @@ return function(sandbox, network, _, max_writers)
   machine.output_of(psql(port, data.SCHEMA:gsub("%$options", "") .. "; ANALYZE"))
   machine.output_of("sync -f " .. sandbox.dir) -- avoids writeback during a measurement
   return { "127.0.0.1:" .. port }, processes,
-    function(sql) return tonumber(machine.output_of(psql(port, sql))) end
+    function(...) return tonumber(machine.output_of(psql(port, ...))) end
 end
