@@ -74,6 +74,19 @@ describe("resty.dqlite, on one node,", function()
   end)
   teardown(nginx_cluster.stop_all)
 
+  it("takes the write lock at a BEGIN that names no mode", function()
+    assert.same({ "busy busy busy free" }, run [[
+      local other, found = assert(require "dqlite".connect(support.where, { busy_timeout = 0 })), {}
+      db = support.open()
+      for i, text in ipairs { "BEGIN", "BEGIN", "/**/ begin transaction;", "BEGIN DEFERRED" } do
+        assert(i == 2 and db:send_query(text) and db:read_result() or db:query(text))
+        local _, err = other:execute "DELETE FROM t WHERE 0"
+        found[i] = err and err.kind or "free"
+        assert(db:query "COMMIT")
+      end
+      return table.concat(found, " ")]])
+  end)
+
   it("connects with the options that a table inherits", function()
     assert.same({ "0", "1", "nil" }, run [[
       local function count(defaults)
@@ -477,7 +490,7 @@ describe("resty.dqlite, on one node,", function()
         assert(db:send_query("SELECT 1 AS a", "10"))
         local again = assert(db:read_result "10")[1].a
         local kept, connected = db:set_keepalive("10000", "5"), db:connect(opts)
-        assert(db:query "BEGIN")
+        assert(db:query "BEGIN DEFERRED")
         local other = support.open { pool_size = 1, backlog = 0, max_packet_size = 1e6,
           pool = "strings" }
         assert(not other:query "SELECT 1")
@@ -501,7 +514,7 @@ describe("resty.dqlite, on one node,", function()
     it("limits the number of connections with pool_size and backlog", function()
       local got = run [[
         db = support.open { pool_size = 1, backlog = 0 }
-        assert(db:query "BEGIN")
+        assert(db:query "BEGIN DEFERRED")
         local other, err = support.open { pool_size = 1, backlog = 0 }:query "SELECT 1"
         assert(db:query "COMMIT")
         return other, err, db:set_keepalive()]]

@@ -311,6 +311,18 @@ function statement_info.examine(text)
   return statement_info.examined[text]
 end
 
+--- Returns the SQL to run in place of a BEGIN that names no mode, or false for other statements.
+-- This is for programs written for other drivers. They do not retry a transaction that has read and
+-- then cannot write, because another one has written in the meantime.
+function statement_info.locking_begin(info)
+  if info.kind ~= "begin" or info.problem then return false end
+  local words = ""
+  for _, value in core.tokens(info.text) do
+    if value ~= ";" then words = words .. " " .. value end
+  end
+  return (words == " begin" or words:find "^ begin transaction ?%S*$" ~= nil) and "BEGIN IMMEDIATE"
+end
+
 --- Splits SQL text into statements and classifies each one.
 -- @tparam string text
 -- @treturn {table,...} the info on each statement; empty if there is none

@@ -174,7 +174,7 @@ function State:run(text, ...)
   local info = sql.examine(text)
   local result, err
   self.runs = self.runs + 1
-  if info.kind == "begin" and info.control and not info.mode then text = "BEGIN IMMEDIATE" end
+  text = sql.locking_begin(info) or text
   if info.depends_on == "inserts" and not self.conn then self:last_insert_rowid() end -- or raise
   if info.drops_table and not wants_foreign_keys[self.db] then
     result, err = call_pinned(self, info, drop_table.run, text, ...)

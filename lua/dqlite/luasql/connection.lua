@@ -61,7 +61,7 @@ local function run(self, info, text, ...)
   end
   if info.kind == "change" then self.last_id = nil end
   local query = info.drops_table and not self.foreign_keys and drop_table.run or self.handle.query
-  local result, err = query(self.handle, text, ...)
+  local result, err = query(self.handle, sql.locking_begin(info) or text, ...)
   if not result then return object.failed(err) end
   if info.sets_foreign_keys and not self.handle:in_transaction() then
     self.foreign_keys = not info.disables_foreign_keys

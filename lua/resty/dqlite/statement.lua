@@ -20,7 +20,9 @@ function statement.examine(text)
     return nil, "the statement must be a string, not a " .. type(text)
   end
   if text:find("\\", 1, true) then return nil, QUOTED_FOR_MYSQL end
-  return statement_info.examine(text)
+  local info = statement_info.examine(text)
+  local replacement = info.control and statement_info.locking_begin(info)
+  return replacement and statement_info.examine(replacement) or info
 end
 
 --- Returns true if the only argument after the SQL is lua-resty-mysql's estimated row count, as in

@@ -64,6 +64,17 @@ live.each("dqlite.luasql on a server", function(server)
     assert.same({ 2 }, other:fetchcol "SELECT a FROM t")
   end)
 
+  it("takes the write lock at a BEGIN that names no mode", function()
+    for text, kind in pairs { BEGIN = "busy", ["begin transaction;"] = "busy",
+      ["BEGIN DEFERRED"] = false } do
+      assert(conn:execute(text))
+      local _, err = other:execute("INSERT INTO t VALUES (1)", {}, { busy_timeout = 0 })
+      assert.equal(kind, err and err.kind or false)
+      assert(conn:commit())
+    end
+    assert.matches("syntax error", (select(2, conn:execute "BEGIN READ ONLY")))
+  end)
+
   it("returns the error value when the database is busy", function()
     assert(other:begin())
     assert(other:execute "INSERT INTO t VALUES (1)")
