@@ -298,10 +298,12 @@ rule 'a folder of lua/dqlite requires only itself and what is above it in the or
 rule 'only the file that makes an object writes its fields' \
   lua5.4 tools/foreign_fields.lua lua/**/*.lua
 # files that call nginx directly, other than its facade
-readonly in_nginx='lua/dqlite/(nginx/\w+|config/tls|lsqlite3/connection_state)\.lua'
+readonly in_nginx='lua/dqlite/(nginx/\w+|util/platform|config/tls|lsqlite3/connection_state)\.lua'
 mapfile -t without_nginx < <(printf '%s\n' lua/dqlite/**/*.lua | grep -vxE "$in_nginx")
-rule 'nginx is known to its folder, config/tls and lsqlite3 alone' \
+rule 'nginx is known to its folder, util/platform, config/tls and lsqlite3 alone' \
   uses '^[^"]*\bngx\.' "${without_nginx[@]}"
+rule 'util/platform alone decides whether this is nginx' \
+  uses '"ngx"|=.*\bngx,' $(except lua/dqlite/util/platform.lua lua/**/*.lua)
 rule 'luadqlite prints by command/output.lua alone, which notices a full disk' \
   uses '\bio\.(write|flush|stdout|output)\b|\bprint\(' \
   $(except lua/dqlite/command/output.lua lua/dqlite/command.lua lua/dqlite/command/*.lua)

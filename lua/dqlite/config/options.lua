@@ -16,7 +16,7 @@ local options = {}
 
 local MIB = 1024 * 1024
 
-local in_nginx = rawget(_G, "ngx") ~= nil
+local in_nginx = require "dqlite.util.platform".ngx ~= nil
 
 -- ---- valid options ----
 

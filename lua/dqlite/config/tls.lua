@@ -10,7 +10,7 @@ local loops = require "dqlite.loop"
 local loop_tls = require "dqlite.loop.tls"
 
 local os, type = os, type
-local ngx = rawget(_G, "ngx")
+local ngx = require "dqlite.util.platform".ngx
 
 local tls = {}
 

@@ -11,12 +11,13 @@ local core = require "dqlite.core"
 local drop_table = require "dqlite.client.drop_table"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
+local ngx = require "dqlite.util.platform".ngx
 local pool_slots = require "dqlite.pool.slots"
 local sql = require "dqlite.client.statement_info"
 local unknown_ids = require "dqlite.client.last_insert_id".unknown
 
 local tostring = tostring
-local ipairs, ngx, setmetatable, type = ipairs, rawget(_G, "ngx"), setmetatable, type
+local ipairs, setmetatable, type = ipairs, setmetatable, type
 
 local NULL = core.null
 local OK, ERROR, IOERR, ROW, DONE = 0, 1, 10, 100, 101

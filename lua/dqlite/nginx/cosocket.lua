@@ -8,7 +8,8 @@ local base = require "resty.core.base"
 local requests = require "dqlite.nginx.request"
 local semaphore = require "ngx.semaphore"
 
-local math, ngx, pcall, setmetatable = math, ngx, pcall, setmetatable
+local math, pcall, setmetatable = math, pcall, setmetatable
+local ngx = require "dqlite.util.platform".ngx
 
 local cosocket = {}
 

@@ -11,7 +11,8 @@ local phases = require "dqlite.nginx.phases"
 local semaphore = require "ngx.semaphore"
 local suspend = require "dqlite.loop.suspend"
 
-local math, ngx, collectgarbage, next, pairs, pcall = math, ngx, collectgarbage, next, pairs, pcall
+local math, collectgarbage, next, pairs, pcall = math, collectgarbage, next, pairs, pcall
+local ngx = require "dqlite.util.platform".ngx
 local exiting, kill, spawn = ngx.worker.exiting, ngx.thread.kill, ngx.thread.spawn
 local now, wrap = core.now, coroutine.wrap
 

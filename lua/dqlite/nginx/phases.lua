@@ -2,7 +2,7 @@
 -- others.
 -- @module dqlite.nginx.phases
 
-local ngx = rawget(_G, "ngx")
+local ngx = require "dqlite.util.platform".ngx
 
 local phases = {}
 
@@ -28,7 +28,7 @@ local REMEDIES = {
 --- Returns the current phase.
 -- @treturn string|nil as ngx.get_phase; nil if this is not nginx
 function phases.current()
-  return ngx and ngx.get_phase and ngx.get_phase()
+  return ngx and ngx.get_phase()
 end
 
 --- Returns why no cosocket can be used here, and what to do instead.

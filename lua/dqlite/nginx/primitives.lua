@@ -14,7 +14,8 @@ local loop_tls = require "dqlite.loop.tls"
 local requests = require "dqlite.nginx.request"
 local semaphore = require "ngx.semaphore"
 
-local math, ngx, setmetatable = math, ngx, setmetatable
+local math, setmetatable = math, setmetatable
+local ngx = require "dqlite.util.platform".ngx
 local now = core.now
 
 local nginx = { name = "nginx", speaks_tls = true, Holder = Holder }

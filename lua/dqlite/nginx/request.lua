@@ -5,7 +5,8 @@ local get_request = require "resty.core.base".get_request
 local jobs = require "dqlite.nginx.jobs"
 local phases = require "dqlite.nginx.phases"
 
-local ngx, pcall, setmetatable = ngx, pcall, setmetatable
+local pcall, setmetatable = pcall, setmetatable
+local ngx = require "dqlite.util.platform".ngx
 
 local requests = {
   NO_SOCKET = "nginx has no socket left for the request: raise worker_connections, and"

@@ -7,7 +7,8 @@ local errors = require "dqlite.error"
 local jobs = require "dqlite.nginx.jobs"
 local requests = require "dqlite.nginx.request"
 
-local ngx, next, pairs, pcall, select, setmetatable = ngx, next, pairs, pcall, select, setmetatable
+local next, pairs, pcall, select, setmetatable = next, pairs, pcall, select, setmetatable
+local ngx = require "dqlite.util.platform".ngx
 local running, status = coroutine.running, coroutine.status
 local lua_status = rawget(coroutine, "_status") -- unlike nginx's, it knows nothing of kills
 local registry = debug.getregistry()

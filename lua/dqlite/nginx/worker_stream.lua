@@ -9,7 +9,8 @@ local jobs = require "dqlite.nginx.jobs"
 local nginx = require "dqlite.nginx.primitives"
 local semaphore = require "ngx.semaphore"
 
-local math, ngx, pcall, setmetatable = math, ngx, pcall, setmetatable
+local math, pcall, setmetatable = math, pcall, setmetatable
+local ngx = require "dqlite.util.platform".ngx
 local kill, spawn = ngx.thread.kill, ngx.thread.spawn
 local now, responsive_time = core.now, jobs.responsive_time
 

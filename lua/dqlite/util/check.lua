@@ -181,12 +181,10 @@ function check.fn(value)
   if type(value) ~= "function" then return "a function" end
 end
 
-local in_nginx = rawget(_G, "ngx") ~= nil
+local in_nginx = require "dqlite.util.platform".ngx ~= nil
 
 function check.shared_dict(value)
-  if type(value) ~= "string" or not in_nginx then
-    return "the name of an nginx lua_shared_dict"
-  end
+  if type(value) ~= "string" then return "the name of an nginx lua_shared_dict" end
 end
 
 local function under_nginx(problem)
