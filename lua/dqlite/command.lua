@@ -147,7 +147,7 @@ function Context:cluster()
 end
 
 local function is_revoked(err)
-  return err and err.kind == "value" and err.message:find "certificate revoked"
+  return errors.cause_of(err) == "revoked"
 end
 
 --- Like `cluster:health()`, but fails if a node has revoked the command's certificate.
@@ -362,9 +362,9 @@ end
 -- other text. Such errors usually come from a malformed response, such as text in place of a
 -- number.
 local function excuse(text)
-  local file, line = text:match "([%w_]+)%.lua:(%d+): "
-  return file and ("unexpected response. Check that every address in --cluster belongs to a dqlite"
-    .. " node. If so, this is a bug: please report it, quoting '%s %s'"):format(file, line)
+  local original = text:match "[%w_]+%.lua:%d+: .*"
+  return original and "unexpected response. Check that every address in --cluster belongs to a"
+    .. " dqlite node. If so, this is a bug: please report it, quoting: " .. original
 end
 
 -- Opens /dev/null to occupy the descriptors of any closed standard streams, and returns the files.

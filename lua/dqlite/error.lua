@@ -203,6 +203,7 @@ function errors.new(fields)
     sql = errors.shown_sql(fields.sql),
     leader = fields.leader,
     index = fields.index,
+    cause = fields.cause,
     fatal = fields.fatal or false,
     retryable = fields.retryable or false,
     ambiguous = fields.ambiguous or false,
@@ -228,6 +229,24 @@ function errors.with(err, changes)
   for name, value in pairs(err) do fields[name] = value end
   for name, value in pairs(changes) do fields[name] = value end
   return setmetatable(fields, Error)
+end
+
+--- Builds the message for a failure to connect that the command has its own advice for.
+-- @tparam string name identifies the cause
+-- @tparam string problem what happened
+-- @tparam[opt] string hint what a Lua program can do about it; appended to `problem`
+-- @treturn string the message
+-- @treturn table `name` and `problem`, for the private field `cause` of the error
+-- @local
+function errors.caused_by(name, problem, hint)
+  problem = errors.visible(problem)
+  return problem .. errors.visible(hint or ""), { name = name, problem = problem }
+end
+
+--- Returns the name that `caused_by` has given to the cause of an error. `err` may be nil.
+-- @local
+function errors.cause_of(err)
+  return err and err.cause and err.cause.name
 end
 
 --- Returns a copy of an error with another `index`, or without one.
@@ -283,8 +302,8 @@ local RISKY = "; the statement may have caused this, as the node is not guarded,
 --- Creates the error for a request whose response will never arrive.
 -- @tparam string kind "timeout", "closed" or "protocol"
 -- @tparam string message what happened
--- @tparam table about as in from_failure; also `leader` (the new leader) and `is_risky` (true if
--- the request may have crashed the node)
+-- @tparam table about as in from_failure; also `leader` (the new leader), `cause` and `is_risky`
+-- (true if the request may have crashed the node)
 -- @treturn table the error
 -- @local
 function errors.lost(kind, message, about)
@@ -296,6 +315,7 @@ function errors.lost(kind, message, about)
     address = about.address,
     sql = about.sql,
     leader = about.leader,
+    cause = about.cause,
     fatal = true,
     retryable = not (about.write or is_risky),
     ambiguous = about.write,

@@ -3,6 +3,7 @@
 -- @module dqlite.command.certificates
 
 local core = require "dqlite.core"
+local errors = require "dqlite.error"
 local output = require "dqlite.command.output"
 local ip = require "dqlite.util.ip"
 local tls = require "dqlite.config.tls"
@@ -280,27 +281,19 @@ end
 
 -- ---- TLS diagnostics for the other subcommands ----
 
-local RENEW = tls.RENEW
-local SHOW = "set DQLITE_TLS_CERT and DQLITE_TLS_KEY to a certificate that the nodes trust"
-
--- Pairs of a pattern for a TLS error message and the advice to print. The capture drops the hint at
--- the end of the message, which names Lua options that command-line users cannot set.
+-- By cause (see dqlite.error). This advice replaces the library's, which names Lua options.
 local ADVICE = {
-  { "^.*certificate.*expired.*$", RENEW },
-  { "^(.-): is the clock right", "check the clocks on this machine and on the node" },
-  { "^(.-): [^:]*option tls%.server_name",
-    "set DQLITE_TLS_SERVER_NAME to a name listed in the certificate" },
-  { "^(.-): the option tls%.ca",
-    "set DQLITE_TLS_CA to the certificate of the signing authority" },
-  { "^(.-): does it expect TLS", "if the nodes use TLS, set DQLITE_TLS_CA, DQLITE_TLS_CERT and"
-    .. " DQLITE_TLS_KEY as you do for `luadqlite node`" },
-  { "^(.-): does the server speak TLS",
-    "if the nodes do not use TLS, unset the DQLITE_TLS_* variables" },
-  { "^(.-): set the options tls%.cert", SHOW },
-  { "^(.-)%. Does it a", SHOW },
-  { "^.*certificate revoked.*$", "get a new certificate (see `luadqlite certificates --help`)" },
-  { "^.*refuses the client certificate.*$", SHOW },
-  { "^tls%..*$", "correct the DQLITE_TLS_* variable that points to this file" },
+  expired = tls.RENEW,
+  clock = "check the clocks on this machine and on the node",
+  server_name = "set DQLITE_TLS_SERVER_NAME to a name listed in the certificate",
+  untrusted = "set DQLITE_TLS_CA to the certificate of the signing authority",
+  expects_tls = "if the nodes use TLS, set DQLITE_TLS_CA, DQLITE_TLS_CERT and DQLITE_TLS_KEY as you"
+    .. " do for `luadqlite node`",
+  no_tls = "if the nodes do not use TLS, unset the DQLITE_TLS_* variables",
+  client_certificate = "set DQLITE_TLS_CERT and DQLITE_TLS_KEY to a certificate that the nodes"
+    .. " trust",
+  revoked = "get a new certificate (see `luadqlite certificates --help`)",
+  tls_file = "correct the DQLITE_TLS_* variable that points to this file",
 }
 
 --- Explains a connection error that is caused by TLS. Returns nothing for other errors.
@@ -308,11 +301,8 @@ local ADVICE = {
 -- @treturn string|nil the problem
 -- @treturn string|nil what to do
 local function explain(err)
-  if not err or err.kind == "timeout" then return nil end
-  for _, each in ipairs(ADVICE) do
-    local problem = err.message:match(each[1])
-    if problem then return problem, each[2] end
-  end
+  local advice = ADVICE[errors.cause_of(err)]
+  if advice then return err.cause.problem, advice end
 end
 
 -- Returns the certificate in the `tls` option that expires first, or nil.

@@ -31,7 +31,7 @@ end
 
 -- True if this machine cannot resolve a node's host name. Other machines may still reach the node.
 local function is_unresolved(node)
-  return node.error ~= nil and node.error.message:find("name was not found", 1, true) ~= nil
+  return errors.cause_of(node.error) == "unresolved"
 end
 
 local DNS_ADVICE = "check this machine's name server and /etc/hosts. A stopped container's name"

@@ -6,6 +6,7 @@ local capacity = require "dqlite.cluster.capacity"
 local clusters = require "dqlite.cluster"
 local contents = require "dqlite.cluster.database"
 local core = require "dqlite.core"
+local errors = require "dqlite.error"
 local node_list = require "dqlite.util.node_list"
 local node_status = require "dqlite.cluster.node_status"
 local probe = require "dqlite.cluster.probe"
@@ -34,7 +35,7 @@ end
 -- symptom is a connection closed at once, which also happens when a node exits during startup.
 local function recheck_tls_error(cluster, node)
   local err, attempts = node.error, 0
-  while err and err.message:find "expect TLS" and attempts < 3 do
+  while errors.cause_of(err) == "expects_tls" and attempts < 3 do
     core.sleep(0.2)
     attempts = attempts + 1
     local _

@@ -248,8 +248,7 @@ local function ip_of(address)
   return ip.parse(host) and host or nil
 end
 
-local NO_SERVER_NAME = "'%s' has no host name to compare with the server's certificate:"
-  .. " set the option tls.server_name to a name in the certificate"
+local NO_SERVER_NAME = "'%s' has no host name to compare with the server's certificate"
 
 --- Returns the TLS settings for a connection to an address.
 -- @tparam table settings from dqlite.config.options
@@ -258,13 +257,15 @@ local NO_SERVER_NAME = "'%s' has no host name to compare with the server's certi
 -- @treturn table|boolean|nil the settings, or false for no TLS. Two fields are comparison keys:
 -- `certificates` for ca, cert and key, and `identity` for those plus `verify` and the server name
 -- @treturn string|nil the error message, if there is no name to verify
+-- @treturn table|nil its cause (see dqlite.error)
 function tls.for_address(settings, address, name)
   local given = settings.tls
   if not given then return false end
   local server_name = given.server_name or dns_name_of(address) or dns_name_of(name)
     or ip_of(address) or ip_of(name)
   if given.verify and not server_name then
-    return nil, NO_SERVER_NAME:format(errors.visible(address))
+    return nil, errors.caused_by("server_name", NO_SERVER_NAME:format(address),
+      ": set the option tls.server_name to a name in the certificate")
   end
   return {
     verify = given.verify,

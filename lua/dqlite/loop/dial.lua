@@ -2,6 +2,7 @@
 -- @module dqlite.loop.dial
 
 local core = require "dqlite.core"
+local errors = require "dqlite.error"
 
 local math, table, ipairs = math, table, ipairs
 
@@ -54,7 +55,7 @@ end
 -- error kind and a reason
 -- @tparam[opt] function on_stream receives the stream while it is still connecting, so that the
 -- caller can close it to cancel the attempt
--- @return a stream, or nil, an error kind and a reason
+-- @return a stream, or nil, an error kind, a reason and perhaps a cause (see dqlite.error)
 return function(address, deadline, lookup, connect_to, on_stream)
   if address == last_numeric then return connect_to(address, deadline, on_stream) end
   local kind, host, port = core.parse_address(address)
@@ -64,7 +65,8 @@ return function(address, deadline, lookup, connect_to, on_stream)
     return connect_to(address, deadline, on_stream)
   end
   local ips, problem, reason = resolve(host, deadline, lookup)
-  if not ips then return nil, problem, reason end
+  if STOPS_DIALING[problem] then return nil, problem, reason end
+  if not ips then return nil, problem, errors.caused_by("unresolved", reason) end
   if not ips[1] then return nil, "connect", "the name has no address" end
   return dial_any(ips, port, deadline, connect_to, on_stream)
 end

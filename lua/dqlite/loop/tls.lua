@@ -11,6 +11,8 @@ local ipairs, os, pcall, tostring = ipairs, os, pcall, tostring
 
 local tls = {}
 
+local caused_by = errors.caused_by
+
 local MAX_PEM_FILE_BYTES = 4 * 1024 * 1024
 
 -- ---- errors ----
@@ -26,65 +28,69 @@ function tls.certificate_hint(options)
   return CERTIFICATE_HINTS[options.cert and "with" or "without"]
 end
 
---- Returns the hint to append to the error when the server closes the connection right after the
--- handshake. With TLS 1.3, and behind nginx, that is how a server rejects a client certificate.
+--- Returns the message and the cause for a connection that is lost right after the handshake. With
+-- TLS 1.3, and behind nginx, that is how a server rejects a client certificate.
 -- @tparam table options from dqlite.config.tls
-function tls.close_hint(options)
-  return (" after the TLS handshake.%s Is the node behind it up?"):format(
-    tls.certificate_hint(options))
+-- @tparam string reason
+function tls.closed_early(options, reason)
+  return caused_by("client_certificate", reason .. " after the TLS handshake",
+    (".%s Is the node behind it up?"):format(tls.certificate_hint(options)))
 end
 
---- The error for a host name mismatch. The second %s may list the names in the certificate.
-tls.NAME_MISMATCH = "the server's certificate is not for '%s'%s: set the option tls.server_name to"
-  .. " the name in the certificate"
+--- Returns the message and the cause for a host name mismatch.
+-- @tparam table options from dqlite.config.tls
+-- @tparam[opt] string names those in the certificate
+function tls.name_mismatch(options, names)
+  return caused_by("server_name", ("the server's certificate is not for '%s'%s"):format(
+    options.server_name, names and ", but for " .. names or ""),
+    ": set the option tls.server_name to the name in the certificate")
+end
 
 local SERVER_CLOSED = "the server closed the connection"
-local FAILED = "the TLS handshake failed (%s): does the server speak TLS 1.2 or later?"
 
-local CERTIFICATE_REQUIRED =
-  "the server requires a client certificate: set the options tls.cert and tls.key (%s)"
+local function handshake_failed(reason, hint)
+  return caused_by("no_tls", ("the TLS handshake failed (%s)"):format(reason),
+    ": does the server speak TLS 1.2 or later?" .. (hint or ""))
+end
 
--- For each kind of TLS failure that src/tls/client.c reports, a function that builds the error
--- message. Its arguments are OpenSSL's reason, the TLS options, and the subject (for "name", the
--- host names) of the server's certificate.
+-- For each kind of TLS failure that src/tls/client.c reports, a function that returns the error's
+-- message and cause. Its arguments are OpenSSL's reason, the TLS options, and the subject (for
+-- "name", the host names) of the server's certificate.
 local MESSAGES = {
-  name = function(_, options, names)
-    return tls.NAME_MISMATCH:format(options.server_name, ", but for " .. names)
-  end,
+  name = function(_, options, names) return tls.name_mismatch(options, names) end,
   expired = function(_, _, subject)
-    return ("the server's certificate has expired (%s)"):format(subject)
+    return caused_by("expired", ("the server's certificate has expired (%s)"):format(subject))
   end,
   early = function(_, _, subject)
-    return ("the server's certificate is not valid yet (%s): is the clock right?"):format(subject)
+    return caused_by("clock", ("the server's certificate is not valid yet (%s)"):format(subject),
+      ": is the clock right?")
   end,
   untrusted = function(reason, _, subject)
-    return ("the server's certificate (%s) is not trusted: the option tls.ca must name the"
-      .. " certificate file of the authority that signed it (%s)"):format(subject, reason)
+    return caused_by("untrusted", ("the server's certificate (%s) is not trusted"):format(subject),
+      (": the option tls.ca must name the certificate file of the authority that signed it (%s)")
+        :format(reason))
   end,
   refused = function(reason, options)
-    if not options.cert then return CERTIFICATE_REQUIRED:format(reason) end
-    return ("the server refuses the client certificate (tls.cert): %s"):format(reason)
+    if not options.cert then
+      return caused_by("client_certificate", "the server requires a client certificate",
+        (": set the options tls.cert and tls.key (%s)"):format(reason))
+    end
+    return caused_by(reason:match "revoked" or reason:match "expired" or "client_certificate",
+      "the server refuses the client certificate (tls.cert): " .. reason)
   end,
   alert = function(reason, options)
-    if reason:find "protocol version" then return FAILED:format(reason) end
-    return ("the server refuses the TLS connection (%s)."):format(reason)
-      .. tls.certificate_hint(options)
+    if reason:find "protocol version" then return handshake_failed(reason) end
+    return caused_by("client_certificate",
+      ("the server refuses the TLS connection (%s)"):format(reason),
+      "." .. tls.certificate_hint(options))
   end,
-  ended = function() return FAILED:format(SERVER_CLOSED) end,
-  protocol = function(reason) return FAILED:format(reason) end,
+  ended = function() return handshake_failed(SERVER_CLOSED) end,
+  protocol = function(reason) return handshake_failed(reason) end,
 }
 
 local function failure_message(options, what, reason, subject)
   reason = reason:gsub("^%w+ alert ", "") -- drops a misleading prefix such as "sslv3"
-  return errors.visible(MESSAGES[what](reason, options, subject))
-end
-
---- Returns true if the server has rejected the client's certificate as revoked.
--- @param filter from `handshake`
--- @treturn boolean
-function tls.is_revoked(filter)
-  local what, reason = filter:failure()
-  return what == "refused" and reason:find "certificate revoked" ~= nil
+  return MESSAGES[what](reason, options, subject)
 end
 
 -- ---- certificates ----
@@ -213,7 +219,7 @@ end
 local function handshake_error(options, kind, reason)
   if kind == "timeout" then return nil, kind, "the TLS handshake did not finish in time" end
   if kind == "misuse" then return nil, kind, reason end
-  return nil, "connect", FAILED:format(reason) .. tls.certificate_hint(options)
+  return nil, "connect", handshake_failed(reason, tls.certificate_hint(options))
 end
 
 -- Exchanges handshake messages until the handshake completes or fails. On success, the client's
@@ -235,31 +241,32 @@ end
 -- @param stream closed if the handshake fails
 -- @param session the core session that uses the stream
 -- @tparam table options TLS settings, from dqlite.config.tls
--- @return the connection's TLS state (its filter), which `tls.explain` takes; or nil, an error kind
--- and a reason
+-- @return the connection's TLS state (its filter), which `tls.explain` takes; or nil, an error
+-- kind, a reason and perhaps a cause (see dqlite.error)
 function tls.handshake(loop, stream, session, options, deadline)
   local filter, err = new_filter(options)
   if not filter then
     stream:close()
-    return nil, "value", err
+    return nil, "value", caused_by("tls_file", err)
   end
   session:use_tls(filter)
-  local done, kind, reason = run_handshake(loop, stream, session, filter, options, deadline)
+  local done, kind, reason, cause = run_handshake(loop, stream, session, filter, options, deadline)
   if done then return filter end
   stream:close()
-  return nil, kind, reason
+  return nil, kind, reason, cause
 end
 
 --- Refines the reason for a lost connection with what the TLS layer knows about it.
 -- @param filter from `handshake`
 -- @tparam table options TLS settings, from dqlite.config.tls
 -- @tparam string reason the reason reported by the stream or the session
+-- @return the reason, and perhaps a cause (see dqlite.error)
 function tls.explain(filter, options, reason)
   local what, why, subject, has_responded = filter:failure()
   if what == "protocol" then return "the server violated the TLS protocol: " .. why end
   if what and what ~= "ended" then return failure_message(options, what, why, subject) end
   if has_responded or reason ~= SERVER_CLOSED then return reason end
-  return reason .. tls.close_hint(options)
+  return tls.closed_early(options, reason)
 end
 
 return tls

@@ -124,7 +124,7 @@ function nginx.connect(address, deadline, tls)
       sock:close()
       return nil, kind, reason
     end
-    close_hint = loop_tls.close_hint(tls)
+    close_hint = loop_tls.closed_early(tls, "")
   end
   return cosocket.stream(sock, close_hint)
 end

@@ -102,7 +102,7 @@ local function failure(err, tls)
   if text == "handshake failed" or text == "closed" then
     return nil, "connect", FAILED .. loop_tls.certificate_hint(tls)
   elseif text == "certificate host mismatch" then
-    return nil, "connect", loop_tls.NAME_MISMATCH:format(tls.server_name, "")
+    return nil, "connect", loop_tls.name_mismatch(tls)
   elseif err:find "private key failed" then
     return nil, "value", "tls.key does not match tls.cert"
   elseif is_untrusted(err) then

@@ -49,9 +49,9 @@ end
 -- @treturn table|nil an error of kind "value" if TLS has no host name to verify
 function channels.new(loop, address, settings, name)
   name = name or address
-  local tls_options, name_error = false, nil
-  if settings.tls then tls_options, name_error = tls.for_address(settings, address, name) end
-  if name_error then return nil, errors.new { kind = "value", message = name_error } end
+  local tls_options, message, cause = false, nil, nil
+  if settings.tls then tls_options, message, cause = tls.for_address(settings, address, name) end
+  if message then return nil, errors.new { kind = "value", message = message, cause = cause } end
   return setmetatable({
     address = address,
     name = name,
@@ -95,10 +95,10 @@ local function connect(self, deadline)
   return self.loop.connect(self.address, deadline, hold, self.tls)
 end
 
-local function dial_failed(self, kind, reason)
+local function dial_failed(self, kind, reason, cause)
   self.stream = false
   if kind == "misuse" then errors.misuse(reason) end
-  return nil, self:fail(kind, reason)
+  return nil, self:fail(kind, reason, nil, cause)
 end
 
 --- Connects. Queued requests are sent when the first reply is read.
@@ -109,14 +109,15 @@ function Channel:dial(deadline)
   if self.loop.later_finalize then
     self.finalizer = cleanup.on_collect(coroutines.bind(self.on_gc, self))
   end
-  local stream, kind, reason = connect(self, deadline)
+  local stream, kind, reason, cause = connect(self, deadline)
   self.stream, self.dialling, self.last_call_at = stream or false, false, self.loop.now()
-  if not stream then return dial_failed(self, kind, reason) end
+  if not stream then return dial_failed(self, kind, reason, cause) end
   if self.tls and not self.loop.speaks_tls then
     local filter
-    filter, kind, reason = tls_filter.handshake(self.loop, stream, self.core, self.tls, deadline)
+    filter, kind, reason, cause =
+      tls_filter.handshake(self.loop, stream, self.core, self.tls, deadline)
     if not self.stream then return nil, self:closed_error() end -- closed by another coroutine
-    if not filter then return dial_failed(self, kind, reason) end
+    if not filter then return dial_failed(self, kind, reason, cause) end
     self.filter = filter
   end
   if stream.core_socket and not self.dialler then
@@ -152,11 +153,12 @@ end
 -- @tparam string kind of the error
 -- @tparam string reason for the error message
 -- @tparam[opt] table about the unanswered request: `sql`, and `write` (true if it may write)
+-- @tparam[opt] table cause from errors.caused_by
 -- @treturn table the error
-function Channel:fail(kind, reason, about)
+function Channel:fail(kind, reason, about, cause)
   self.unsent = self.core:is_unsent()
   if self.filter and kind == "closed" then
-    reason = tls_filter.explain(self.filter, self.tls, reason)
+    reason, cause = tls_filter.explain(self.filter, self.tls, reason)
   end
   if self.new_leader and kind == "closed" then kind = "not_leader" end
   local write = about and about.write and not self.unsent or false
@@ -166,8 +168,9 @@ function Channel:fail(kind, reason, about)
     write = write,
     is_risky = about and kind ~= "timeout" and (about.is_risky or may_have_stalled_leader(self)),
     leader = self.new_leader,
+    cause = cause,
   })
-  if self.filter and not write and tls_filter.is_revoked(self.filter) then
+  if not write and errors.cause_of(err) == "revoked" then
     err = errors.with(err, { kind = "value", retryable = false }) -- no other node is tried
   end
   if is_inherited(self) then

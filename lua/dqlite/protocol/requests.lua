@@ -55,10 +55,9 @@ end
 -- request.
 local function with_tls_hint(channel, err)
   if channel.tls or err.message ~= "the server closed the connection" then return err end
-  return errors.with(err, {
-    message = err.message .. " immediately: does it expect TLS (the tls option)?"
-      .. " If not, see its log",
-  })
+  local message, cause = errors.caused_by("expects_tls", err.message .. " immediately",
+    ": does it expect TLS (the tls option)? If not, see its log")
+  return errors.with(err, { message = message, cause = cause })
 end
 
 --- Reads the response to LEADER. An address with id 0 is malformed. An id without an address comes

@@ -278,9 +278,9 @@ assemble(loop, scheduler, Stream)
 local connect = loop.connect
 
 function loop.connect(...)
-  local stream, kind, reason = connect(...)
+  local stream, kind, reason, cause = connect(...)
   if stream then open[stream.sock] = true end
-  return stream, kind, reason
+  return stream, kind, reason, cause
 end
 
 return loop
