@@ -277,6 +277,7 @@ end
 -- @tparam[opt="leader"] "leader"|"linearizable" opts.consistency as for dqlite.connect
 -- @tparam[opt] string opts.shared_dict as for dqlite.connect
 -- @tparam[opt] table opts.array_mt as for dqlite.connect
+-- @tparam[opt] bool|table opts.tls as for dqlite.connect, for example with a client certificate
 -- @tparam[opt=false] bool opts.ssl use TLS
 -- @tparam[opt=true] bool opts.ssl_verify verify the server's certificate
 -- @tparam[opt] string opts.ssl_server_name the name that the certificate must have

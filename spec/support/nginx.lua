@@ -116,8 +116,8 @@ local MODULES = "/usr/lib/nginx/modules/"
 -- The path at which the worker returns its process id.
 local PID = "/-/pid"
 
--- The C modules for LuaJIT are next to those for the Lua that runs the specs.
-local function luajit_cpath()
+--- Returns the path of the C modules for LuaJIT, which are next to those for the specs' own Lua.
+function nginx.cpath()
   local build = package.cpath:match "([^;]+)/[^/;]+/%?%.so"
   return assert(build, "no build directory in package.cpath") .. "/luajit/?.so;;"
 end
@@ -152,6 +152,8 @@ local MODULE_LINE = "load_module " .. MODULES .. "%s.so;"
 local function is_openresty()
   return subprocess.output_of(PROGRAM .. " -v 2>&1"):find("openresty/", 1, true) ~= nil
 end
+
+nginx.is_openresty = is_openresty
 
 local function module_lines(names)
   return is_openresty() and "" or lines_of(names, MODULE_LINE)
@@ -207,7 +209,7 @@ local function conf_text(opts, dir, numbers)
     main = opts.main,
     tree = uv.cwd(),
     stand_ins = uv.cwd() .. "/spec/support/stand_ins/?.lua", -- for what is not installed
-    cpath = luajit_cpath(),
+    cpath = nginx.cpath(),
     socket_log_errors = opts.lua_socket_log_errors and "on" or "off",
     http = opts.http,
     listens = listens(opts, numbers),

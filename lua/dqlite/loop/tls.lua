@@ -6,6 +6,7 @@
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local native = require "dqlite.util.native"
+local subsystem = require "dqlite.util.platform".subsystem
 
 local ipairs, os, pcall, tostring = ipairs, os, pcall, tostring
 
@@ -20,12 +21,13 @@ local MAX_PEM_FILE_BYTES = 4 * 1024 * 1024
 local CERTIFICATE_HINTS = {
   without = " Does it ask for a client certificate (tls.cert and tls.key)?",
   with = " Does it accept the client certificate (tls.cert)?",
+  stream = " Does it ask for a client certificate, or refuse that of lua_ssl_certificate?",
 }
 
 --- Returns a sentence for error messages that suggests the client certificate as the cause.
 -- @tparam table options from dqlite.config.tls
 function tls.certificate_hint(options)
-  return CERTIFICATE_HINTS[options.cert and "with" or "without"]
+  return CERTIFICATE_HINTS[subsystem] or CERTIFICATE_HINTS[options.cert and "with" or "without"]
 end
 
 --- Returns the message and the cause for a connection that is lost right after the handshake. With

@@ -80,11 +80,17 @@ function Stream.core_socket()
   return nil, "yields"
 end
 
+--- Returns the reason for an ngx_lua error that has ended a connection. nginx does not pass on a
+-- TLS alert, such as for a refused certificate, so `close_hint` applies to any error.
+function cosocket.describe_loss(err, close_hint)
+  local is_closed = err == "closed" or close_hint and err == "error"
+  return (is_closed and "the server closed the connection" or err) .. (close_hint or "")
+end
+
 -- Converts an ngx_lua error to nil, an error kind and a reason.
 local function socket_error(self, err)
   if err == "timeout" then return nil, "timeout", TIMED_OUT end
-  local reason = err == "closed" and "the server closed the connection" or err
-  return nil, "closed", self.close_hint and reason .. self.close_hint or reason
+  return nil, "closed", cosocket.describe_loss(err, self.close_hint)
 end
 
 -- Timeouts are at least 1 ms: nginx raises for a negative one, and treats 0 as its default.

@@ -80,7 +80,7 @@ local function connect_error(err, host)
   if err == "timeout" then return nil, "timeout", "no response in time" end
   if err:find("no resolver", 1, true) then
     return nil, "connect", ("nginx needs a `resolver` directive to look up names: add one to the"
-      .. " `http` block, or give the IP address of %s"):format(host)
+      .. " `%s` block, or give the IP address of %s"):format(ngx.config.subsystem, host)
   end
   -- If nginx has run out of connections, it reports whatever errno happens to be.
   if err == "connection refused" or requests.has_free_socket() then return nil, "connect", err end

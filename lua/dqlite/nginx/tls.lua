@@ -7,6 +7,7 @@ local core = require "dqlite.core"
 local cosocket = require "dqlite.nginx.cosocket"
 local ffi = require "ffi"
 local loop_tls = require "dqlite.loop.tls"
+local subsystem = require "dqlite.util.platform".subsystem
 
 local error, ipairs, pcall, require, tostring = error, ipairs, pcall, require, tostring
 
@@ -16,6 +17,8 @@ local handshake = {}
 
 local TOO_OLD = "a client certificate needs nginx's Lua module 0.10.22 or newer, with its"
   .. " lua-resty-core (0.1.24 or newer)"
+local IN_STREAM = "nginx's `stream` block does not support tls.cert and tls.key: omit them, and set"
+  .. " the directives lua_ssl_certificate and lua_ssl_certificate_key in that block"
 
 local function parse(tls, name, parser)
   local text, read_error = loop_tls.text(tls, name)
@@ -66,6 +69,7 @@ end
 
 local function set_client_certificate(sock, tls)
   if not tls.cert then return true end
+  if not sock.setclientcert and subsystem == "stream" then return nil, "value", IN_STREAM end
   if not sock.setclientcert then return nil, "unsupported", TOO_OLD end
   local cert, key, reason = load_pair(tls)
   if not cert then return nil, key, reason end
@@ -82,7 +86,7 @@ local UNTRUSTED_PATTERNS = {
   "not trusted", "chain too long",
 }
 
-local NOT_TRUSTED = "the server's certificate is not trusted (%s): in nginx's `http` block, set"
+local NOT_TRUSTED = "the server's certificate is not trusted (%s): in nginx's `%s` block, set"
   .. " lua_ssl_trusted_certificate to the CA file; lua_ssl_verify_depth limits the number of"
   .. " intermediate certificates"
 
@@ -106,7 +110,7 @@ local function failure(err, tls)
   elseif err:find "private key failed" then
     return nil, "value", "tls.key does not match tls.cert"
   elseif is_untrusted(err) then
-    return nil, "connect", NOT_TRUSTED:format(err)
+    return nil, "connect", NOT_TRUSTED:format(err, subsystem)
   end
   return nil, "connect", "the TLS handshake failed: " .. err
 end

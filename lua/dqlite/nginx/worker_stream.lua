@@ -5,6 +5,7 @@
 
 local core = require "dqlite.core"
 local coroutines = require "dqlite.util.coroutine"
+local cosocket = require "dqlite.nginx.cosocket"
 local jobs = require "dqlite.nginx.jobs"
 local nginx = require "dqlite.nginx.primitives"
 local semaphore = require "ngx.semaphore"
@@ -42,8 +43,7 @@ local function fail(self, kind, reason)
 end
 
 local function fail_closed(self, err)
-  if err == "closed" then err = "the server closed the connection" .. (self.close_hint or "") end
-  fail(self, "closed", err)
+  fail(self, "closed", cosocket.describe_loss(err, self.close_hint))
 end
 
 local function read_loop(self)

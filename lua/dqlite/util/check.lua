@@ -52,12 +52,14 @@ end
 -- @param given the user's options
 -- @tparam table copy from `check.copy`
 -- @tparam table known as for `check.copy`
--- @tparam[opt] string list an option whose value is a list, which is compared by its elements
-function check.is_same(given, copy, known, list)
+-- @tparam[opt] table nested the options whose tables are compared by their fields instead. Each
+-- name maps to the `known` of that table
+function check.is_same(given, copy, known, nested)
   if type(given) ~= "table" or type(copy) ~= "table" then return false end
   if check.may_inherit(given) then given = check.copy(given, known) end
   for name, value in pairs(copy) do
-    if given[name] ~= value and not (name == list and check.is_same(given[name], value, value)) then
+    if given[name] ~= value
+      and not (nested and nested[name] and check.is_same(given[name], value, nested[name])) then
       return false
     end
   end

@@ -7,6 +7,7 @@ local check = require "dqlite.util.check"
 local clusters = require "dqlite.cluster"
 local dqlite = require "dqlite"
 local options = require "dqlite.config.options"
+local tls = require "dqlite.config.tls"
 
 local math, pairs, setmetatable, tonumber, type = math, pairs, setmetatable, tonumber, type
 local loaded = package.loaded
@@ -18,7 +19,7 @@ local DAY_SECONDS = 86400
 local TRANSLATED = {
   host = check.text, port = check.number, path = check.text, cluster = check.nodes,
   compact_arrays = check.flag, max_packet_size = check.number,
-  ssl = check.flag, ssl_verify = check.flag, ssl_server_name = check.text,
+  ssl = check.flag, ssl_verify = check.flag, ssl_server_name = check.text, tls = tls.problem,
 }
 
 local PASSED_THROUGH = {
@@ -49,6 +50,9 @@ local function check_options(given)
   local opts = check.copy(given, KNOWN)
   for name in pairs(NUMERIC) do opts[name] = resty_options.number(opts[name]) end
   local err = check.problem(opts, KNOWN)
+  if not err and opts.tls ~= nil and opts.ssl == not opts.tls then
+    err = "options 'tls' and 'ssl' contradict each other: remove 'ssl'"
+  end
   return not err and opts or nil, err
 end
 
@@ -62,10 +66,14 @@ local function where_of(opts)
   return ("%s:%d"):format(host, port)
 end
 
--- Certificates are verified unless `ssl_verify` is false.
+-- The options of lua-resty-mysql are defaults for the fields of `tls`.
 local function tls_of(opts)
-  if not opts.ssl then return nil end
-  return { verify = opts.ssl_verify ~= false, server_name = opts.ssl_server_name }
+  if not (opts.ssl or opts.tls) then return nil end
+  local merged = { verify = opts.ssl_verify, server_name = opts.ssl_server_name }
+  if type(opts.tls) == "table" then
+    for name, value in pairs(check.copy(opts.tls, tls.FIELDS)) do merged[name] = value end
+  end
+  return merged
 end
 
 -- Returns the options for dqlite.connect. A single node gets the whole connect timeout. In a
@@ -101,12 +109,15 @@ end
 local function copy(opts)
   local made = check.copy(opts, KNOWN)
   if is_list(made.cluster) then made.cluster = check.copy(made.cluster, {}) end
+  if type(made.tls) == "table" then made.tls = check.copy(made.tls, tls.FIELDS) end
   return made
 end
 
+local NESTED, NESTED_WITH_LIST = { tls = tls.FIELDS }, { tls = tls.FIELDS, cluster = {} }
+
 local function matches(last, opts, seconds)
   return seconds == last.seconds and loaded.cjson == last.cjson
-    and check.is_same(opts, last.opts, KNOWN, is_list(opts.cluster) and "cluster")
+    and check.is_same(opts, last.opts, KNOWN, is_list(opts.cluster) and NESTED_WITH_LIST or NESTED)
 end
 
 --- Returns the worker's pool for the options. Raises if a value is invalid.
