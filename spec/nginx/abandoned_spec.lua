@@ -122,8 +122,35 @@ describe("a transaction in nginx", function()
         assert.equal(#WAYS + 1, #logged, server:log())
         assert.matches("/-/inside", logged[1], 1, true)
       end)
+
+      it(("releases a function's lock after %s, code cache %s"):format(name, cache), function()
+        start(("lua_code_cache %s;"):format(cache))
+        local way = "pool:lock('a', function() work(pool) end, { ttl = HOUR })"
+        for i = 1, 2 do
+          local sent = nginx_cluster.send_inside(server, chunk(way, how)).request
+          if how.aborts then nginx_cluster.at_gate(server, function() sent:close() end) end
+          eventually("the lock was taken and released", function()
+            return db:fetchval "SELECT count(*) FROM t" == i
+              and db:fetchval "SELECT count(*) FROM dqlite_dict" == 0
+          end)
+          sent:close()
+        end
+        assert.same({}, final_errors())
+      end)
     end
   end
+
+  it("keeps a function's lock while that function waits, even after the response", function()
+    start()
+    nginx_cluster.send_inside(server, [[pool:lock("b", function(lock)
+      ngx.req.set_uri "/other"
+      ngx.ctx = {}
+      ngx.eof()
+      ngx.sleep(0.3)
+      pool:execute("INSERT INTO t VALUES (?)", tostring(lock:renew()))
+    end)]])
+    assert.equal("true", eventually("a row", function() return db:fetchval "SELECT a FROM t" end))
+  end)
 
   it("is rolled back if its function ends the access phase", function()
     start()

@@ -48,7 +48,7 @@ local function raised_to_returned(ok, ...)
   error((...), 0)
 end
 
---- Wraps a function so that it receives a strict connection. Other values are returned unchanged.
+--- Wraps a function so that it receives a strict object. Other values are returned unchanged.
 function strict.callback(fn)
   if type(fn) ~= "function" then return fn end
   return function(conn) return raised_to_returned(coroutines.pcall(fn, strict.new(conn))) end
@@ -81,8 +81,15 @@ local function wrap(object, ...)
   return nil, ... -- pass on the reason, such as "timeout" from `lock`
 end
 
-for _, name in ipairs { "acquire", "begin", "prepare", "dict", "lock" } do
+for _, name in ipairs { "acquire", "begin", "prepare", "dict" } do
   methods[name] = function(self, ...) return wrap(call(self, name, ...)) end
+end
+
+function methods:lock(name, fn, opts)
+  if type(fn) ~= "function" and type(opts) ~= "function" then
+    return wrap(call(self, "lock", name, fn, opts))
+  end
+  return protected_call(self, "lock", name, strict.callback(fn), strict.callback(opts))
 end
 
 -- ---- the wrapper's metamethods and constructor ----

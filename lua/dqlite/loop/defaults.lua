@@ -34,6 +34,7 @@ local DEFAULTS = {
   later_finalize = false,
   sleep_detached = false,
   monitor_transaction = false,
+  monitor_function = false,
   watch_request = false,
 }
 

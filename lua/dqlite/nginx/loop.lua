@@ -19,6 +19,7 @@ local worker = setmetatable({
   every_tick_soon = jobs.every_tick_soon,
   watch_request = requests.watch,
   monitor_transaction = transactions.monitor,
+  monitor_function = transactions.monitor_function,
   context = requests.context,
 }, { __index = nginx })
 

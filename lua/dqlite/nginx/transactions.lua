@@ -1,6 +1,6 @@
 --- Rolls back and logs abandoned transactions. ngx.exit, ngx.redirect, ngx.exec, ngx.thread.kill
 -- and a client abort discard a coroutine without running any cleanup, so each open transaction has
--- a monitor that is checked periodically.
+-- a monitor that is checked periodically. So does each function that holds a lock.
 -- @module dqlite.nginx.transactions
 
 local errors = require "dqlite.error"
@@ -11,6 +11,7 @@ local next, pairs, pcall, select, setmetatable = next, pairs, pcall, select, set
 local ngx = require "dqlite.util.platform".ngx
 local running, status = coroutine.running, coroutine.status
 local lua_status = rawget(coroutine, "_status") -- unlike nginx's, it knows nothing of kills
+local getinfo, getlocal = debug.getinfo, debug.getlocal
 local registry = debug.getregistry()
 
 local transactions = {}
@@ -71,11 +72,11 @@ local function was_discarded(self, level)
   return self.thread and status(self.thread) == "dead" and lua_status(self.thread) == "suspended"
 end
 
-local function is_abandoned(self)
-  local conn, request = self.weak.conn, self.request
-  if not conn or request:has_ended() then return true end
+local function is_abandoned(self, test, level)
+  local request = self.request
+  if request:has_ended() then return true end
   if not (self.pcall_as_owner and request:can_tell()) then return false end
-  local ok, is_discarded = self.pcall_as_owner(was_discarded, self, conn.level)
+  local ok, is_discarded = self.pcall_as_owner(test, self, level)
   return not ok or is_discarded
 end
 
@@ -97,10 +98,12 @@ end
 -- @treturn boolean true if it was
 function Monitor:check()
   if not monitors[self] then return self.was_abandoned end
-  local channel = self.channel
+  local channel, conn = self.channel, self.weak.conn
   -- If the channel has failed, the application has received an error.
   local is_over = channel.cause or not (channel.core:transaction() or channel:is_in_call())
-  if not is_over and not is_abandoned(self) then return false end
+  if not is_over and conn and not is_abandoned(self, was_discarded, conn.level) then
+    return false
+  end
   stop(self)
   self.was_abandoned = not is_over
   if self.was_abandoned then roll_back(self) end
@@ -132,32 +135,71 @@ local function uri()
   return ngx.var.uri
 end
 
+-- Monitors the running coroutine. `watched` is its request, if that is being watched already.
+local function start(class, fields, watched)
+  local request = watched or requests.watch()
+  if not request then return false end
+  local self = setmetatable(fields, class)
+  self.request, self.owns_request = request, not watched
+  self.pcall_as_owner = request:is_current() and requests.bound_pcall()
+  self.ctx, self.was_internal, self.phase = ngx.ctx, is_internal(), ngx.get_phase()
+  monitors[self] = true
+  jobs.every_tick(transactions.check, true)
+  return self
+end
+
 --- Monitors the transaction that the running coroutine is about to begin.
 -- @tparam table conn a connection with a call in progress
 -- @treturn table|false with `check()` and `close()`; false if nginx cannot open a socket
 function transactions.monitor(conn)
-  local watched = conn.lease and conn.lease.slot.holder:request()
-  local request, phase = watched or requests.watch(), ngx.get_phase()
-  if not request then return false end
   if conn.channel.monitor then stop(conn.channel.monitor) end
   local has_uri, path = pcall(uri)
-  local self = setmetatable({
+  return start(Monitor, {
     weak = setmetatable({ conn = conn, owner = running() }, WEAK), -- leaks must be collected
     channel = conn.channel,
     database = conn.database,
-    request = request,
-    owns_request = not watched,
-    pcall_as_owner = request:is_current() and requests.bound_pcall(),
-    ctx = ngx.ctx,
-    was_internal = is_internal(),
-    phase = phase,
     was_abandoned = false,
     thread = light_thread(),
-    origin = has_uri and path or ("the %s phase"):format(phase),
-  }, Monitor)
-  monitors[self] = true
-  jobs.every_tick(transactions.check, true)
-  return self
+    origin = has_uri and path or ("the %s phase"):format(ngx.get_phase()),
+  }, conn.lease and conn.lease.slot.holder:request())
+end
+
+-- ---- functions that hold a lock ----
+
+local FunctionMonitor = {}
+FunctionMonitor.__index = FunctionMonitor
+
+local function call_monitored(monitor, fn, ...)
+  local result = fn(...)
+  stop(monitor)
+  return result
+end
+
+-- A lock must never be released on suspicion, so this takes only proof: the coroutine is dead, or
+-- nginx has reset it for reuse, so that the call is no longer on its stack.
+local function has_call_ended(self)
+  local owner, level = self.owner, 0
+  if status(owner) == "dead" then return true end
+  repeat
+    local frame = getinfo(owner, level, "f")
+    if not frame then return true end
+    level = level + 1
+  until frame.func == call_monitored and select(2, getlocal(owner, level - 1, 1)) == self
+  return false
+end
+
+function FunctionMonitor:check()
+  if not (monitors[self] and is_abandoned(self, has_call_ended)) then return end
+  stop(self)
+  jobs.start(self.clean_up)
+end
+
+--- Returns the result of `fn(...)`, which must not raise. If nginx discards the coroutine instead,
+-- `clean_up` runs in the background, unless nginx had no socket left to detect that.
+function transactions.monitor_function(clean_up, fn, ...)
+  local monitor = start(FunctionMonitor, { owner = running(), clean_up = clean_up })
+  if not monitor then return fn(...) end
+  return call_monitored(monitor, fn, ...)
 end
 
 return transactions

@@ -172,17 +172,20 @@ function Pool:dict(name, opts)
   return dict.new(self, name, opts)
 end
 
---- Acquires a lock that is shared by all programs using this database.
+--- Acquires a lock that is shared by all programs using this database. With a function, it calls
+-- that and releases the lock however the function ends: by returning, with an error, which is
+-- raised again, or with its coroutine or nginx request. If releasing fails, the lock expires.
 -- @tparam string name
+-- @tparam[opt] LockOptions|fun(lock:dqlite.lock):... fn may be omitted, or follow the options
 -- @tparam[opt] LockOptions opts
 -- @tparam[opt=30] number opts.ttl seconds after which others may take it, unless it is renewed
 -- @tparam[opt=5] number opts.timeout seconds to wait, 0 for a single attempt
--- @treturn[nodiscard] dqlite.lock|nil
+-- @treturn dqlite.lock|any the lock; or what `fn` returns, and true if it returns nothing
 -- @treturn "timeout"|dqlite.error|nil "timeout" if someone else holds it
-function Pool:lock(name, opts)
+function Pool:lock(name, fn, opts)
   errors.check_self(self)
   self:bind()
-  return lock.take(self, self.loop, name, opts)
+  return lock.take(self, name, fn, opts)
 end
 
 --- Returns an iterator that yields the rows of a query at once, and again whenever they change. It

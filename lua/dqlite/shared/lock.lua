@@ -1,5 +1,5 @@
---- A distributed lock, from `pool:lock`. In Lua 5.4, `local lock <close> = assert(pool:lock(name))`
--- unlocks at the end of its block.
+--- A distributed lock, from `pool:lock`. Pass that a function, and the lock is released however the
+-- function ends. In Lua 5.4, `local lock <close> = assert(pool:lock(name))` does so for a block.
 --
 -- A holder that pauses for longer than `ttl` can lose the lock without noticing. Writes in
 -- `lock:transaction` are safe even then.
@@ -17,14 +17,17 @@
 
 local check = require "dqlite.util.check"
 local classes = require "dqlite.util.class"
+local cleanup = require "dqlite.util.cleanup"
 local core = require "dqlite.core"
+local coroutines = require "dqlite.util.coroutine"
 local entries = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.options"
 local retry = require "dqlite.client.retry"
 
-local math, table, ipairs, setmetatable, type = math, table, ipairs, setmetatable, type
+local math, table, error, ipairs, select = math, table, error, ipairs, select
+local setmetatable, type, unpack = setmetatable, type, table.unpack or rawget(_G, "unpack")
 
 local Lock = {}
 Lock.__name = "dqlite.lock"
@@ -151,37 +154,71 @@ local function take(self, listener, began, deadline)
   end
 end
 
---- Acquires a lock; see Pool:lock.
--- @local
-function locks.take(pool, loop, name, opts)
+local function new_lock(pool, name, opts)
   if type(name) ~= "string" then
     errors.misuse("a lock name must be a string, not a " .. type(name))
   end
   opts = check.options(opts, OPTIONS)
-  local began, listener = loop.now(), pool.listener
-  local self = setmetatable({
+  return setmetatable({
     pool = pool,
-    loop = loop,
+    loop = pool.loop,
     name = name,
     key = entries.string(name),
     ttl = opts.ttl or 30,
+    timeout = opts.timeout or 5,
     mark = core.random(),
     tries = 0,
     has_reservation = false, -- this caller may have reserved the next turn at the lock
     is_behind = false, -- another caller has reserved the next turn
-    reserve_at = began + RESERVE_AFTER_SECONDS,
+    reserve_at = pool.loop.now() + RESERVE_AFTER_SECONDS,
     spurious = 0, -- consecutive notifications that did not free the lock
     queue = nil, -- the pool's waiters for this lock; a strong reference, as the pool's is weak
     waiter = nil, -- this caller's entry in the queue
     is_unlocked = false,
   }, Lock)
-  local is_taken, err = take(self, listener, began, began + (opts.timeout or 5))
+end
+
+local function acquire(self)
+  local pool, listener, began = self.pool, self.pool.listener, self.loop.now()
+  local is_taken, err = take(self, listener, began, began + self.timeout)
   if self.has_reservation then
     pool:execute(DELETE, { self.key, self.mark, "dqlite.turns" }, SHORT_TIMEOUT)
   end
-  if self.waiter then leave_queue(listener.lock_queues, name, self.waiter) end
+  if self.waiter then leave_queue(listener.lock_queues, self.name, self.waiter) end
   if not is_taken then return nil, err end
   return self
+end
+
+local function pack(...)
+  return { n = select("#", ...), ... }
+end
+
+-- Returns the packed results of pcall. A failure to unlock does not replace the function's outcome.
+local function hold(self, fn)
+  local results = pack(coroutines.pcall(acquire, self))
+  if not (results[1] and results[2]) then return results end
+  results = pack(coroutines.pcall(fn, self))
+  coroutines.pcall(self.unlock, self)
+  return results
+end
+
+-- The coroutine may also end while it acquires or releases the lock, so all of that is covered.
+local function run_locked(self, fn)
+  local monitor = self.loop.monitor_function
+  local results = monitor and monitor(coroutines.bind(self.unlock, self), hold, self, fn)
+    or cleanup.on_close(Lock.__close, hold, self, fn)
+  if not results[1] then error(results[2], 0) end
+  if results.n == 1 then return true end
+  return unpack(results, 2, results.n)
+end
+
+--- Acquires a lock; see Pool:lock.
+-- @local
+function locks.take(pool, name, fn, opts)
+  if type(fn) ~= "function" then fn, opts = opts, fn end
+  if fn == nil then return acquire(new_lock(pool, name, opts)) end
+  if type(fn) ~= "function" then errors.misuse "lock takes a name, a function, and options" end
+  return run_locked(new_lock(pool, name, opts), fn)
 end
 
 -- Resets the lock's expiry; returns nil and "lost" if the row is no longer this holder's. `db` is

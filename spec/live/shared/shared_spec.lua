@@ -195,6 +195,41 @@ live.each("pool:lock", function(server)
   local function insert(conn) conn:execute "INSERT INTO t VALUES (1)" end
   local function count() return other:fetchval "SELECT count(*) FROM t" end
 
+  it("is held while its function runs, whose results it returns", function()
+    assert.same({ nil, "timeout", 3 }, { pool:lock("a", function(lock)
+      assert(lock:transaction(insert))
+      local done, err = other:lock("a", error, NOW)
+      return done, err, 3
+    end) })
+    assert.is_true(other:lock("a", NOW, function() end))
+    assert.equal(1, other:strict():lock("a", count, NOW))
+    raises("a function", function() pool:lock("a", nil, NOW) end)
+  end)
+
+  it("is released if its function raises an error", function()
+    local raised = {}
+    assert.equal(raised, select(2, pcall(pool.lock, pool, "a", function() error(raised) end)))
+    assert.error_matches(function()
+      other:strict():lock("a", function(lock)
+        lock:transaction(function(conn) conn:execute "DELETE FROM missing" end)
+      end, NOW)
+    end, "no such table")
+    assert(pool:lock("a", NOW))
+  end)
+
+  if rawget(coroutine, "close") and os.getenv "DQLITE_LOOP" == "luv" then
+    it("is released if the coroutine of its function is closed", function()
+      local thread
+      coroutine.wrap(pool.lock)(pool, "a", function()
+        thread = coroutine.running()
+        coroutine.yield()
+      end, { ttl = live.FOREVER })
+      eventually("the lock is held", function() return thread end)
+      assert(rawget(coroutine, "close")(thread))
+      assert(other:lock("a", { timeout = watchdog.SECONDS }))
+    end)
+  end
+
   it("has one holder at a time", function()
     local lock = assert(pool:lock "a")
     local seconds, none, err = live.timed(function() return other:lock("a", { timeout = 0.2 }) end)
