@@ -151,6 +151,12 @@ nginx() {
   in_shares 2 live nginx "$(specs lua5.4 --run=nginx)"
 }
 
+# For on_other_releases, whose systems lack the clients of these specs and the modules for LuaJIT
+nginx_in_release() {
+  quietly $(in_release) bash -c "$support/setup.sh nginx web && make -j $(nproc) LUA=luajit all spec-modules"
+  nginx
+}
+
 names() {
   suite live 'host names' "$(with_network --run=names)"
 }
@@ -590,6 +596,7 @@ long() {
   label=', TLS' luas=$(sample $luas) with DQLITE_TLS=1 each hostile blocking
   long_on_luas
   on_other_releases node
+  RELEASES=${RELEASES:-$(sample trixie forky)} on_other_releases nginx_in_release
   with ROUNDS="$(size 100 500)" FLIPS="$(size 40 200)" COPIES="$(size 40 200)" crash
   with SEEDS="$(size 3 50)" lists
   all_life_cycles "$(size 25 200)"
@@ -640,9 +647,10 @@ extend_watchdog() {
 
 choose() {
   case $target in
-    quick | gate | node | nginx | names | harmful | crash | locks | schedules | cross | portable | lint)
+    quick | gate | node | names | harmful | crash | locks | schedules | cross | portable | lint)
       "$target"
       ;;
+    nginx) if [ -n "${RELEASES:-}" ]; then on_other_releases nginx_in_release; else nginx; fi ;;
     all) quick; rest ;;
     long) extend_watchdog; resume_long ;;
     servers) on_other_releases node ;;

@@ -44,7 +44,7 @@ local SHOWN = [[
 
 -- Makes random calls of a dictionary and of ngx.shared.DICT, and returns where they differ.
 local COMPARE = [[
-  local cjson, shown, model = require "cjson", require "spec_shown", ngx.shared.model
+  local shown, model = require "spec_shown", ngx.shared.model
   local keys = { "a", "b", 7, "7", 1.5, true, false, "a\0", "\255", "", ("k"):rep(65536), n = 12 }
   local values = { 1, 2.5, -2 ^ 53, 1e300, "x", "5", "", "\0", true, false, {}, print, ngx.null,
     1LL, n = 15 }
@@ -71,7 +71,7 @@ local COMPARE = [[
     local first, n = ..., select("#", ...)
     if name == "get_keys" then -- in no particular order
       table.sort(first)
-      first = limit == 0 and cjson.encode(first) or #first
+      first = limit == 0 and table.concat(first, ",") or #first
     end
     if name == "ttl" and first then first = math.ceil(first / 1000) end
     return shown(n, type(first), first, select(2, ...))
