@@ -39,14 +39,15 @@ ORDER BY name COLLATE NOCASE, items.id LIMIT :most]]
 
 -- The cluster and the pool are created before the workers start, but do not connect yet. Each
 -- worker opens its own connections.
-local cluster = assert(dqlite.cluster(assert(os.getenv "INVENTORY_NODES"), {
+local cluster, invalid = dqlite.cluster(assert(os.getenv "INVENTORY_NODES"), {
   database = "inventory",
   timeout = 6,
   connect_timeout = 1,
   int64 = "string-all", -- large integers keep all digits in JSON
   null = dqlite.null, -- equal to cjson.null
   shared_dict = "dqlite",
-}))
+})
+assert(cluster, tostring(invalid)) -- nginx logs only strings
 local pool = assert(cluster:pool {
   max_size = 20,
   init = function(conn) return conn:script(TABLES) end,

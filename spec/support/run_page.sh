@@ -13,7 +13,7 @@ exec unshare ${as_root:-} --net --mount --pid --fork --kill-child --mount-proc b
   ip address add 10.0.0.0/8 dev lo
   ip link set lo up
   make -s install LUA=lua5.4 DESTDIR=/run/installed
-  if grep -qE "^ *(sudo )?(nginx|luajit) " "$1"; then # LuaJIT and its headers may be missing
+  if grep -qE "(^|&&) *(sudo )?(nginx|luajit) " "$1"; then # LuaJIT and its headers may be missing
     make -s install LUA=luajit DESTDIR=/run/installed
     cp -r spec/support/stand_ins/resty /run/installed/usr/local/share/lua/5.1
   fi
