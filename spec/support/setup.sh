@@ -37,8 +37,8 @@ if ! command -v apt-get >/dev/null; then
 fi
 missing=$(missing <<<"$list" | paste -sd,)
 [ -n "$missing" ] || exit 0
-# Debian 12 has two packages of LuaJIT, which exclude each other.
-if [[ $missing == *luajit2* ]] && apt-cache show libluajit2-5.1-2 >/dev/null 2>&1 &&
+# Debian 12 has two packages of LuaJIT, which exclude each other. On 13, this name is virtual.
+if [[ $missing == *luajit2* ]] && [ -n "$(apt-cache show libluajit2-5.1-2 2>/dev/null)" ] &&
   installed | grep -qx libluajit-5.1-2; then
   echo "setup: nginx needs a different LuaJIT package from the one installed; as root, run:" >&2
   echo "  apt-get install libluajit2-5.1-2" >&2
