@@ -28,8 +28,8 @@ end
 
 -- A read that gets the extra connection is served out of turn.
 local function has_extra(self)
-  local slots = self.pool.slots
-  return slots.size - slots.idle_count > slots.max_size
+  local extra = self.pool.slots.extra
+  return extra.statement or extra.transaction
 end
 
 local function place_of(self, wait)
@@ -165,7 +165,7 @@ end
 -- ---- steps ----
 
 local function check_counts(self, stats)
-  local max_size = stats.max_size + (self.may_exceed and 1 or 0)
+  local max_size = stats.max_size + (self.may_exceed and 2 or 0)
   local server, most = self.server, max_size + self.world.behind -- and drained results
   if server.sessions > most then
     self:blame("%d connections of %d are open", server.sessions, most)
@@ -198,7 +198,8 @@ local function check_queue(self, stats)
   local needs_slot = self.multiplexed == 0 or self.pool.queue:oldest "slot"
   if stats.waiting ~= #self.queue then
     self:blame("%d wait, and not %d", #self.queue, stats.waiting)
-  elseif stats.waiting > self.pool.options.backlog then
+  elseif stats.waiting - (self.was_locked and self.pool.queue.waiting_reads or 0)
+    > self.pool.options.backlog then
     self:blame("%d wait, which exceeds the backlog", stats.waiting)
   elseif stats.waiting > 0 and needs_slot and not self.closing
     and stats.size - stats.idle < stats.max_size then
@@ -221,7 +222,8 @@ local function stepped(self)
   settle(self)
   local stats = pool:stats()
   check_counts(self, stats)
-  self.may_exceed = stats.size > stats.max_size or is_locked(pool)
+  self.may_exceed = stats.size > stats.max_size or has_extra(self) or is_locked(pool)
+  self.was_locked = is_locked(pool) or self.was_locked and stats.waiting > 0
   check_connecting(self, stats)
   check_queue(self, stats)
   if not pool:is_open() then check_closed(self, stats) end
@@ -240,6 +242,7 @@ function pool_watch.new(world, server)
     lost = 0, -- number of lost coroutines that may have held one
     multiplexed = world.loop.has_io_threads and MAX_MULTIPLEXED or 0,
     may_exceed = false, -- the write lock is held or needed, or the extra connection is still there
+    was_locked = false, -- since the queue was last empty; reads then have their own backlog
     closing = false,
     queries = nil, -- number of queries when the pool's close returned
     wrong = nil, -- the first violation

@@ -27,6 +27,7 @@ Queue.__index = Queue
 local RECLAIM_SECONDS = 0.05 -- between scans for abandoned slots, which the waiters take in turns
 local OUTAGE_CHECK_SECONDS = 0.5 -- how often a waiter checks whether an outage ends its wait
 local LOCK_WAIT_SECONDS = 0.01 -- a shorter wait is not worth opening an extra connection
+local SLOW_READ_SECONDS = 0.1 -- nor is a shorter read worth a second one
 local MIN_OUTAGE_SECONDS = 0.5 -- after this long, report the outage instead of a full backlog
 
 -- Returns the head of an empty, doubly linked ring. Its `next` is the oldest call.
@@ -42,6 +43,7 @@ function queues.new(pool)
     pool = pool,
     rings = { slot = new_ring(), read = new_ring(), write = new_ring() }, -- queued calls by kind
     waiting = 0, -- how many of them wait for a connection to be released
+    waiting_reads = 0, -- how many of those are reads
     reclaim_at = 0, -- the time of the next scan for abandoned slots
     spare = false, -- finished entries for reuse, linked through their `spare` field
   }, Queue)
@@ -50,7 +52,9 @@ end
 -- ---- the states of an entry ----
 
 local function leave_backlog(self, entry)
-  if entry.in_backlog then entry.in_backlog, self.waiting = false, self.waiting - 1 end
+  if not entry.in_backlog then return end
+  if entry.in_backlog == "read" then self.waiting_reads = self.waiting_reads - 1 end
+  entry.in_backlog, self.waiting = false, self.waiting - 1
 end
 
 local function set_state(self, entry, state)
@@ -76,7 +80,7 @@ local function new_entry(self, loop)
     call = false, -- from dqlite.pool.call_record
     began = 0, -- when it was queued
     waits_since = false, -- when it found all connections in use
-    in_backlog = false, -- it counts in `waiting`
+    in_backlog = false, -- "read" or "other" while it counts in `waiting`
     sender = false, -- the sender that needs the slot, on behalf of its oldest call
     extra = false, -- the kind of extra connection that it may get
     slot = false, value = false, err = false, -- the outcome
@@ -177,6 +181,7 @@ end
 --
 -- * "statement", for reads and for any call of the coroutine that holds the lock;
 -- * "transaction", for read-only transactions, whose functions may themselves need the former.
+--   Other reads borrow it while a slow one has the former.
 
 local function allows_extra(self)
   local pool = self.pool
@@ -185,6 +190,12 @@ local function allows_extra(self)
   if since == math.huge then return false end
   since = math.min(since, self.rings.slot.next.began or since)
   return pool.slots.idle_count > 0 or pool.loop.now() - since >= LOCK_WAIT_SECONDS
+end
+
+local function may_borrow(self)
+  local slots = self.pool.slots
+  return slots.extra.statement
+    and self.pool.loop.now() - slots.extra_since.statement >= SLOW_READ_SECONDS
 end
 
 local function oldest_for(self, extra)
@@ -203,7 +214,8 @@ end
 function Queue:next_served(extra)
   local entry = self:oldest "slot"
   if not (entry and extra) then return entry end
-  return allows_extra(self) and oldest_for(self, extra)
+  return allows_extra(self) and (oldest_for(self, extra)
+    or may_borrow(self) and oldest_for(self, "statement"))
 end
 
 --- Gives the extra connections to reads that began to wait before these were allowed.
@@ -244,11 +256,14 @@ end
 
 -- ---- waiting ----
 
--- Counts a queued call as waiting, or fails it if the backlog is full.
-local function admit(self, entry, now)
-  local pool = self.pool
-  local is_full = self.waiting >= pool.options.backlog
-  entry.waits_since, entry.in_backlog, self.waiting = now, true, self.waiting + 1
+-- Counts a queued call as waiting, or fails it if the backlog is full. Writers that hold up the
+-- pool do not count against a read.
+local function admit(self, entry, now, is_read)
+  local pool, backlog = self.pool, self.pool.options.backlog
+  local is_full = self.waiting >= backlog
+    and not (is_read and self.waiting_reads < backlog and allows_extra(self))
+  entry.waits_since, entry.in_backlog = now, is_read and "read" or "other"
+  self.waiting, self.waiting_reads = self.waiting + 1, self.waiting_reads + (is_read and 1 or 0)
   if not is_full or lock_holder(pool) == "caller" then return end
   set_state(self, entry, "done")
   entry.err = pool.outage:error(MIN_OUTAGE_SECONDS) or pool_error(true, "all %d connections are in"
@@ -322,14 +337,15 @@ function Queue:take(call, now, sender)
   local extra = is_holder and "statement"
     or call.is_read and (call.is_internal and "statement" or "transaction")
   local may_exceed = extra and allows_extra(self)
-  if may_exceed and not slots.extra[extra] then return slots:take_free(me, extra) end
+  local kind = may_exceed and not is_holder and may_borrow(self) and "transaction" or extra
+  if may_exceed and not slots.extra[kind] then return slots:take_free(me, kind) end
   if slots:held_by(me) >= slots.max_size + (may_exceed and 1 or 0) then
     return nil, deadlock_error(slots)
   end
   local entry, head = obtain(self), self.rings.slot
   entry.extra, entry.sender = extra, sender or false
   push(is_holder and head.next or head, entry, call, now) -- the holder goes first
-  if not sender then admit(self, entry, now) end
+  if not sender then admit(self, entry, now, call.is_read) end
   local ok, raised = pcall(wait, self, entry, check_slot, sender)
   if not ok then
     cancel(self, entry)
@@ -375,7 +391,7 @@ local function check_statement(self, entry, now, sender)
       must_wait = exchange.is_waiting and pool.slots.extra.statement
       if exchange.is_waiting and not must_wait then self:unblock() end
     end
-    if must_wait and not entry.waits_since then admit(self, entry, now) end
+    if must_wait and not entry.waits_since then admit(self, entry, now, sender.kind == "read") end
   end
   return entry.state ~= "done" and math.min(limit, check_at)
 end

@@ -32,6 +32,7 @@ function slots.new(max_size, queue)
     queue = queue,
     size = 0, -- the number of slots
     extra = { statement = false, transaction = false }, -- the slots taken beyond `max_size`
+    extra_since = { statement = 0, transaction = 0 }, -- when they last changed hands
     extra_until = 0, -- until when a busy pool keeps their connections
     all = {}, -- the set of all slots
     idle = {}, -- idle slots, longest idle first; unused entries are false
@@ -81,7 +82,9 @@ local function hand_over(self, slot)
     or extra.transaction == slot and "transaction"
   local waiter = not self.closed and (kind or room(self) >= 0) and self.queue:next_served(kind)
   if waiter then self.queue:grant(waiter, self:reserve(slot, waiter.owner)) end
-  if kind and not waiter then
+  if kind and waiter then
+    self.extra_since[kind] = self.loop.now()
+  elseif kind then
     extra[kind], self.extra_until = false, self.loop.now() + EXTRA_LINGER_SECONDS
   end
   return waiter and true
@@ -126,7 +129,7 @@ end
 -- @treturn table the slot; if it has no `conn`, the caller must connect
 function Slots:take_free(owner, extra)
   local slot = self.idle_count > 0 and remove_idle(self, self.idle_count, owner) or add(self, owner)
-  if extra then self.extra[extra] = slot end
+  if extra then self.extra[extra], self.extra_since[extra] = slot, self.loop.now() end
   return slot
 end
 

@@ -86,6 +86,24 @@ live.each("a pool whose connections wait for the write lock", function(server)
     assert.equal(0, read(pool))
     assert.equal(0, read(pool))
     assert.equal(MAX_SIZE + 1, pool:stats().connects)
+    local tasks = {}
+    for i = 1, QUEUED + 1 do tasks[i] = dqlite.spawn(pool.pipeline, pool, { { READ } }) end
+    for _, task in ipairs(tasks) do assert(task:wait()) end
+    finish()
+  end)
+
+  it("serves reads while a slow one has the extra connection", function()
+    local is_slow, has_read = false, false
+    block(write, { setup = function()
+      if not is_slow then return end
+      is_slow = false
+      eventually("the other read is done", function() return has_read end)
+    end })
+    is_slow = true
+    local slow = dqlite.spawn(read, pool)
+    eventually("the slow read has begun", function() return not is_slow end)
+    has_read = assert(read(pool))
+    assert.equal(0, slow:wait())
     finish()
   end)
 

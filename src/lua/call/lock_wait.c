@@ -120,9 +120,11 @@ static int has_other_transaction(lua_State *L, const struct dql_session *s)
 
 uint16_t dql_lock_wait(lua_State *L, struct dql_session *s, uint32_t flags)
 {
-  if (!(flags & (DQL_WRITES | DQL_BEGINS))) return 0;
-  if (flags & DQL_LOCKS) s->call.needs_lock = 1;
-  if (!dqc_session_is_guarded(&s->core)) return 0;
+  /* Stock libdqlite 1.18 takes the lock even for the probe for RETURNING. */
+  if (flags & DQL_LOCKS || s->call.is_internal) s->call.needs_lock = 1;
+  if (!(flags & (DQL_WRITES | DQL_BEGINS)) ||
+      !dqc_session_is_guarded(&s->core))
+    return 0;
   lua_Number seconds = deadline_of(s) - dql_now();
   if (has_other_transaction(L, s))
     seconds = minimum(seconds, OWN_TRANSACTION_SECONDS);
