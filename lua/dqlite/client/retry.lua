@@ -81,9 +81,9 @@ end
 
 -- ---- retrying ----
 
--- True if the deadline had passed before the call began. Only such a timeout is not `fatal`: one
+--- True if the deadline had passed before the call began. Only such a timeout is not `fatal`: one
 -- during a call always closes the connection.
-local function timed_out_before_start(err)
+function retry.timed_out_before_start(err)
   return errors.is_error(err) and err.kind == "timeout" and not err.fatal
 end
 
@@ -113,7 +113,7 @@ function retry.loop(loop, fn, deadline, retries, should_retry, observer)
   local function after_try(ok, ...)
     local problem, second = ...
     if ok then problem = errors.is_failure(...) and second or nil end
-    if previous_error ~= nil and timed_out_before_start(problem) then
+    if previous_error ~= nil and retry.timed_out_before_start(problem) then
       return nil, retry.final_error(previous_error, doubt)
     end
     if problem ~= nil and tries <= retries and should_retry(problem, doubt ~= nil)

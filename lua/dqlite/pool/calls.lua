@@ -117,12 +117,15 @@ local function run(pool, call, err, method, ...)
       call.doubt = call.doubt or retry.doubt_of(err)
       pool.observer:retried(err, tries)
     end
-    local conn, refused
+    local previous, conn, refused = err
     conn, err, refused = take(pool, call)
     tries, was_lost, result = tries + 1, was_lost or conn or refused, nil
     if conn then
       result, err = give_back(pool, conn, true, conn:pcall(call.is_reported, method, conn, ...))
       if err == nil then return restore_id(pool, result) end
+      if previous and retry.timed_out_before_start(err) then
+        return nil, retry.final_error(previous, call.doubt)
+      end
     elseif pool.outage:rejects(call) then
       break
     end

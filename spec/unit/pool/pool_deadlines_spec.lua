@@ -64,6 +64,19 @@ describe("a connection of a pool", function()
   end)
 end)
 
+describe("a call whose deadline passes just before a retry", function()
+  it("returns the error of its last attempt", function()
+    local attempts = 0
+    run({ timeout = 0.5, setup = function()
+      attempts = attempts + 1
+      if attempts == 2 then world.loop.sleep(0.5) end
+    end }, function(pool)
+      server.rates.query_close = 1
+      assert.equal("closed", select(2, pool:fetchval "SELECT 1").kind)
+    end)
+  end)
+end)
+
 describe("the acquire_timeout of a pool", function()
   local function one() return 1 end
 
