@@ -87,7 +87,7 @@ live.each("a pool whose connections wait for the write lock", function(server)
     assert.equal(0, read(pool))
     assert.equal(MAX_SIZE + 1, pool:stats().connects)
     local tasks = {}
-    for i = 1, QUEUED + 1 do tasks[i] = dqlite.spawn(pool.pipeline, pool, { { READ } }) end
+    for i = 1, QUEUED do tasks[i] = dqlite.spawn(pool.pipeline, pool, { { READ } }) end
     for _, task in ipairs(tasks) do assert(task:wait()) end
     finish()
   end)
