@@ -100,11 +100,12 @@ local function note_delay(self, info, expected_at, now)
 end
 
 -- If all responses were late, either their statements are slow or the node is now further away.
-local function measure_round_trip(self, channel, now)
-  if now < self.ping_at or not channel.stream then return end
+-- This precedes the end of the last call, so that the connection is free when that call returns.
+local function measure_round_trip(self, conn, now)
+  local channel = conn.channel
   self.ping_at = now + PING_SECONDS
-  if not channel:ping(now + self.pool.settings.connect_timeout) then return end
-  self.round_trip = math.min(channel.round_trip, PING_SECONDS)
+  request.end_pipeline(conn)
+  if channel.stream and channel:ping(self.ping_at) then self.round_trip = channel.round_trip end
 end
 
 -- ---- sending and receiving ----
@@ -151,15 +152,16 @@ function Reads:serve(exchange)
       fastest = now - entry.sent_at
       self.round_trip = math.min(self.round_trip, fastest)
     end
+    local must_measure = exchange.sent == exchange.finished + 1 and not err and now >= self.ping_at
+      and fastest > JITTER * self.round_trip + SLOW_SECONDS
+      and now + math.min(2 * fastest, PING_SECONDS) < entry.call.deadline
+    if must_measure then measure_round_trip(self, conn, now) end
     exchange:finish(value, err, err and (not errors.is_error(err) or err.kind == "busy"))
-    if not channel.stream then return end
+    if must_measure or not channel.stream then return end
     local in_flight = exchange.sent - exchange.finished
     if in_flight <= MAX_IN_FLIGHT / 2 then send(self, exchange, yield_at) end
   end
   request.end_pipeline(conn)
-  if exchange.sent > 0 and fastest > JITTER * self.round_trip + SLOW_SECONDS then
-    measure_round_trip(self, channel, exchange.since)
-  end
 end
 
 return multiplex

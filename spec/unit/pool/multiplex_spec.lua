@@ -113,6 +113,16 @@ describe("a busy pool", function()
     end)
   end)
 
+  it("has returned the shared connection when a late read returns", function()
+    under_load(0.005, function()
+      link.is_busy, link.slow_seconds = false, 0.1
+      world.loop.sleep(0.5)
+      pool.multiplex_from, pool.reads.min_in_use = 0, 0
+      assert.equal(2, pool:fetchval(SLOW))
+      assert.equal(0, pool:stats().in_use)
+    end)
+  end)
+
   it("gives a query that is always a little slow a connection of its own", function()
     under_load(0.005, function()
       link.slow_seconds = 0.012
