@@ -126,7 +126,9 @@ describe("a connection that a worker keeps", function()
       assert(assert(connect()):set_keepalive())
       own.create = false
       local _, err = connect()
-      local _, failed = new_pool({ create = false }):ping()
+      local refused = new_pool { create = false }
+      local _, failed = refused:ping()
+      refused:close() -- its retries would make other pools reconnect during later tests
       return { err.name, failed.name }]])
   end)
 
