@@ -64,6 +64,7 @@ function outages.new(pool, loop)
     -- connects in progress: slot -> { generation, deadline }
     dialing = setmetatable({}, { __mode = "k" }),
     err = false, -- the error of the last failed search
+    search = false, -- the last search seen; it may end before its caller has resumed to set `err`
     fastest = false, -- the pool's fastest connect in seconds; false if it has never connected
     waiting = false, -- calls that count toward `loop.max_waiting`: coroutine -> its deadline
     rejected_at = 0, -- when a call last failed because of the outage
@@ -90,7 +91,7 @@ end
 
 local function finish(self, time)
   self.since, self.ended_at, self.searched_until = false, time, 0
-  self.err, self.waiting, self.prober = false, false, false
+  self.err, self.search, self.waiting, self.prober = false, false, false, false
 end
 
 --- Returns the time of the last contact with a leader: the latest of a connection being opened or
@@ -140,6 +141,7 @@ local function update(self, now)
   if self.since and running then
     from, to = searches.period(running)
     extend(self, math.max(from, self.since), to)
+    self.search = running
   elseif self.since then
     self.searched_until = dialed_until(self, now)
   end
@@ -204,8 +206,8 @@ end
 local function cause(self)
   if self.err and self.err.kind ~= "timeout" then return errors.with(self.err, {}) end
   local cluster = self.pool.cluster
-  local search = searches.of(cluster)
-  if search then return no_leader.error(search, self.since) end
+  local search = searches.of(cluster) or self.search
+  if search and not search.leader then return no_leader.error(search, self.since) end
   return no_leader.silent(self.loop.now() - self.since,
     cluster.leader_name or cluster.single_address)
 end

@@ -172,6 +172,20 @@ for name, fault in pairs(FAULTS) do
       end)
     end)
 
+    it("names the cause to first calls that time out together with the search", function()
+      for _, call in ipairs(CALLS) do
+        run("nginx", { timeout = 1.5, min_size = 0, max_size = 1 }, function(pool)
+          go_down(fault)
+          local errors = {}
+          for i = 1, 3 do
+            world:spawn(function() errors[i] = select(2, call(pool)) end)
+          end
+          sleep(2)
+          for i = 1, 3 do assert.matches("127.0.0.1:9002: ", errors[i].message) end
+        end)
+      end
+    end)
+
     for _, kind in ipairs { "script", "nginx" } do
       it("returns a stale result within a second, loop: " .. kind, function()
         run(kind, { timeout = 60 }, function(pool)
