@@ -132,13 +132,18 @@ local function prefers_many(self, session)
     and session:server_capabilities()
 end
 
-function Reads:serve(exchange)
-  local conn, yield_at = exchange.conn, exchange.since + STALL_SECONDS
-  self.off_until = prefers_many(self, conn.core) and exchange.since + MAX_EXCLUDE_SECONDS or false
-  local channel, fastest = conn.channel, math.huge
+local function adapt_to_node(self, conn, now)
+  local channel = conn.channel
+  self.off_until = prefers_many(self, conn.core) and now + MAX_EXCLUDE_SECONDS or false
   if self.leader ~= channel.name then
     self.leader, self.round_trip = channel.name, math.min(channel.round_trip, PING_SECONDS)
   end
+end
+
+function Reads:serve(exchange)
+  local conn, yield_at = exchange.conn, exchange.since + STALL_SECONDS
+  local channel, fastest = conn.channel, math.huge
+  adapt_to_node(self, conn, exchange.since)
   conn.core:set_pipelined(true)
   send(self, exchange, yield_at)
   for entry in exchange.oldest, exchange do
