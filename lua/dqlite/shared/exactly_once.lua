@@ -6,6 +6,7 @@
 -- @module dqlite.shared.exactly_once
 
 local atomic = require "dqlite.client.atomic"
+local check = require "dqlite.util.check"
 local check_independent = require "dqlite.client.statement_info".check_independent
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
@@ -13,7 +14,6 @@ local options = require "dqlite.config.pool_options"
 local retry = require "dqlite.client.retry"
 
 local math, ipairs, rawequal, table, type = math, ipairs, rawequal, table, type
-local getmetatable = getmetatable
 
 local exactly_once = {}
 
@@ -138,8 +138,7 @@ local function apply_list(pool, list, deadline)
 end
 
 local function run_list(pool, id, given, seconds)
-  local meta = getmetatable(given)
-  if type(meta) == "table" and meta.__call and not given[1] then -- it would pass for an empty list
+  if check.is_callable_table(given) and not given[1] then
     errors.misuse "once requires a function or a list of statements, not a callable table"
   end
   local plan, invalid = atomic.plan(given, nil, pool.settings) -- with the caller's indexes

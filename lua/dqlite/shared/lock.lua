@@ -215,6 +215,9 @@ end
 --- Acquires a lock; see Pool:lock.
 -- @local
 function locks.take(pool, name, fn, opts)
+  if check.is_callable_table(fn) and fn.ttl == nil and fn.timeout == nil then
+    errors.misuse "lock requires a function, not a callable table"
+  end
   if type(fn) ~= "function" then fn, opts = opts, fn end
   if fn == nil then return acquire(new_lock(pool, name, opts)) end
   if type(fn) ~= "function" then errors.misuse "lock takes a name, a function, and options" end

@@ -30,6 +30,12 @@ function check.may_inherit(given)
   return class ~= nil and class ~= check.OPTIONS_CLASS
 end
 
+--- True for a table that can be called. It could be mistaken for empty options or an empty list.
+function check.is_callable_table(value)
+  local class = type(value) == "table" and getmetatable(value)
+  return type(class) == "table" and class.__call ~= nil
+end
+
 local function field(given, name) return given[name] end
 
 --- Returns a plain copy of a table of options, without validation. Of the fields that it inherits

@@ -204,6 +204,7 @@ live.each("pool:lock", function(server)
     assert.is_true(other:lock("a", NOW, function() end))
     assert.equal(1, other:strict():lock("a", count, NOW))
     raises("a function", function() pool:lock("a", nil, NOW) end)
+    raises("callable table", function() pool:lock("a", setmetatable({}, { __call = count })) end)
   end)
 
   it("is released if its function raises an error", function()
