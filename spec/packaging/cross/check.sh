@@ -73,6 +73,8 @@ if [ -n "$qemu" ]; then
       if has then print(name) end
     end') || exit 1
   export SERVER_FEATURES
+  suites+=("the node compiles=$make CC=$cc BUILD=$build/node CFLAGS=-O0 CPPFLAGS=-I$build/include \
+    LUA=lua5.4 DQLITE_LIBS= node_libs= node && echo 1 passed, 0 failed")
 fi
 for lua in lua5.4 luajit; do
   if [[ " $luas " != *" $lua "* ]]; then

@@ -12,7 +12,7 @@
  * metatable. */
 static void push_copy(lua_State *L, int index)
 {
-  size_t length = lua_rawlen(L, index);
+  size_t length = (size_t)lua_rawlen(L, index);
   lua_createtable(L, length < MAX_PREALLOCATED ? (int)length : 0, 0);
   for (lua_pushnil(L); lua_next(L, index);) {
     lua_pushvalue(L, -2);

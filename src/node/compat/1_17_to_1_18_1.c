@@ -76,7 +76,7 @@ static void *allocate(sqlite3_uint64 size)
     state.next = (struct list){state.last,
                                state.last_size / sizeof(struct part), memory};
   state.last = may_be_list ? memory : NULL;
-  state.last_size = size;
+  state.last_size = (size_t)size;
   return memory;
 }
 

@@ -259,7 +259,7 @@ static int node_recover(lua_State *L)
   int code;
   dqlite_node_info_ext *infos;
   luaL_checktype(L, 2, LUA_TTABLE);
-  n = lua_rawlen(L, 2) / 3;
+  n = (size_t)lua_rawlen(L, 2) / 3;
   luaL_argcheck(L, n > 0 && n < INT_MAX / 3, 2, "no members");
   infos = dql_newuserdata(L, n * sizeof *infos, 0);
   for (i = 0; i < n; i++) {

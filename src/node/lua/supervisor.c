@@ -376,7 +376,7 @@ static int child_tell(lua_State *L)
  * of the text at argument 2. */
 static struct child *new_child(lua_State *L)
 {
-  size_t i, n = lua_rawlen(L, 1), length;
+  size_t i, n = (size_t)lua_rawlen(L, 1), length;
   const char *input = luaL_optlstring(L, 2, "", &length);
   size_t size = length;
   for (i = 1; i <= n; i++) size += strlen(dqn_list_text(L, 1, i)) + 1;
