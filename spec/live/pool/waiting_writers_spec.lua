@@ -70,10 +70,13 @@ live.each("a pool whose connections wait for the write lock", function(server)
     end
   end
 
-  after_each(function() pool:close(0) end)
+  after_each(function() return pool and pool:close(0) end)
 
   for name, writer in pairs(WRITERS) do
     it("serves every kind of read, behind " .. name, function()
+      if name == "deferred" and not live.is_guarded(server:connect()) then
+        return pending "only guarded nodes let a deferred transaction wait for the lock"
+      end
       block(writer, { setup = name == "with" and read or nil })
       read_at_once(READS)
       finish()
