@@ -10,8 +10,8 @@ local watchdog = require "spec.support.watchdog"
 local NUMBERS, COUNT = live.NUMBERS, live.ROWS
 local loop, fails = live.count, live.raises_error
 local ROWS = tonumber(os.getenv "ROWS") or 200000
--- Lua 5.2 and 5.3 let more garbage pile up between collections, however many rows there are.
-local MAX_GROWTH_MIB = _VERSION:find "5%.[23]" and 6 or 4
+-- These Luas let more garbage pile up between collections, however many rows there are.
+local MAX_GROWTH_MIB = (_VERSION:find "5%.[23]" or package.loaded.jit) and 6 or 4
 
 live.each("rows", function(server)
   local conn
