@@ -38,11 +38,13 @@ local PROGRAM = [[
 
   dqlite.run(function()
     local pool = assert(dqlite.create_pool(address, opts))
-    -- Lua 5.2 lacks lua_isyieldable, so calls in coroutines cannot take the fast path in C.
-    local max_functions, max_files = 15, 9
-    if _VERSION == "Lua 5.2" then max_functions, max_files = 45, 18 end
+    -- Lua 5.2 lacks lua_isyieldable. Lua code emulates it, and coroutines have no fast path in C.
+    local max_functions, max_files, max_to_connect = 15, 9, 95
+    if _VERSION == "Lua 5.2" then max_functions, max_files, max_to_connect = 45, 18, 97 end
     check("fetch", max_functions, max_files, function() assert(pool:fetch("SELECT ?", 5)) end)
-    check("connect and close", 95, 28, function() assert(dqlite.connect(address, opts)):close() end)
+    check("connect and close", max_to_connect, 28, function()
+      assert(dqlite.connect(address, opts)):close()
+    end)
     pool:close()
     io.write "checked"
   end)]]
