@@ -13,6 +13,7 @@ local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 
 local TERMS = 1000000000 -- in a generation
+local SUPERSEDED = "may hold writes that the recovered cluster lacks"
 
 local nodes
 
@@ -47,8 +48,13 @@ end
 local function await_superseded(node)
   eventually("node " .. node.id .. " stops", function() return not ask(node.address, "LEADER") end)
   node:stop()
-  assert.matches("may hold writes that the recovered cluster lacks",
-    (select(2, node.process:output())))
+  assert.matches(SUPERSEDED, (select(2, node.process:output())))
+end
+
+-- The node may learn of the recovery even before its start has returned.
+local function restart_superseded(node)
+  local has_started, err = pcall(node.restart, node)
+  if has_started then await_superseded(node) else assert.matches(SUPERSEDED, tostring(err)) end
 end
 
 local function assert_ignores(from, to, term)
@@ -81,10 +87,7 @@ describe("a recovery", function()
       roles = { [3] = "standby", [4] = "standby" } }
     nodes:assign(spare, "spare")
     lose_all_but(survivor)
-    for _, node in ipairs { voter, standby, spare } do
-      node:restart()
-      await_superseded(node)
-    end
+    for _, node in ipairs { voter, standby, spare } do restart_superseded(node) end
     survivor:assert_lives()
     survivor:stop()
     assert.error_matches(function() voter:restart() end, "the cluster was recovered at")
@@ -106,8 +109,7 @@ describe("a recovery", function()
     assert_ignores(old, joined, TERMS - 1)
     lose_all_but(joined)
     assert_ignores(survivor, joined, 2 * TERMS - 1)
-    survivor:restart()
-    await_superseded(survivor)
+    restart_superseded(survivor)
     joined:assert_lives()
   end)
 
