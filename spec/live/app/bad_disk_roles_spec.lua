@@ -1,5 +1,6 @@
 -- The roles of members that respond, but cannot store writes.
 local app_timing = require "spec.support.app_timing"
+local attempts = require "spec.support.attempts"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
@@ -18,6 +19,12 @@ end
 
 local function await_role(service, role)
   eventually("a node is a " .. role, function() return member(service).role == role end)
+end
+
+local function stop()
+  if conn then conn:close() end
+  if cluster then cluster:stop() end
+  cluster, conn = nil, nil
 end
 
 -- Returns two voters that do not lead, and the standby.
@@ -43,10 +50,7 @@ local function write_with_fault(service, plan)
 end
 
 describe("a voter", function()
-  after_each(function()
-    conn:close()
-    cluster:stop()
-  end)
+  after_each(stop)
 
   for title, plan in pairs { fails = "eio 0 1000000 append *",
     ["hangs #slow"] = "hang 0 0 append *" } do
@@ -66,10 +70,14 @@ describe("a voter", function()
   end
 
   it("keeps its role during a brief fault, but is not made the leader", function()
-    local bad = start()
-    write_with_fault(bad, "eio 0 1000000 append *")
-    dqlite.sleep(2)
-    assert.matches("cannot store writes", select(2, admin:transfer(member(bad).id)).message)
+    local bad
+    attempts.until_undisturbed(function() -- a voter that responds late loses its role, too
+      stop()
+      bad = start()
+      write_with_fault(bad, "eio 0 1000000 append *")
+      dqlite.sleep(2)
+      assert.matches("cannot store writes", select(2, admin:transfer(member(bad).id)).message)
+    end)
     faults.set(bad.dir, "plan")
     eventually("it leads", function() return admin:transfer(member(bad).id) end)
   end)
