@@ -362,9 +362,9 @@ end
 -- other text. Such errors usually come from a malformed response, such as text in place of a
 -- number.
 local function excuse(text)
-  local original = text:match "[%w_]+%.lua:%d+: .*"
-  return original and "unexpected response. Check that every address in --cluster belongs to a"
-    .. " dqlite node. If so, this is a bug: please report it, quoting: " .. original
+  local file, line = text:match "([%w_]+)%.lua:(%d+): "
+  return file and ("unexpected response. Check that every address in --cluster belongs to a dqlite"
+    .. " node. If so, this is a bug: please report it, quoting '%s %s'"):format(file, line)
 end
 
 -- Opens /dev/null to occupy the descriptors of any closed standard streams, and returns the files.

@@ -372,7 +372,7 @@ describe("luadqlite", function()
     for _, command in ipairs { "backup a $HOME/x", "check a", "migrate a $HOME/odd", "status" } do
       local output = run("luadqlite " .. command)
       assert.matches("^luadqlite: unexpected response%..+\nstatus 1\n$", output)
-      assert.matches("quoting: [%w_]+%.lua:%d+: %a", output)
+      assert.is_nil(output:find "%.lua")
     end
     fake:stop()
   end)
