@@ -212,6 +212,26 @@ describe("a transaction in nginx", function()
     end)
   end
 
+  for _, call in ipairs {
+    "own:transaction(error)", "own:with(error)", "own:acquire()", "own:pipeline { { 'SELECT 1' } }",
+    "own:with(function() has_begun = true ngx.sleep(HOUR) end)",
+  } do
+    it("frees its slot for other requests if it is killed in " .. call, function()
+      start()
+      inside "assert(pool:ping())"
+      assert.equal(1, inside(([[
+        local own = assert(dqlite.create_pool(where, { max_size = 1, min_size = 0 }))
+        local has_begun, result = %s, nil
+        local thread = ngx.thread.spawn(function() %s end)
+        await(function() return has_begun end)
+        assert(own:stats().size == 1 and ngx.thread.kill(thread))
+        ngx.timer.at(0, function() result = { own:fetchval "SELECT 1" } end)
+        await(function() return result end)
+        return thread and result[1] ]]):format(tostring(not call:find "has_begun"), call)))
+      assert.same({}, final_errors())
+    end)
+  end
+
   it("is not logged if the application ends it", function()
     start()
     for _, way in ipairs(WAYS) do

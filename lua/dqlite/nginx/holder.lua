@@ -40,11 +40,9 @@ local function is_overdue(self)
   return jobs.responsive_time() - self.reserved_at > jobs.WAKE_SECONDS
 end
 
--- nginx can report a killed light thread only to its own request, which must be alive.
-local function was_killed(self, request)
+local function was_killed(self)
   local thread = self.thread
-  return thread and thread == self.watcher and request:can_tell() and request:is_current()
-    and status(thread) == "dead"
+  return thread and thread == self.watcher and status(thread) == "dead"
 end
 
 --- Returns true if the holder will never return the slot.
@@ -52,12 +50,12 @@ end
 -- @tparam[opt] boolean is_reserved true if the holder has not begun to use the connection
 function Holder:is_gone(channel, is_reserved)
   local request = requests[self]
-  if request and request:has_ended() then return true end
+  if request and request:has_discarded(was_killed, self) then return true end
   if is_reserved and not request and is_overdue(self) then return true end
   -- A socket that closed with the previous holder's request says nothing about this one.
   local is_relevant = channel and (not is_reserved or channel.stream and channel:is_shareable())
   if is_relevant and channel:was_left() then return true end
-  return request and was_killed(self, request) or Base.is_gone(self)
+  return Base.is_gone(self)
 end
 
 return Holder

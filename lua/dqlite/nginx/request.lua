@@ -25,8 +25,8 @@ Request.__index = Request
 --- Returns an object that detects the end of the current request.
 -- @treturn table|nil with `has_ended()` and `close()`; nil if nginx cannot open a socket
 function requests.watch()
-  local self = setmetatable({ sentinel = ngx.socket.udp(), is_open = false, id = get_request() },
-    Request)
+  local self = setmetatable({ sentinel = ngx.socket.udp(), is_open = false, id = get_request(),
+    pcall_as_owner = requests.bound_pcall() }, Request)
   self:open()
   jobs.tick_faster()
   return self.is_open and self or nil
@@ -48,6 +48,17 @@ function Request:has_ended()
   -- Other requests may be ending too, so keep the checks frequent.
   if closed then self:open() else jobs.tick_faster() end
   return not closed
+end
+
+--- Returns true if the request has ended, or if `test(...)` finds that nginx has discarded one of
+-- its coroutines. The test runs as that request, since no other can see a killed light thread. An
+-- error counts as true: nginx raises one after a redirect to a location without Lua.
+-- @tparam function|false test must not yield
+function Request:has_discarded(test, ...)
+  if self:has_ended() then return true end
+  if not (test and self:can_tell()) then return false end
+  local ok, is_discarded = self.pcall_as_owner(test, ...)
+  return not ok or is_discarded
 end
 
 --- Returns true if `has_ended` works here: the socket is open, and this phase could reopen it.
@@ -73,8 +84,13 @@ end
 -- Lua's own functions, which ngx_lua has replaced.
 local wrap, yield = rawget(coroutine, "_wrap"), rawget(coroutine, "_yield")
 
+-- Between calls, the coroutine refers only to the results, so that the arguments can be collected.
+local function reply(...)
+  return reply(pcall(yield(...)))
+end
+
 local function serve_calls(...)
-  return serve_calls(yield(pcall(...)))
+  return reply(pcall(...))
 end
 
 --- Returns a function like pcall, whose calls nginx attributes to the current request even if

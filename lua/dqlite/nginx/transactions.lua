@@ -59,7 +59,6 @@ local function has_responded(self)
 end
 
 -- True if the request is still active, but nginx has discarded the transaction's coroutine.
--- This must run as that request. It raises after a redirect to a location without Lua.
 local function was_discarded(self, level)
   if was_redirected(self) or has_responded(self) then return true end
   while level do
@@ -73,11 +72,7 @@ local function was_discarded(self, level)
 end
 
 local function is_abandoned(self, test, level)
-  local request = self.request
-  if request:has_ended() then return true end
-  if not (self.pcall_as_owner and request:can_tell()) then return false end
-  local ok, is_discarded = self.pcall_as_owner(test, self, level)
-  return not ok or is_discarded
+  return self.request:has_discarded(self.runs_in_request and test, self, level)
 end
 
 local function stop(self)
@@ -141,7 +136,7 @@ local function start(class, fields, watched)
   if not request then return false end
   local self = setmetatable(fields, class)
   self.request, self.owns_request = request, not watched
-  self.pcall_as_owner = request:is_current() and requests.bound_pcall()
+  self.runs_in_request = request:is_current() -- false if it has passed its connection to another
   self.ctx, self.was_internal, self.phase = ngx.ctx, is_internal(), ngx.get_phase()
   monitors[self] = true
   jobs.every_tick(transactions.check, true)
