@@ -20,27 +20,27 @@ end
 
 local conn = assert(dqlite.connect(address, { database = "stream" }))
 
--- Returns Lua's memory use in KB, after a full collection if `collect` is true.
-local function memory(collect)
-  if collect then collectgarbage() end
+-- Returns Lua's memory use in KB, not counting garbage.
+local function memory()
+  collectgarbage()
   return collectgarbage "count"
 end
 
 -- The iterator raises errors. To handle them, wrap the loop in pcall.
-local before = memory(true)
+local before = memory()
 local most, n, sum = before, 0, 0
 -- Two options for speed: `arrays` returns rows indexed by position, and `reuse` uses one table for
 -- all rows, so you cannot keep them. By default, each row is a new table keyed by column name.
 for row in conn:rows(SQL, { ROWS }, dqlite.options { arrays = true, reuse = true }) do
   n, sum = n + 1, sum + row[1]
-  if n % 100 == 0 then most = math.max(most, memory()) end
+  if n % 5000 == 0 then most = math.max(most, memory()) end
 end
 print(("rows: read %d, the sum is %.0f"):format(n, sum))
 print(("rows: %.0f KB before, at most %.0f KB more while reading"):format(before, most - before))
-assert(most - before < 3072, "memory use has grown")
+assert(most - before < 1024, "memory use has grown")
 
 local list = assert(conn:fetchall(SQL, ROWS))
-print(("fetchall: %.0f KB more for %d rows"):format(memory(true) - before, #list))
+print(("fetchall: %.0f KB more for %d rows"):format(memory() - before, #list))
 
 for row in conn:rows(SQL, ROWS) do
   print("by name", row.n, row.text)
