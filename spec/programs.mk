@@ -20,9 +20,10 @@ built:
 # Modules for specs in Lua ----------------------------------------------------
 
 .PHONY: spec-modules
-spec-modules: $(patsubst %,$(out)/spec/support/%.so,fork faults new_version pauses power)
+spec-modules: $(patsubst %,$(out)/spec/%.so,$(addprefix support/,fork faults pauses) \
+  faults/crash/power live/app/new_version)
 	@:
-$(out)/spec/support/%.so: spec/support/%.c $(out)/compile
+$(out)/spec/%.so: spec/%.c $(out)/compile
 	@mkdir -p $(@D)
 	$(call say,link $@)
 	$(quiet)$(compile) $(LIBFLAG) -o $@ $<

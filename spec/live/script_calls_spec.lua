@@ -1,4 +1,4 @@
--- A script that a program has given a connection (spec/support/script_calls.lua). SEED=n selects
+-- A script that a program has given a connection (spec/live/script_calls.lua). SEED=n selects
 -- other calls, SCRIPT_S=n how many seconds it runs.
 -- Tags: #blocking #lua5.4 (the script runs in other processes)
 local live = require "spec.support.live"
@@ -14,7 +14,7 @@ local OPTIONS = "ASAN_OPTIONS=allocator_may_return_null=1:max_allocation_size_mb
 live.each("a script that has a connection", function(server)
   for _, loop in ipairs { "blocking", "luv" } do
     it("neither ends its host nor disturbs other connections: " .. loop, function()
-      local command = table.concat({ INTERPRETER, "spec/support/script_calls.lua", SEED, SECONDS,
+      local command = table.concat({ INTERPRETER, "spec/live/script_calls.lua", SEED, SECONDS,
         loop, server.address, server.database }, " ")
       local output = subprocess.output_of(OPTIONS .. command .. " 2>&1 || echo it has died")
       assert.matches("%d+ calls, %d+ checks\n", output, nil, command)

@@ -5,7 +5,7 @@ local core = require "dqlite.core"
 local eventually = require "spec.support.eventually"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
-local terminal = require "spec.support.terminal"
+local terminal = require "spec.live.command.terminal"
 local watchdog = require "spec.support.watchdog"
 
 local CTRL_C, CTRL_D, UP = "\3", "\4", "\27[A"

@@ -4,7 +4,7 @@
 -- Tags: #quick
 local cluster = require "spec.support.cluster"
 local generate = require "spec.support.round_trip.history".round_trip
-local run_trip = require "spec.support.round_trip.trip"
+local run_trip = require "spec.live.command.round_trip"
 
 local DATABASES, SEED = tonumber(os.getenv "DATABASES" or 30), tonumber(os.getenv "SEED" or 1)
 local DATABASES_PER_NODE = 10 -- `backup --dir` reads the node's whole log

@@ -2,7 +2,7 @@
 -- CYCLES=200 SEED=n runs more. With OTHER_RELEASES="trixie forky", nodes also restart on the
 -- libdqlite of those systems; `make test-life-cycles` sets that up. Needs no DQLITE_SERVERS.
 -- Tags: #versions
-local run_cycle = require "spec.support.round_trip.life_cycle"
+local run_cycle = require "spec.live.node.life_cycle"
 
 local CYCLES, SEED = tonumber(os.getenv "CYCLES" or 2), tonumber(os.getenv "SEED" or 1)
 

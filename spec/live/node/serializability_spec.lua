@@ -5,16 +5,16 @@
 local cluster = require "spec.support.cluster"
 local contents = require "dqlite.cluster.database"
 local dqlite = require "dqlite"
-local has_serial_order = require "spec.support.serial.search"
+local has_serial_order = require "spec.live.node.serial.search"
 local in_loop = require "spec.support.in_loop"
 local luv_loop = require "dqlite.loop.backend.luv"
-local models = require "spec.support.serial.model"
+local models = require "spec.live.node.serial.model"
 local needs_transaction = require "dqlite.client.server_features".needs_transaction
-local outcome = require "spec.support.serial.outcome"
+local outcome = require "spec.live.node.serial.outcome"
 local random = require "spec.support.random"
 local scratch = require "spec.support.scratch"
 local selection = require "spec.support.selection"
-local statements = require "spec.support.serial.statements"
+local statements = require "spec.support.random_statements"
 local sqlite_message = require "dqlite.error".sqlite_message
 
 if not selection.waits then
@@ -42,7 +42,7 @@ local function run_entry(conn, entry)
   return { entry = entry, outcome = outcome_of(entry, method(conn, entry[1], { entry[2] })) }
 end
 
--- Runs a single statement or a transaction, which is one step (spec.support.serial.search).
+-- Runs a single statement or a transaction, which is one step (spec.live.node.serial.search).
 local function run_in_turn(client, entries)
   local step = { client = client.number }
   client.has_retried = false

@@ -9,7 +9,7 @@ local fallback = require "dqlite.client.atomic_fallback"
 local lists = require "spec.support.atomic.lists"
 local oracle = require "spec.support.atomic.oracle"
 local random = require "spec.support.random"
-local statements = require "spec.support.serial.statements"
+local statements = require "spec.support.random_statements"
 
 local comparison = {}
 

@@ -1,7 +1,7 @@
---- Random lists for `atomic`. They mix the statements of spec/support/serial/statements.lua with
+--- Random lists for `atomic`. They mix the statements of spec/support/random_statements.lua with
 -- reads, all forms of parameters, schema changes and mistakes.
 local dqlite = require "dqlite"
-local statements = require "spec.support.serial.statements"
+local statements = require "spec.support.random_statements"
 
 local lists = {}
 

@@ -1,7 +1,7 @@
 --- How a fake node (spec.support.fake) runs statements: transactions, statement ids, parameters,
 -- and the requests that would harm a real server of its version.
 local frames = require "spec.support.fake.frames"
-local text_of = require "spec.support.sql_text"
+local text_of = require "spec.support.fake.sql_text"
 
 local statements = {}
 

@@ -1,7 +1,7 @@
 -- How machines become members of one cluster, in random schedules with failures at every step: see
--- spec/support/membership_schedule.lua. SCHEDULES=60000 runs more of them, SEED=n others.
+-- spec/unit/app/membership_schedule.lua. SCHEDULES=60000 runs more of them, SEED=n others.
 local membership = require "dqlite.app.membership"
-local membership_schedule = require "spec.support.membership_schedule"
+local membership_schedule = require "spec.unit.app.membership_schedule"
 
 local COUNT = tonumber(os.getenv "SCHEDULES" or 1000)
 local FIRST = tonumber(os.getenv "SEED" or 1)

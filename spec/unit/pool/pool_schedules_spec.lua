@@ -1,9 +1,9 @@
--- Random schedules of a pool, with failures at every step. spec/support/pool_schedule.lua
--- describes a schedule, spec/support/pool_watch.lua the conditions that must hold. This spec runs
+-- Random schedules of a pool, with failures at every step. spec/unit/pool/pool_schedule.lua
+-- describes a schedule, spec/unit/pool/pool_watch.lua the conditions that must hold. This spec runs
 -- some of the schedules of `make test-schedules`. SCHEDULES=n sets their number, SEED=n the first
 -- one.
 -- Tags: #waits
-local pool_schedule = require "spec.support.pool_schedule"
+local pool_schedule = require "spec.unit.pool.pool_schedule"
 local stderr = require "spec.support.stderr"
 local subprocess = require "spec.support.subprocess"
 
@@ -12,7 +12,7 @@ local FIRST = tonumber(os.getenv "SEED" or 1)
 
 -- Runs in its own process, where the collector has little to do.
 local function run(first, count)
-  return subprocess.run(('require "spec.support.pool_schedule".run_many(%d, %d)'):format(first,
+  return subprocess.run(('require "spec.unit.pool.pool_schedule".run_many(%d, %d)'):format(first,
     count))
 end
 

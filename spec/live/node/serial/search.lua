@@ -3,7 +3,7 @@
 -- A step is what ran without interruption: a list of `{ entry =, outcome = }`, with the fields
 -- `client`, `after` (the client's previous step, if any) and `met_lock`. A client's last step also
 -- has `counters`, a query that followed it, which rules out most wrong orders early.
-local outcome = require "spec.support.serial.outcome"
+local outcome = require "spec.live.node.serial.outcome"
 
 -- An attempt that fails with "busy" sets changes() to 0, also in plain SQLite. One that only waits
 -- in a queue does not. So a client that has met the lock may or may not have run this first.
@@ -91,7 +91,7 @@ function extends(search)
 end
 
 --- Returns true if there is such an order, and then leaves the model at its end.
--- @tparam table model of spec.support.serial.model
+-- @tparam table model of spec.live.node.serial.model
 -- @tparam table steps in the most likely order
 -- @tparam string final_state of the node
 -- @tparam function state_of_model returns the same for the model

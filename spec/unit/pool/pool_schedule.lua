@@ -6,7 +6,7 @@ local flaky = require "spec.support.fake.flaky"
 local server_features = require "dqlite.client.server_features"
 local state_of = require "dqlite.util.class".state_of
 local virtual_loop = require "spec.support.virtual_loop"
-local watches = require "spec.support.pool_watch"
+local watches = require "spec.unit.pool.pool_watch"
 
 local pool_schedule = {}
 

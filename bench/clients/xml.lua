@@ -1,16 +1,16 @@
 --- Checks whether the tags of an XML text match, as far as this project uses XML.
-local tags = {}
+local xml = {}
 
 local function loose(text)
   return (text:gsub("&%a+;", "")):match "[<>&]"
 end
 
 --- Returns what is wrong.
--- @tparam string xml
+-- @tparam string text
 -- @treturn string|nil nil if the text is right
-function tags.fault(xml)
+function xml.fault(text)
   local open, at = {}, 1
-  for before, closes, name, attributes, position in xml:gmatch "([^<]*)<(/?)(%a+)([^<>]*)>()" do
+  for before, closes, name, attributes, position in text:gmatch "([^<]*)<(/?)(%a+)([^<>]*)>()" do
     local rest = attributes:gsub('%s+[%a:-]+="[^"]*"', "")
     local stray = loose(before) or (rest ~= "" and rest ~= "/" and rest)
     if stray then return ("%q before or in <%s>"):format(stray, name) end
@@ -19,7 +19,7 @@ function tags.fault(xml)
     at = position
   end
   if open[1] then return open[#open] .. " stays open" end
-  if at == 1 or xml:sub(at):find "%S" then return "something stands behind the last tag" end
+  if at == 1 or text:sub(at):find "%S" then return "there is text after the last tag" end
 end
 
-return tags
+return xml

@@ -2,7 +2,7 @@
 -- uses the node's binding for SQLite files: LuaSQL 2.6 runs a write with RETURNING twice.
 local core = require "dqlite.core"
 local node_core = require "dqlite.node_core"
-local outcome = require "spec.support.serial.outcome"
+local outcome = require "spec.live.node.serial.outcome"
 local scratch = require "spec.support.scratch"
 
 local model = {}

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # run_examples.sh LUA...: runs every examples/*.lua with this interpreter, a command with its
 # environment. An example passes if it ends with status 0 and prints the lines below `== NAME`
-# in spec/support/examples.txt, in that order, each as a part of a line. An example with the
+# in spec/examples/expected.txt, in that order, each as a part of a line. An example with the
 # comment `-- Runs in LuaJIT` runs only there. The last line is `N passed, N failed`.
 set -u
 shopt -s nullglob
@@ -13,7 +13,7 @@ trap 'rm -f "$output"' EXIT
 
 # expected NAME: prints the lines to look for
 expected() {
-  awk -v name="$1" '/^== / { is_it = $2 == name; next } is_it' spec/support/examples.txt
+  awk -v name="$1" '/^== / { is_it = $2 == name; next } is_it' spec/examples/expected.txt
 }
 
 # printed NAME: does the output contain these lines in order?

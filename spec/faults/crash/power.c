@@ -1,4 +1,4 @@
-/* The module spec.support.power. cut(mount point) stops an ext4 or XFS file system
+/* The module spec.faults.crash.power. cut(mount point) stops an ext4 or XFS file system
  * at once, without writing its journal or its dirty pages, as a power cut does. */
 #include <errno.h>
 #include <fcntl.h>
@@ -22,9 +22,9 @@ static int cut(lua_State *L)
   return error ? luaL_error(L, "%s: %s", path, strerror(error)) : 0;
 }
 
-DQL_EXPORT int luaopen_spec_support_power(lua_State *L);
+DQL_EXPORT int luaopen_spec_faults_crash_power(lua_State *L);
 
-int luaopen_spec_support_power(lua_State *L)
+int luaopen_spec_faults_crash_power(lua_State *L)
 {
   lua_newtable(L);
   lua_pushcfunction(L, cut);
