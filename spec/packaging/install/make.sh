@@ -3,7 +3,7 @@
 # DESTDIR, checks programs in Lua and in C that use the result, and runs `make uninstall`.
 . "$(dirname "$0")/steps.sh"
 readonly lua=$1 other=$2
-readonly prefix=$scratch/prefix stage=$scratch/stage skewed=$scratch/skewed
+readonly prefix=$scratch/prefix stage=$scratch/stage mixed=$scratch/mixed
 unset PREFIX DESTDIR LUA_LMOD LUA_CMOD LIBDIR INCLUDEDIR
 
 # run_make TARGET LUA [VARIABLE=VALUE...]
@@ -52,16 +52,10 @@ of_both() {
   run_make install "$other" PREFIX="$prefix" && run_make uninstall "$other" PREFIX="$prefix"
 }
 
-# skew: makes an installation whose Lua files have another version
-skew() {
-  cp -r "$prefix" "$skewed"
-  sed -i 's/VERSION = "[^"]*"/VERSION = "99.0"/' "$skewed"/share/lua/*/dqlite/util/native.lua
-}
-
-# mix: makes one with the C module for the other Lua
+# mix: makes an installation with the C module for the other Lua
 mix() {
-  cp "$prefix"/share/lua/*/dqlite/util/native.lua "$skewed"/share/lua/*/dqlite
-  cp "$(cd "$root" && realpath "$BUILD")/$other/dqlite/core.so" "$skewed"/lib/lua/*/dqlite
+  cp -r "$prefix" "$mixed"
+  cp "$(cd "$root" && realpath "$BUILD")/$other/dqlite/core.so" "$mixed"/lib/lua/*/dqlite
 }
 
 # compile PACKAGE FLAG...: compiles a program in C with the flags of pkg-config alone
@@ -127,11 +121,10 @@ step 'a program in C with TLS' compile "$lua-dqlite-tls" -DTLS
 step 'the quick start in it' hosted "$lua-dqlite-tls"
 step 'a program in C with both' compile "$lua-dqlite-node $lua-dqlite-tls" -DNODE -DTLS
 step "installing and uninstalling for $other changes nothing" leaves_alone of_both
-step 'Lua files of another version' skew
-step 'are told' fails_with 'are version 99.0, but the C module dqlite.core' \
-  requires "$lua" "$skewed" dqlite
+step 'Lua files of another version are told' fails_with 'are version 99.0, but the C module dqlite.core' \
+  installed "$lua" "$prefix" "$lua" -e 'require "dqlite.util.native".VERSION = "99.0"; require "dqlite"'
 step 'a C module for another Lua' mix
-step 'is told' fails_with 'was it built for another Lua?' requires "$lua" "$skewed" dqlite
+step 'is told' fails_with 'was it built for another Lua?' requires "$lua" "$mixed" dqlite
 step 'make uninstall' run_make uninstall "$lua" PREFIX="$prefix"
 step 'what others have is left, and nothing else' only_others_are_left
 
