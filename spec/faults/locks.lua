@@ -1,4 +1,4 @@
--- locks.lua SECONDS: four processes use a lock, a dictionary and sessions on three nodes whose
+-- locks.lua: four processes use a lock, a dictionary and sessions on three nodes whose
 -- clocks are 3 s apart. Every 5 s the leader is killed or cut off, and the holder of the lock is
 -- killed. The last line is `N passed, N failed`.
 local cluster = require "spec.support.cluster"
@@ -7,6 +7,7 @@ local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local leashed = require "spec.support.leashed"
 local patient = require "spec.support.patient"
+local scale = require "spec.support.scale"
 local subprocess = require "spec.support.subprocess"
 
 local SKEW, SESSION_TTL, LOCK_TTL = 3, 5, 0.5 -- seconds
@@ -125,7 +126,7 @@ eventually("the tables exist", function() -- a short pause of the machine change
     CREATE TABLE IF NOT EXISTS increments (id TEXT PRIMARY KEY)]]
 end)
 for i = 1, 4 do start_worker(i) end
-local deadline, faults = core.now() + tonumber(arg[1]), 0
+local deadline, faults = core.now() + scale.count(16), 0
 while core.now() < deadline do
   local next_fault = core.now() + 5
   faults = faults + 1

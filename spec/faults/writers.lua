@@ -6,9 +6,7 @@ local eventually = require "spec.support.eventually"
 
 local writers = {}
 
---- The number of writers. WRITERS=32 runs more.
-writers.COUNT = tonumber(os.getenv "WRITERS" or 6)
-
+local COUNT = 6
 local OWN_CONNECTION_EVERY = 4 -- the other writers share a pool
 
 local function await_tick(period)
@@ -43,7 +41,7 @@ end
 -- connection, and gets a dictionary only with the pool
 function writers.run(plan)
   local pool, tasks = writers.create_pool(plan.addresses, plan.options), {}
-  for i = 1, writers.COUNT do
+  for i = 1, COUNT do
     local work = i % OWN_CONNECTION_EVERY == 0 and write_through_connection or write_through_pool
     tasks[i] = dqlite.spawn(work, plan, pool)
   end

@@ -1,17 +1,18 @@
 -- Every class of statement, through every route, in and outside a transaction, must give the
 -- results and leave the data that plain SQLite does, or be in spec/support/matrix/refusals.lua.
--- CELLS is the number of combinations of a call and an option for each, and SEED selects them.
+-- SCALE is the number of combinations of a call and an option for each, and SEED selects them.
 -- Tags: #concurrent
 local cells = require "spec.support.matrix.cells"
 local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"
 local random = require "spec.support.random"
 local routes = require "spec.live.matrix_routes"
+local scale = require "spec.support.scale"
 local server_features = require "dqlite.client.server_features"
 local state_of = require "dqlite.util.class".state_of
 local statements = require "spec.support.matrix.statements"
 
-local CELLS, SEED = tonumber(os.getenv "CELLS" or 1), tonumber(os.getenv "SEED" or 1)
+local CELLS, SEED = scale.count(1), tonumber(os.getenv "SEED" or 1)
 
 -- The routes that share connections or results always get the cell without an option.
 local function sample(route, group)

@@ -1,4 +1,4 @@
--- `atomic` must give the results, errors and tables of BEGIN and COMMIT. SEEDS=n SEED=n runs more
+-- `atomic` must give the results, errors and tables of BEGIN and COMMIT. SCALE=n SEED=n runs more
 -- lists, and MIXED=/path/to/checkout adds a node of that version, which must predate `atomic`.
 local comparison = require "spec.support.atomic.comparison"
 local live = require "spec.support.live"

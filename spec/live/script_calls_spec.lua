@@ -1,10 +1,11 @@
 -- A script that a program has given a connection (spec/live/script_calls.lua). SEED=n selects
--- other calls, SCRIPT_S=n how many seconds it runs.
+-- other calls, SCALE=n how many seconds it runs.
 -- Tags: #blocking #lua5.4 (the script runs in other processes)
 local live = require "spec.support.live"
+local scale = require "spec.support.scale"
 local subprocess = require "spec.support.subprocess"
 
-local SEED, SECONDS = os.getenv "SEED" or "1", os.getenv "SCRIPT_S" or "1"
+local SEED, SECONDS = os.getenv "SEED" or "1", scale.count(1)
 
 -- `make test` names the interpreter with ASan and UBSan.
 local INTERPRETER = os.getenv "SANITIZED" or arg[-1]

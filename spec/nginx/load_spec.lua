@@ -1,9 +1,10 @@
--- Pools under load. REQUESTS=200000 makes the spec longer.
+-- Pools under load. SCALE=10 makes the spec longer.
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local leashed = require "spec.support.leashed"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
+local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 local watchdog = require "spec.support.watchdog"
@@ -12,7 +13,7 @@ if subprocess.output_of "command -v wrk" == "" then
   return pending "a pool under load: wrk is not installed"
 end
 
-local REQUESTS = tonumber(os.getenv "REQUESTS" or 20000)
+local REQUESTS = scale.count(20000)
 local CLIENTS = 64
 
 describe("a pool under load", function()

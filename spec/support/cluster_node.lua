@@ -47,14 +47,10 @@ end
 function NODE.command(self)
   local bind = self.inner ~= self.address and self.inner or nil
   local words = { "spec/support/node_process.lua", self.dir, self.address, self.id,
-    tostring(self.latency), bind }
+    tostring(self.latency), tostring(self.snapshot_entries), bind }
   local command = self.release and release_command(self.release, unpack(words))
     or lua_command(unpack(words))
-  command = "env REPORT_STOP=1 " .. command
   if not self.guarded then command = "env DQLITE_GUARD=0 " .. command end
-  if self.snapshot_entries then
-    command = ("env SNAPSHOT_ENTRIES=%d %s"):format(self.snapshot_entries, command)
-  end
   if not self.faulty then return command end
   return faults.preload(self.dir, command)
 end

@@ -1,10 +1,10 @@
--- lua node_process.lua DIR ADDRESS [ID [LATENCY [BIND]]]
+-- lua node_process.lua DIR ADDRESS [ID [LATENCY [ENTRIES [BIND]]]]
 --
 -- A node in its own process. It prints "ready ADDRESS", with the real port in place of port 0,
 -- once it serves clients, and stops when its standard input ends. LATENCY is in seconds. BIND is
 -- the address to listen on if it differs from ADDRESS. If the node cannot start or stop, the exit
--- status is 1 and the error is on standard error. SNAPSHOT_ENTRIES=n makes a snapshot every n
--- entries, and keeps as many. With REPORT_STOP=1, it prints "stopped" after a clean stop.
+-- status is 1 and the error is on standard error; after a clean stop, it prints "stopped". If
+-- ENTRIES is a number, it takes a snapshot after that many log entries, and keeps as many.
 
 local node = require "dqlite.node"
 
@@ -13,10 +13,10 @@ local function fail(err)
   os.exit(1)
 end
 
-local dir, address, id, latency, bind = arg[1], arg[2], arg[3], tonumber(arg[4]), arg[5]
-if not address then fail "usage: lua node_process.lua DIR ADDRESS [ID [LATENCY [BIND]]]" end
+local dir, address, id, bind = arg[1], arg[2], arg[3], arg[6]
+local latency, entries = tonumber(arg[4] or ""), tonumber(arg[5] or "")
+if not address then fail "usage: node_process.lua DIR ADDRESS [ID [LATENCY [ENTRIES [BIND]]]]" end
 
-local entries = tonumber(os.getenv "SNAPSHOT_ENTRIES" or "")
 local server, err = node.new {
   dir = dir,
   address = address,
@@ -37,4 +37,4 @@ while io.read(4096) do end
 
 ok, err = server:stop()
 if not ok then fail(err) end
-if os.getenv "REPORT_STOP" then print "stopped" end
+print "stopped"

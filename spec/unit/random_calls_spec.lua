@@ -1,10 +1,11 @@
 -- Calls that an untrusted script could make: everything within its reach, with any arguments
--- (spec/unit/random_calls.lua). SEED=n selects other calls, RANDOM_CALLS=n how many.
+-- (spec/unit/random_calls.lua). SEED=n selects other calls, SCALE=n makes more.
+local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
 local watchdog = require "spec.support.watchdog"
 
 local SEED = os.getenv "SEED" or "1"
-local CALLS = tonumber(os.getenv "RANDOM_CALLS" or 2000)
+local CALLS = scale.count(2000)
 
 -- `make test` names the interpreter with ASan and UBSan.
 local INTERPRETER = os.getenv "SANITIZED" or arg[-1]

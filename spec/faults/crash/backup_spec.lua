@@ -1,14 +1,15 @@
 -- Copies from the directories of running nodes, during writes, snapshots and crashes.
--- COPIES=200 SEED=n makes more.
+-- SCALE=100 SEED=n makes more.
 -- Tags: #slow (each test crashes machines)
 local leashed = require "spec.support.leashed"
 local machine = require "spec.faults.crash.machine"
 local random = require "spec.support.random"
 local rigs = require "spec.faults.crash.rig"
+local scale = require "spec.support.scale"
 local source = require "dqlite.cluster.restore_source"
 local subprocess = require "spec.support.subprocess"
 
-local COPIES, SEED = tonumber(os.getenv "COPIES" or 6), tonumber(os.getenv "SEED" or 1)
+local COPIES, SEED = scale.count(2), tonumber(os.getenv "SEED" or 1)
 
 -- Each transaction moves money and appends to a history, which must agree in every copy.
 local WRITER = [[

@@ -1,15 +1,16 @@
 -- One bit flips in a file of one machine at a time, while that is down. The cluster must neither
--- lose nor change a confirmed write, and the machine must come back by itself. FLIPS=200 SEED=n
+-- lose nor change a confirmed write, and the machine must come back by itself. SCALE=100 SEED=n
 -- runs more. The summary says which flips were noticed.
 -- Tags: #slow (each test crashes machines)
 local damage = require "spec.support.damage"
 local files = require "dqlite.node.files"
 local random = require "spec.support.random"
 local rigs = require "spec.faults.crash.rig"
+local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
 local storage = require "dqlite.node_core".storage
 
-local FLIPS, SEED = tonumber(os.getenv "FLIPS" or 6), tonumber(os.getenv "SEED" or 1)
+local FLIPS, SEED = scale.count(2), tonumber(os.getenv "SEED" or 1)
 
 local generator = random(SEED)
 

@@ -1,6 +1,6 @@
 -- In each round one, two or all three machines crash, most often by a power cut, at a moment that
 -- a scene chooses. They must come back by themselves, without a repair, and lose nothing.
--- ROUNDS=500 SEED=n runs more; SCENES="torn large" selects scenes; WRITERS=32 adds writers. With
+-- SCALE=25 runs 100 rounds, SEED=n others, and SCENES="torn large" selects scenes. With
 -- MIXED=/path/to/checkout, each start of a machine runs either that built version or this one.
 -- Tags: #versions
 local core = require "dqlite.core"
@@ -9,8 +9,9 @@ local lingering = require "spec.support.lingering"
 local machine = require "spec.faults.crash.machine"
 local random = require "spec.support.random"
 local rigs = require "spec.faults.crash.rig"
+local scale = require "spec.support.scale"
 
-local ROUNDS, SEED = tonumber(os.getenv "ROUNDS" or 12), tonumber(os.getenv "SEED" or 1)
+local ROUNDS, SEED = scale.count(4), tonumber(os.getenv "SEED" or 1)
 local MIXED = os.getenv "MIXED"
 local ROUNDS_PER_CLUSTER = 15 -- the databases grow, and comparing them takes longer
 

@@ -4,8 +4,9 @@ local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"
 local eventually = require "spec.support.eventually"
 local proxy = require "spec.support.proxy"
+local scale = require "spec.support.scale"
 
-local SECONDS = tonumber(os.getenv "MIXED_S") or 6
+local SECONDS = scale.count(6)
 
 describe("two clusters, of which an address leads to the other,", function()
   after_each(function()

@@ -8,13 +8,14 @@ local history = require "spec.faults.histories.history"
 local node_faults = require "spec.faults.histories.faults"
 local pauses = require "spec.support.pauses"
 local random = require "spec.support.random"
+local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
 local start_nodes = require "spec.faults.histories.nodes"
 local start_workload = require "spec.faults.histories.workload"
 
 local DIRECTORY = assert(arg[1], "usage: run.lua DIRECTORY")
 local PATH = DIRECTORY .. "/history.jsonl"
-local SEED, SECONDS = tonumber(os.getenv "SEED" or 1), tonumber(os.getenv "HISTORY_S" or "")
+local SEED = tonumber(os.getenv "SEED" or 1)
 local IS_STRICT, USES_APPS = os.getenv "STRICT" == "1", os.getenv "APPS" == "1"
 local STALE_SECONDS = 1.5 -- the lease of version 1.1.0
 local IS_PLANNED = { handover = true, restart_leader = true, restart_follower = true,
@@ -58,12 +59,9 @@ end
 -- Returns the final state.
 local function record(plan)
   local cluster = USES_APPS and apps.start() or start_nodes(DIRECTORY)
-  local workload, count = start_workload(cluster, PATH), 0
+  local workload = start_workload(cluster, PATH)
   workload:await_recovery()
-  repeat
-    inject(plan[count % #plan + 1], cluster, workload)
-    count = count + 1
-  until SECONDS and workload:now() >= SECONDS or not SECONDS and count == #plan
+  for i = 1, scale.count(#plan) do inject(plan[(i - 1) % #plan + 1], cluster, workload) end
   local final = workload:finish()
   scratch.write(DIRECTORY .. "/final.json", cjson.encode(final))
   cluster:verify()

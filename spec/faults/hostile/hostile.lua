@@ -341,12 +341,12 @@ local function status(field)
   return tonumber(text:match("\n" .. field .. ":%s*(%d+) kB")) / 1024
 end
 
--- The memory in MiB when the first of these files began. It is kept in the environment, since each
+-- The memory in MiB when the first of these files began. It is kept in the registry, since each
 -- file gets its modules again.
 local function memory_at_start()
-  local start = os.getenv "DQLITE_HOSTILE_START" or tostring(status "VmRSS")
-  uv.os_setenv("DQLITE_HOSTILE_START", start)
-  return tonumber(start)
+  local registry = debug.getregistry()
+  registry.hostile_memory = registry.hostile_memory or status "VmRSS"
+  return registry.hostile_memory
 end
 
 --- Describes cases and starts a server for them. The last test checks that nothing is left behind.

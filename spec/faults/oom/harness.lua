@@ -7,6 +7,7 @@
 -- still be usable, or say that it is not. `free` is set if the call may need no memory.
 local oom = require "oom"
 local same = require "spec.support.calls".same
+local scale = require "spec.support.scale"
 
 local harness = {}
 
@@ -122,8 +123,8 @@ local MODES = {
   { name = "all from one on", first = 3, last = function() return 1e9 end },
 }
 
--- With OOM_STRIDE=3, only every third request fails, different ones in each mode.
-local STRIDE = tonumber(os.getenv "OOM_STRIDE" or 1)
+-- With SCALE=0.25, only every fourth request fails, different ones in each mode.
+local STRIDE = math.ceil(1 / math.max(scale.FACTOR, 0.01))
 
 -- Returns how many requests failed.
 local function run_mode(scenario, mode, report)

@@ -1,15 +1,16 @@
 -- dqlite.app: nodes and whole programs are killed at random moments while their machines form a
--- cluster, join one, or replace a lost disk. ROUNDS=30 runs more of it, SEED=n others.
+-- cluster, join one, or replace a lost disk. SCALE=30 runs more of it, SEED=n others.
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local leashed = require "spec.support.leashed"
 local patient = require "spec.support.patient"
 local ports = require "spec.support.ports"
 local random = require "spec.support.random"
+local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 
-local ROUNDS = tonumber(os.getenv "ROUNDS" or 1)
+local ROUNDS = scale.count(1)
 local SEED = tonumber(os.getenv "SEED" or 1)
 
 local PROGRAM = [[

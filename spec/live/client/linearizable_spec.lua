@@ -1,6 +1,6 @@
 -- Linearizable reads (the option `consistency`) while leaders change: they are never older than a
--- write that was acknowledged before they began. Other reads can be. FAILOVERS=n sets another
--- number of changes than in `make test`. Needs no DQLITE_SERVERS.
+-- write that was acknowledged before they began. Other reads can be. SCALE=n makes more
+-- changes. Needs no DQLITE_SERVERS.
 
 local ask = require "spec.support.ask"
 local attempts = require "spec.support.attempts"
@@ -10,8 +10,9 @@ local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"
 local patient = require "spec.support.patient"
 local proxy = require "spec.support.proxy"
+local scale = require "spec.support.scale"
 
-local ROUNDS = tonumber(os.getenv "FAILOVERS") or 1 -- times that each way to lose a leader is tried
+local ROUNDS = scale.count(1) -- times that each way to lose a leader is tried
 local READ = "SELECT n FROM c"
 local LINEARIZABLE = { consistency = "linearizable" }
 

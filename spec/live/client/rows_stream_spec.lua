@@ -1,15 +1,15 @@
--- conn:rows reads results frame by frame, in bounded memory. ROWS=n sets another number of rows
--- than in `make test`.
+-- conn:rows reads results frame by frame, in bounded memory.
 
 local dqlite = require "dqlite"
 local in_loop = require "spec.support.in_loop"
 local live = require "spec.support.live"
+local scale = require "spec.support.scale"
 local subprocess = require "spec.support.subprocess"
 local watchdog = require "spec.support.watchdog"
 
 local NUMBERS, COUNT = live.NUMBERS, live.ROWS
 local loop, fails = live.count, live.raises_error
-local ROWS = tonumber(os.getenv "ROWS") or 200000
+local ROWS = scale.count(200000)
 -- These Luas let more garbage pile up between collections, however many rows there are.
 local MAX_GROWTH_MIB = (_VERSION:find "5%.[23]" or package.loaded.jit) and 6 or 4
 

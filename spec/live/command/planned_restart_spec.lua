@@ -1,13 +1,14 @@
 -- The leading `luadqlite node` is stopped with SIGTERM and started again while a pool writes.
--- RESTARTS=50 runs more.
+-- SCALE=20 runs more.
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local patient = require "spec.support.patient"
+local scale = require "spec.support.scale"
 local selection = require "spec.support.selection"
 local services = require "spec.support.services"
 local uv = require "luv"
 
-local RESTARTS = tonumber(os.getenv "RESTARTS" or 3)
+local RESTARTS = scale.count(3)
 local WRITERS = 32
 local MAX_PAYLOAD_BYTES = 4e6 -- after this much, the payloads are erased; the rows stay
 

@@ -1,16 +1,17 @@
 -- A database with a random history survives a backup and a restore: it has the same contents as
 -- plain SQLite after that history, and responds to further writes in the same way.
--- DATABASES=1000 SEED=n runs more. Needs no DQLITE_SERVERS.
+-- SCALE=30 SEED=n runs more. Needs no DQLITE_SERVERS.
 -- Tags: #quick
 local cluster = require "spec.support.cluster"
 local generate = require "spec.support.round_trip.history".round_trip
 local run_trip = require "spec.live.command.round_trip"
+local scale = require "spec.support.scale"
 
-local DATABASES, SEED = tonumber(os.getenv "DATABASES" or 30), tonumber(os.getenv "SEED" or 1)
+local DATABASES, SEED = scale.count(30), tonumber(os.getenv "SEED" or 1)
 local DATABASES_PER_NODE = 10 -- `backup --dir` reads the node's whole log
 
 local function report(seed, plan, problem)
-  local lines = { tostring(problem), ("To repeat it: SEED=%d DATABASES=1"):format(seed) }
+  local lines = { tostring(problem), ("To repeat it: SEED=%d SCALE=0"):format(seed) }
   for _, part in ipairs { "history", "old", "later" } do
     lines[#lines + 1] = ("-- %s\n%s;"):format(part, table.concat(plan[part], ";\n"))
   end

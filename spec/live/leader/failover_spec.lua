@@ -1,5 +1,5 @@
 -- A program that writes continuously can write again after another node has taken the lead, when
--- the old leader was killed, frozen or cut off. FAILOVERS=n sets the number of rounds.
+-- the old leader was killed, frozen or cut off. SCALE=n sets the number of rounds.
 -- bench/failover.lua measures how soon. Needs no DQLITE_SERVERS.
 
 local cluster = require "spec.support.cluster"
@@ -8,9 +8,10 @@ local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"
 local patient = require "spec.support.patient"
 local proxy = require "spec.support.proxy"
+local scale = require "spec.support.scale"
 local watchdog = require "spec.support.watchdog"
 
-local ROUNDS = tonumber(os.getenv "FAILOVERS") or 1
+local ROUNDS = scale.count(1)
 local WRITERS = live.is_concurrent and 16 or 1 -- one where nothing runs concurrently
 local WARM = 100 -- writes before the leader fails
 

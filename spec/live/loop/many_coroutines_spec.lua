@@ -1,14 +1,14 @@
 -- Many coroutines share a few connections: each gets its own answers, and neither memory nor
--- connections grow. Runs the loop itself. QUERIES=n sets another number of queries than in `make
--- test`.
+-- connections grow. Runs the loop itself.
 -- Tags: #concurrent #starts_loop
 local dqlite = require "dqlite"
 local handles = require "spec.support.handles"
 local in_loop = require "spec.support.in_loop"
 local live = require "spec.support.live"
+local scale = require "spec.support.scale"
 
 local COROUTINES, CONNECTIONS = 1000, 16
-local QUERIES = tonumber(os.getenv "QUERIES") or 20000
+local QUERIES = scale.count(20) * COROUTINES
 
 local PAGE = 4096 / 1024 / 1024 -- in MiB
 

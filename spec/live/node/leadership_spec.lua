@@ -71,15 +71,13 @@ describe("a leader", function()
     finally(function()
       uv.os_unsetenv "MALLOC_PERTURB_"
       uv.os_unsetenv "GLIBC_TUNABLES"
-      uv.os_unsetenv "SNAPSHOT_ENTRIES"
     end)
     uv.os_setenv("MALLOC_PERTURB_", "255") -- uninitialized bytes are then 0
     uv.os_setenv("GLIBC_TUNABLES", "glibc.malloc.tcache_count=0")
     attempts.until_undisturbed(function()
       cluster.stop_all()
-      uv.os_setenv("SNAPSHOT_ENTRIES", "16")
-      local nodes = cluster.start { nodes = 1 }
-      uv.os_unsetenv "SNAPSHOT_ENTRIES"
+      local nodes = cluster.start { nodes = 1, snapshot_entries = 16 }
+      nodes.snapshot_entries = nil -- for the nodes that join
       local leader = nodes:leader()
       local conn = leader:connect()
       for i = 1, 200 do assert(conn:execute("PRAGMA user_version = " .. i)) end

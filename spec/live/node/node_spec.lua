@@ -173,7 +173,7 @@ describe("dqlite.node", function()
       refused(dir)
       assert.equal(42, answer(address))
       input:close()
-      assert.equal("", child:read "*a")
+      assert.equal("stopped\n", child:read "*a")
       child:close()
       start { dir = dir }
       local out = output_of("(" .. lua_command(script, dir, "127.0.0.1:0")

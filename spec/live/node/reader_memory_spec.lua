@@ -1,9 +1,10 @@
--- The memory of nodes with default options while a reader is forgotten. UPDATES_MB sets how much is
+-- The memory of nodes with default options while a reader is forgotten. SCALE sets how much is
 -- written to 30 MB of data, and NODES the size of the cluster.
+local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
 
-local UPDATES_MB = tonumber(os.getenv "UPDATES_MB") or 150
+local UPDATES_MB = scale.count(150)
 local NODES = tonumber(os.getenv "NODES") or 1
 local DATA_MB, MAX_MEMORY_MB = 30, 600
 

@@ -1,7 +1,7 @@
 -- Concurrent writes have the results that they would have one after the other on plain SQLite,
 -- whether or not they share a commit. In each round, every client sends a random statement,
 -- pipeline or transaction while another connection holds the write lock, so that they all wait
--- together. ROUNDS=5000 SEED=n runs more. A seed fixes the statements, but not their order.
+-- together. SCALE=50 SEED=n runs more. A seed fixes the statements, but not their order.
 local cluster = require "spec.support.cluster"
 local contents = require "dqlite.cluster.database"
 local dqlite = require "dqlite"
@@ -12,6 +12,7 @@ local models = require "spec.live.node.serial.model"
 local needs_transaction = require "dqlite.client.server_features".needs_transaction
 local outcome = require "spec.live.node.serial.outcome"
 local random = require "spec.support.random"
+local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
 local selection = require "spec.support.selection"
 local statements = require "spec.support.random_statements"
@@ -21,7 +22,7 @@ if not selection.waits then
   return pending "concurrent statements: in Lua 5.1 coroutines cannot wait"
 end
 
-local ROUNDS, SEED = tonumber(os.getenv "ROUNDS" or 90), tonumber(os.getenv "SEED" or 1)
+local ROUNDS, SEED = scale.count(90), tonumber(os.getenv "SEED" or 1)
 local ROUNDS_PER_TEST = 6 -- the model repeats the earlier ones whenever it goes back
 local CLIENTS = 5
 local ARRIVAL_GAP = 0.001 -- seconds between two clients; it only makes their order likely

@@ -1,14 +1,15 @@
 -- Every writing call of a pool, with and without `idempotent`, meets every pair of faults. The
 -- database shows what was applied, and so what the error may claim. The seed chooses the round
--- trips at which the faults occur; SEEDS=n SEED=n runs more.
+-- trips at which the faults occur; SCALE=n SEED=n runs more.
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local in_loop = require "spec.support.in_loop"
 local live = require "spec.support.live"
 local paths = require "spec.support.paths"
 local random = require "spec.support.random"
+local scale = require "spec.support.scale"
 
-local SEED, SEEDS = tonumber(os.getenv "SEED" or 1), tonumber(os.getenv "SEEDS" or 1)
+local SEED, SEEDS = tonumber(os.getenv "SEED" or 1), scale.count(1)
 
 -- ---- the calls ----
 

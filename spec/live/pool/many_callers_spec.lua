@@ -1,4 +1,4 @@
--- See spec/support/matrix/callers.lua. SEEDS=n SEED=n runs more.
+-- See spec/support/matrix/callers.lua. SCALE=n SEED=n runs more.
 -- Tags: #concurrent
 local callers = require "spec.support.matrix.callers"
 local dqlite = require "dqlite"

@@ -1,12 +1,13 @@
 -- More coroutines than a pool has connections write at the same time: none may fail, and each row
--- must exist once. INSERTS=n sets another number of rows for each than in `make test`.
+-- must exist once.
 -- Tags: #concurrent
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local live = require "spec.support.live"
+local scale = require "spec.support.scale"
 
 local COROUTINES, CONNECTIONS = 64, 8
-local INSERTS = tonumber(os.getenv "INSERTS") or 20
+local INSERTS = scale.count(20)
 
 -- Inserts rows that no other coroutine inserts.
 local function insert_all(pool, me)

@@ -61,18 +61,17 @@ run() {
   local lua=$1
   shift
   echo "eval \"\$($make -s env BUILD=$build LUA=$lua)\" &&
-    $build/bin/$lua $support/run_specs.lua $*"
+    $build/bin/$lua $support/run_specs.lua --helper=$build/server_features.lua $*"
 }
 
 if [ -n "$qemu" ]; then
   spec/packaging/cross/root.sh "$machine" "$root" lua5.4 luajit2 lua-filesystem lua-luv lua-system \
     lua-term || exit 1
   # The node module exists only for this machine, where the servers run.
-  SERVER_FEATURES=$(eval "$($make -s env LUA=lua5.4)" &&
-    lua5.4 -e 'for name, has in pairs(require "dqlite.node".features) do
-      if has then print(name) end
-    end') || exit 1
-  export SERVER_FEATURES
+  (eval "$($make -s env LUA=lua5.4)" && lua5.4 -e '
+    print [[package.loaded["spec.support.server_features"] = {]]
+    for name, has in pairs(require "dqlite.node".features) do print(name, "=", has, ",") end
+    print "}"') >"$build/server_features.lua" || exit 1
   suites+=("the node compiles=$make CC=$cc BUILD=$build/node CFLAGS=-O0 CPPFLAGS=-I$build/include \
     LUA=lua5.4 DQLITE_LIBS= node_libs= node && echo 1 passed, 0 failed")
 fi

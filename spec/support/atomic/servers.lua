@@ -1,12 +1,13 @@
 --- The kinds of nodes on which random lists are compared (comparison.lua).
 local features = require "spec.support.server_features"
 local patient = require "spec.support.patient"
+local scale = require "spec.support.scale"
 local services = require "spec.support.services"
 local tls = require "spec.support.tls"
 
 local servers = {}
 
-local FIRST_SEED, SEEDS = tonumber(os.getenv "SEED" or 1), tonumber(os.getenv "SEEDS" or 1)
+local FIRST_SEED, SEEDS = tonumber(os.getenv "SEED" or 1), scale.count(1)
 local MIXED = (os.getenv "MIXED" or ""):match ".+"
 
 --- The range of the seeds to run.

@@ -1,9 +1,10 @@
 -- How machines become members of one cluster, in random schedules with failures at every step: see
--- spec/unit/app/membership_schedule.lua. SCHEDULES=60000 runs more of them, SEED=n others.
+-- spec/unit/app/membership_schedule.lua. SCALE=60 runs more of them, SEED=n others.
 local membership = require "dqlite.app.membership"
 local membership_schedule = require "spec.unit.app.membership_schedule"
+local scale = require "spec.support.scale"
 
-local COUNT = tonumber(os.getenv "SCHEDULES" or 1000)
+local COUNT = scale.count(1000)
 local FIRST = tonumber(os.getenv "SEED" or 1)
 
 local BOOTSTRAP_ID = "3297041220608546238"
@@ -17,7 +18,7 @@ local function run_many(first, count, run_machine)
     if ok then
       outcomes[outcome] = outcomes[outcome] + 1
     else
-      failures[#failures + 1] = ("SEED=%d SCHEDULES=1: %s"):format(seed, outcome)
+      failures[#failures + 1] = ("SEED=%d SCALE=0: %s"):format(seed, outcome)
     end
   end
   return outcomes, failures

@@ -1,13 +1,13 @@
 -- Random schedules of a pool, with failures at every step. spec/unit/pool/pool_schedule.lua
 -- describes a schedule, spec/unit/pool/pool_watch.lua the conditions that must hold. This spec runs
--- some of the schedules of `make test-schedules`. SCHEDULES=n sets their number, SEED=n the first
--- one.
+-- some of the schedules of `make test-schedules`. SEED=n sets the first one.
 -- Tags: #waits
 local pool_schedule = require "spec.unit.pool.pool_schedule"
+local scale = require "spec.support.scale"
 local stderr = require "spec.support.stderr"
 local subprocess = require "spec.support.subprocess"
 
-local COUNT = tonumber(os.getenv "SCHEDULES" or 300)
+local COUNT = scale.count(300)
 local FIRST = tonumber(os.getenv "SEED" or 1)
 
 -- Runs in its own process, where the collector has little to do.
