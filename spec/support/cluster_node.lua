@@ -1,6 +1,7 @@
 --- A node of a cluster, in its own process: our node rock, or Debian's dqlite-demo, which uses
 -- go-dqlite.
 local ask = require "spec.support.ask"
+local consistently = require "spec.support.consistently"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
@@ -213,10 +214,22 @@ end
 --- Returns its newest complete snapshot as in dqlite.node.files, or one with the index 0.
 function Node:snapshot()
   local newest = { index = 0 }
-  for _, each in ipairs(files.list(self.dir).snapshots) do
+  for _, each in ipairs(consistently(self.dir, files.list).snapshots) do
     if each.has_data and each.has_meta then newest = each end
   end
   return newest
+end
+
+--- Returns the index of the last entry that it has stored.
+function Node:last_index()
+  return consistently(self.dir, function()
+    local list = files.list(self.dir)
+    local index = list.closed[#list.closed].last
+    for _, segment in ipairs(list.open) do
+      for _, run in ipairs(files.scan(segment)) do index = index + run.entries end
+    end
+    return index
+  end)
 end
 
 --- Stops it, and raises if it has crashed or failed, or does so while it stops.

@@ -1,4 +1,5 @@
---- Changes the files of a node that is not running, as bad disks and bugs do.
+--- Reads the files of a node, and changes those of a stopped one as bad disks and bugs do.
+local consistently = require "spec.support.consistently"
 local files = require "dqlite.node.files"
 local pages = require "dqlite.node.pages"
 local raft_wire = require "spec.support.raft_wire"
@@ -22,10 +23,7 @@ function damage.flip(path, offset, bit)
   damage.overwrite(path, offset, string.char(math.floor(flipped)))
 end
 
---- Finds the first occurrence of a text in the log.
--- @treturn string the path of the segment
--- @treturn number the offset
-function damage.find(dir, text)
+local function find(dir, text)
   local list = files.list(dir)
   for _, kind in ipairs { "closed", "open" } do
     for _, segment in ipairs(list[kind]) do
@@ -33,7 +31,30 @@ function damage.find(dir, text)
       if at then return segment.path, at - 1 end
     end
   end
-  error("the log does not contain " .. text)
+end
+
+--- Finds the first occurrence of a text in the log of a node that is not running.
+-- @treturn string the path of the segment
+-- @treturn number the offset
+function damage.find(dir, text)
+  local path, offset = find(dir, text)
+  if not path then error("the log does not contain " .. text) end
+  return path, offset
+end
+
+--- Returns true if the log of a node, which may be running, contains a text.
+function damage.is_stored(dir, text)
+  return consistently(dir, function() return find(dir, text) end) ~= nil
+end
+
+--- Copies the directory of an idle node, as a crash would leave it.
+-- @treturn string the path `to`
+function damage.copy(dir, to)
+  consistently(dir, function()
+    local errors = scratch.run(".", ("rm -rf %s; cp -r %s %s 2>&1"):format(to, dir, to))
+    assert(errors == "", errors)
+  end)
+  return to
 end
 
 local function read_u32(bytes, offset)

@@ -1,6 +1,7 @@
 -- Nodes with damaged files: when they repair themselves, when they must not, and what an operator
 -- can do then.
 -- Tags: #slow (each test crashes machines)
+local consistently = require "spec.support.consistently"
 local damage = require "spec.support.damage"
 local files = require "dqlite.node.files"
 local machine = require "spec.faults.crash.machine"
@@ -45,7 +46,9 @@ describe("a damaged node", function()
     start(3)
     local leader = rig:leader()
     local node, term = rig:others(leader)[1], 100
-    local members = files.snapshot_configuration(files.newest_snapshot(files.list(node.data)))
+    local members = consistently(node.data, function(dir)
+      return files.snapshot_configuration(files.newest_snapshot(files.list(dir)))
+    end)
     local data = raft_wire.words(files.FORMAT, 1, "first\0\0\0", 4096, 0)
     raft_wire.send({ id = rig:id_of(leader), address = leader.address }, node,
       { raft_wire.INSTALL_SNAPSHOT, 48 + #members, term, 100000, term, 1, #members, members, #data,

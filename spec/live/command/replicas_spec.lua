@@ -35,7 +35,7 @@ end
 
 -- Changes the last character of a text in one node's copy.
 local function forge(node, text)
-  eventually("the node has the text", function() return pcall(damage.find, node.dir, text) end)
+  eventually("the node has the text", function() return damage.is_stored(node.dir, text) end)
   node:stop()
   local path, offset = damage.find(node.dir, text)
   damage.forge(path, offset + #text - 1, node.id)

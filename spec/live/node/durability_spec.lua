@@ -2,6 +2,7 @@
 -- (docs/internals/server-hazards.md, Lost and diverging data). spec/faults/crash has more.
 local ask = require "spec.support.ask"
 local cluster = require "spec.support.cluster"
+local damage = require "spec.support.damage"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
@@ -58,13 +59,7 @@ local function start(opts)
 end
 
 local function has_stored(node, text)
-  local list = files.list(node.dir)
-  for _, kind in ipairs { "closed", "open" } do
-    for _, segment in ipairs(list[kind]) do
-      if scratch.read(segment.path):find(text, 1, true) then return true end
-    end
-  end
-  return false
+  return damage.is_stored(node.dir, text)
 end
 
 -- Kills the followers, and gives the leader a moment to store a write that it cannot commit.

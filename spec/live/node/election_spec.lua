@@ -2,6 +2,7 @@
 -- Tags: #versions
 local ask = require "spec.support.ask"
 local cluster = require "spec.support.cluster"
+local consistently = require "spec.support.consistently"
 local damage = require "spec.support.damage"
 local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
@@ -22,7 +23,7 @@ local function execute(node, sql, timeout)
 end
 
 local function await_stored(node, text)
-  eventually("an entry is stored", function() return (pcall(damage.find, node.dir, text)) end)
+  eventually("an entry is stored", function() return damage.is_stored(node.dir, text) end)
 end
 
 local function start(opts)
@@ -172,7 +173,7 @@ describe("no write is lost", function()
   it("if a snapshot is ignored because of a stale entry, and the next one is installed", function()
     local leader, node = start { nodes = 2, roles = { [2] = "standby" } }
     leader:kill()
-    local last = salvage.plan(node.dir).index
+    local last = consistently(node.dir, salvage.plan).index
     local function append(term, previous_index, previous_term, text)
       raft_wire.send(leader, node, { raft_wire.APPEND_ENTRIES, 56, term, previous_index,
         previous_term, previous_index, 1, term, BARRIER + 8 * 2 ^ 32, text })
@@ -181,7 +182,8 @@ describe("no write is lost", function()
     await_stored(node, "is stale")
     send_snapshot(leader, node, 4, last + 1, 2)
     append(4, last + 1, 2, "is fresh")
-    assert.same({ 0, last + 1 }, { node:snapshot().index, salvage.plan(node.dir).index })
+    assert.equal(0, node:snapshot().index)
+    assert.equal(last + 1, consistently(node.dir, salvage.plan).index)
     send_snapshot(leader, node, 4, last + 2, 4)
     eventually("it is installed", function() return node:snapshot().index == last + 2 end)
   end)

@@ -4,7 +4,6 @@ local atomic = require "dqlite.client.atomic"
 local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
-local files = require "dqlite.node.files"
 local lifecycle = require "dqlite.client.lifecycle"
 local patient = require "spec.support.patient"
 local plain = require "spec.faults.harmful.plain"
@@ -50,24 +49,16 @@ describe("atomic lists on a node", function()
     cluster.stop_all()
   end)
 
-  local function count_entries()
-    local n = 0
-    for _, segment in ipairs(files.list(node.dir).open) do
-      for _, run in ipairs(files.scan(segment)) do n = n + run.entries end
-    end
-    return n
-  end
-
   -- Sends requests on one connection, and checks the responses and the table. Returns the number of
   -- commits and the last response.
   local function check(bytes, expected, values)
     assert(pool:execute "DELETE FROM t")
-    local before, names = count_entries(), {}
+    local before, names = node:last_index(), {}
     local responses = plain.talk(node, bytes, 1 + select(2, expected:gsub("%S+", "")))
     for i = 2, #responses do names[i - 1] = FAILURES[responses[i].code] or responses[i].name end
     assert.equal(expected, table.concat(names, " "))
     assert.same(values, pool:fetchcol "SELECT a FROM t ORDER BY rowid")
-    return count_entries() - before, responses[#responses]
+    return node:last_index() - before, responses[#responses]
   end
 
   it("share a commit with the lists and writes around them, and fail independently", function()

@@ -25,13 +25,8 @@ local function count_rows(node)
   end)
 end
 
--- What kill -9 would leave of a node that is idle
 local function copy_of(source)
-  local copy = nodes.fresh_dir()
-  eventually("the files are copied", function()
-    return scratch.run(".", ("rm -rf %s; cp -r %s %s 2>&1"):format(copy, source, copy)) == ""
-  end)
-  return copy
+  return damage.copy(source, nodes.fresh_dir())
 end
 
 local function make_template()

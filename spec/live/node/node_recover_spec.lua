@@ -1,6 +1,6 @@
 -- node.recover gives the data of a node a new membership.
 
-local eventually = require "spec.support.eventually"
+local damage = require "spec.support.damage"
 local node = require "dqlite.node"
 local nodes = require "spec.support.nodes"
 local salvage = require "dqlite.node.salvage"
@@ -64,11 +64,7 @@ describe("dqlite.node", function()
         for _ = 1, 35 do assert(conn:execute "INSERT INTO t VALUES (1)") end
         return true
       end)
-      local copy = fresh_dir()
-      eventually("no file is renamed during the copy", function()
-        return subprocess.output_of(("rm -rf %s; cp -r %s %s 2>&1"):format(copy, second.dir, copy))
-          == ""
-      end)
+      local copy = damage.copy(second.dir, fresh_dir())
       second:stop()
       local function read(dir)
         local history = salvage.plan(dir)

@@ -4,7 +4,6 @@ local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
-local files = require "dqlite.node.files"
 local live = require "spec.support.live"
 local patient = require "spec.support.patient"
 local session = require "dqlite.session"
@@ -92,14 +91,6 @@ local function stop()
   cluster.stop_all()
 end
 
-local function count_entries()
-  local n = 0
-  for _, segment in ipairs(files.list(node.dir).open) do
-    for _, run in ipairs(files.scan(segment)) do n = n + run.entries end
-  end
-  return n
-end
-
 local function values()
   return gate:fetchcol "SELECT a FROM t ORDER BY id"
 end
@@ -118,10 +109,10 @@ end
 
 -- Ends that transaction. Returns the responses, and the number of entries that the log has gained.
 local function release(waiting)
-  local before, responses = count_entries(), {}
+  local before, responses = node:last_index(), {}
   assert(gate:execute "ROLLBACK")
   for i, each in ipairs(waiting) do responses[i] = each:receive() end
-  return responses, count_entries() - before
+  return responses, node:last_index() - before
 end
 
 describe("the queue for the write lock", function()
@@ -244,11 +235,11 @@ describe("group commit", function()
   end)
 
   it("takes all writes of a pipeline, however long it is", function()
-    local before, pipeline = count_entries(), {}
+    local before, pipeline = node:last_index(), {}
     for i = 1, 10000 do pipeline[i] = statement(insert(i), LONGEST_WAIT_MS) end
     local sender = client():write(table.concat(pipeline))
     for i = 1, 10000 do assert.equal(i, sender:receive().last_insert_id) end
-    assert.is_true(count_entries() - before < 5000)
+    assert.is_true(node:last_index() - before < 5000)
   end)
 
   for what, sql in pairs {
@@ -298,7 +289,7 @@ describe("the commit delay", function()
   -- queue right after their responses. Returns the number of entries that all of this took.
   local function write_again(n)
     local waiting = queue { INSERT, INSERT, INSERT, INSERT, INSERT, INSERT, INSERT, INSERT }
-    local before = count_entries()
+    local before = node:last_index()
     node:set_fault("plan", "hang 0 0 append *")
     assert(gate:execute "ROLLBACK")
     dqlite.sleep(0.02)
@@ -306,7 +297,7 @@ describe("the commit delay", function()
     node:set_fault "plan"
     for _, each in ipairs(waiting) do assert.equal("RESULT", each:receive().name) end
     for i = #waiting - n + 1, #waiting do assert.equal("RESULT", waiting[i]:receive().name) end
-    return count_entries() - before
+    return node:last_index() - before
   end
 
   it("keeps the first writer that returns from committing alone", function()
@@ -346,10 +337,10 @@ describe("a leader with waiting writes", function()
   it("answers none of a group, and shows none to readers, before the commit", function()
     start { latency = 1, faulty = true }
     local followers = nodes:followers()
-    local waiting, before = queue { insert(1), insert(1), insert(2) }, count_entries()
+    local waiting, before = queue { insert(1), insert(1), insert(2) }, node:last_index()
     for _, follower in ipairs(followers) do follower:set_fault("plan", "hang 0 0 append *") end
     assert(gate:execute "ROLLBACK")
-    eventually("the entry is in the leader's log", function() return count_entries() > before end)
+    eventually("the entry is in the leader's log", function() return node:last_index() > before end)
     assert.same({}, values())
     for _, each in ipairs(waiting) do assert.is_nil(each:poll()) end
     followers[1]:set_fault "plan"
