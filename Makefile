@@ -234,15 +234,13 @@ env:
 
 # Specs and checks; the last line of their output is `N passed, N failed` -------
 
-## make test               test every part once, in two minutes; WITH=SUITE adds others to its queue
+## make test               test every part once; needs only the distribution's packages
 ## make test-all           run the other specs too, on more Luas and loops; needs Chromium
 ## make test-servers       run the node specs against libdqlite from other Debian releases; needs root
-## make test-long          cover every Lua, loop and server in two hours; EVERYWHERE=1: all combinations
-## make test-histories     check strict serializability under faults: HISTORY_S=600 NODES=5 STRICT=1
-## make test-SUITE         run one suite (docs/internals/testing.md): core unit live nginx names
-##                         hostile harmful crash locks schedules asan oom valgrind hosts luas
-##                         cross portable deb coverage examples bench lists life-cycles upgrade
+## make test-long          cover every Lua, loop and server; takes hours
 ## make lint               check style, spelling, links and rockspecs
+## spec/suites.sh --help   name the single suites, which run as `make test-NAME`; --list NAME prints
+##                         their commands
 .PHONY: test lint layers format
 test:
 	@spec/suites.sh quick $(WITH)

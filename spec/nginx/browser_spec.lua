@@ -1,4 +1,5 @@
 -- The page of examples/openresty in Chromium, as `make demo-nginx` serves it.
+-- Tags: #chromium
 
 local browser = require "spec.support.browser"
 local demo = require "spec.nginx.demo"

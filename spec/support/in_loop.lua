@@ -103,13 +103,8 @@ end
 
 -- A file defines its specs when it is run.
 local function load_file(busted, file)
-  local reason = selection.reason_against(file.name, LOOP)
-  if reason then
-    -- A share of the live files includes those that are meant for other loops.
-    local is_expected = os.getenv "SHARE" and live_path(file)
-    if not is_expected then print(("\nSKIP %s: %s"):format(file.name, reason)) end
-    return
-  end
+  local reason = selection.reason_against(file.name, LOOP.name)
+  if reason then return print(("\nSKIP %s: %s"):format(file.name, reason)) end
   local looks = LOOP.name ~= "blocking" and live_path(file)
   if looks then descriptors = require "spec.support.handles".descriptors() end
   file.run()

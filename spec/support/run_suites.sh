@@ -1,27 +1,29 @@
 #!/usr/bin/env bash
-# run_suites.sh [-v] [-r DIR] '[KIND:]TITLE=COMMAND'...: runs the commands from one queue, and prints
-# a line for each when it ends. It adds details only for test cases that failed, were skipped or were
-# retried; -v shows all output instead. With -r, suites that pass are recorded in DIR, and those that
-# are recorded there do not run again.
+# run_suites.sh [-v] [-r DIR] [-n NOTE] '[KIND:]TITLE=COMMAND'...: runs the commands from one queue,
+# and prints a line for each when it ends. It adds details only for test cases that failed, were
+# skipped or were retried; -v shows all output instead. With -r, suites that pass are recorded in DIR,
+# and those that are recorded there do not run again. The slowest suites and NOTE precede the total.
 #
-# There are two job slots for each core, or JOBS in total. Only suites of the same kind run together:
+# The kind of a suite decides how many run at a time. JOBS is twice the number of cores by default.
 #
-#   cpu     keeps a core busy, and takes two slots; this is the default
-#   live    mostly waits for servers, which may hold elections, and takes one slot
-#   alone   does both, and takes all slots
+#   live    mostly waits for servers: up to JOBS
+#   cpu     keeps a core busy; this is the default. Up to JOBS / 2, and one for each core. Beside live
+#           suites, whose nodes must not miss a heartbeat, half as many. It has a lower priority
+#   alone   does both, and runs by itself, as every suite does with JOBS=1
 #
 # A suite prints `N passed, N failed` last, `SKIP what` for each test case that it could not run, and
 # `RETRY what` for each retry. It counts as one failure if it has no such last line, runs nothing, or
 # fails without saying so. The output of this script has the same form, so a suite can call it. The
-# inner run then has a single slot.
+# inner run then has JOBS=1.
 #
 # This is also the watchdog of last resort: a suite that prints nothing for five times the limit of
 # spec/support/watchdog.lua is ended.
 set -u
 
-is_verbose='' records=''
-while getopts r:v option; do
+is_verbose='' records='' final_note=''
+while getopts n:r:v option; do
   case $option in
+    n) final_note=$OPTARG ;;
     r) records=$OPTARG ;;
     v) is_verbose=yes ;;
     *) exit 2 ;;
@@ -35,11 +37,13 @@ done
 for name in JOBS TEST_TIMEOUT_SCALE; do
   [[ ${!name:-1} =~ ^[1-9][0-9]*$ ]] || { echo "$name must be a whole number, such as 5" >&2; exit 2; }
 done
-slots=${JOBS:-$((2 * $(nproc)))}
-declare -A slots_of=([live]=1 [cpu]=2 [alone]=$slots)
+cores=$(nproc)
+jobs=${JOBS:-$((2 * cores))}
+cpu_jobs=$((jobs / 2 < cores ? jobs / 2 : cores))
 max_silence=$((5 * 60 * ${TEST_TIMEOUT_SCALE:-1}))
 passed=0 failed=0 skipped=0
 pending=("${!commands[@]}")
+durations=() # lines of seconds and titles
 declare -A running=() # index of a suite -> its process group
 
 dir=$(mktemp -d "${TMPDIR:-/tmp}/lua-dqlite-logs.XXXXXX")
@@ -65,11 +69,13 @@ record_of() {
 }
 
 can_start() { # INDEX
-  local i used=${slots_of[${kinds[$1]}]}
-  for i in "${!running[@]}"; do
-    used=$((used + slots_of[${kinds[i]}]))
-    [ "${kinds[i]}" = "${kinds[$1]}" ] && [ $used -le "$slots" ] || return
-  done
+  local i limit=$jobs
+  local -A count=([live]=0 [cpu]=0 [alone]=0)
+  [ ${#running[@]} -gt 0 ] || return 0
+  for i in "${!running[@]}"; do count[${kinds[i]}]=$((count[${kinds[i]}] + 1)); done
+  [[ $jobs -gt 1 && ${kinds[$1]} != alone && ${count[alone]} -eq 0 ]] || return
+  [ "${kinds[$1]}" = live ] || limit=$((count[live] > 0 ? (cpu_jobs + 1) / 2 : cpu_jobs))
+  [ "${count[${kinds[$1]}]}" -lt "$limit" ]
 }
 
 # start INDEX: when the suite ends, writes its status to a file and a newline to descriptor 8. That
@@ -78,8 +84,9 @@ start() {
   : >"$dir/$1.log"
   (
     export SUITE_LOG=$dir/$1.log JOBS=1
+    [ "${kinds[$1]}" = cpu ] && niceness=5 || niceness=0
     TIMEFORMAT='%0R %0U %0S'
-    { time bash -c "${commands[$1]}" </dev/null >"$SUITE_LOG" 2>&1 8>&-; } 2>"$dir/$1.time"
+    { time nice -n $niceness bash -c "${commands[$1]}" </dev/null >"$SUITE_LOG" 2>&1 8>&-; } 2>"$dir/$1.time"
     echo $? >"$dir/$1.status"
     echo >&8
   ) &
@@ -121,6 +128,7 @@ report() {
   read -r good bad note < <(counts "$log" "$2" "$skips")
   passed=$((passed + good)) failed=$((failed + bad)) skipped=$((skipped + skips))
   [ ! -s "$dir/$1.time" ] || read -r real user system < <(tail -n 1 "$dir/$1.time")
+  durations+=("$real $title")
   [ -z "$is_verbose" ] || { echo "== $title"; cat "$log"; }
   [ "$skips" -eq 0 ] || note+=" $skips skipped"
   printf '%-46s %5d passed, %d failed %4d s, %3d s of CPU  %s\n' \
@@ -153,11 +161,21 @@ report_ended() {
   done
 }
 
+# Live suites start before cpu suites, whose limit depends on them.
 start_pending() {
-  local i
-  for i in "${pending[@]}"; do
-    if can_start "$i"; then start "$i" && unset "pending[i]"; fi
+  local kind i
+  for kind in alone live cpu; do
+    for i in "${pending[@]}"; do
+      [ "${kinds[i]}" = $kind ] || continue
+      can_start "$i" || break
+      start "$i" && unset "pending[i]"
+    done
   done
+}
+
+print_slowest() {
+  echo "The suites took $SECONDS s. The slowest:"
+  printf '%s\n' "${durations[@]}" | sort -rn | awk 'NR <= 10 { s = $1; $1 = ""; printf "%6d s %s\n", s, $0 }'
 }
 
 for i in ${records:+"${pending[@]}"}; do
@@ -169,6 +187,8 @@ while start_pending; [ ${#running[@]} -gt 0 ]; do
   read -r -t 5 -u 8
   report_ended
 done
+[ -n "${SUITE_LOG:-}" ] || print_slowest
+[ -z "$final_note" ] || echo "$final_note"
 [ $skipped -eq 0 ] || echo "$skipped skipped"
 echo "$passed passed, $failed failed"
 [ $failed -eq 0 ] && [ $((passed + skipped)) -gt 0 ]

@@ -7,7 +7,7 @@ local selection = {}
 selection.waits = _VERSION ~= "Lua 5.1" or rawget(_G, "jit") ~= nil
 
 local KINDS = {
-  quick = "tier", versions = "tier", slow = "tier",
+  quick = "tier", versions = "tier", slow = "tier", chromium = "tier",
   blocking = "loop", concurrent = "loop", luv = "loop", host = "loop",
   luajit = "lua", ["lua5.4"] = "lua",
   starts_loop = "trait", waits = "trait",
@@ -52,29 +52,42 @@ function selection.is_alone(path)
   return tags_of[path].starts_loop
 end
 
---- Returns why a file does not run, or nil if it does.
--- @tparam string path of the file
--- @tparam table loop `name`, `is_concurrent`
-function selection.reason_against(path, loop)
+local function reason_against(path, lua, loop)
   local tags = tags_of[path]
-  if tags.loop and not (tags[loop.name] or tags.concurrent and loop.is_concurrent) then
+  if tags.loop and not (tags[loop] or tags.concurrent and loop ~= "blocking") then
     return ("it needs a %s loop"):format(tags.loop)
   end
-  if tags.lua and not tags[LUA] then return "it needs " .. tags.lua end
-  if tags.waits and not selection.waits then return "in Lua 5.1 coroutines cannot wait" end
+  if tags.lua and not tags[lua] then return "it needs " .. tags.lua end
+  if tags.waits and lua == "lua5.1" then return "in Lua 5.1 coroutines cannot wait" end
 end
 
--- ---- running each file once ----
+--- Returns why a file does not run with this Lua and a loop, or nil if it does.
+-- @tparam string path of the file
+-- @tparam string loop its name
+function selection.reason_against(path, loop)
+  return reason_against(path, LUA, loop)
+end
 
-local FILES_PER_SUITE = 4
+-- ---- dividing the files into suites ----
+
+-- Suites are small, so that they share the cores evenly, and because busted slows down with every
+-- spec that it has run.
+local FILES_PER_SUITE = { default = 4, unit = 24, ["faults/crash"] = 1 }
 
 local function first_loop(path)
   local loop = tags_of[path].loop or selection.live_path(path) and "luv" or "blocking"
   return loop == "concurrent" and "luv" or loop
 end
 
+local function has_tags(path, wanted)
+  for minus, tag in wanted:gmatch "(%-?)(%w+)" do
+    if (tags_of[path][tag] == nil) ~= (minus == "-") then return false end
+  end
+  return true
+end
+
 local function print_group(key, paths)
-  local count = math.ceil(#paths / FILES_PER_SUITE)
+  local count = math.ceil(#paths / (FILES_PER_SUITE[key:match "%S+"] or FILES_PER_SUITE.default))
   for share = 1, count do
     io.write(key, " ", share, "/", count)
     for i = share, #paths, count do io.write(" ", paths[i]) end
@@ -82,20 +95,25 @@ local function print_group(key, paths)
   end
 end
 
---- Reads paths from the standard input, and prints a line `LOOP FOLDER LUA SHARE PATH...` for each
--- suite.
--- @tparam string tier "quick" or "versions"; "gate" for the files that are neither quick nor slow
-function selection.print_suites(tier)
-  local groups = {}
+--- Reads paths from the standard input, and prints a line `FOLDER LUA LOOP SHARE PATH...` for each
+-- suite. Live specs for another Lua or loop are left out; other specs report that they are skipped.
+-- @tparam string lua or "own" for the first Lua that each file supports
+-- @tparam string loop or "own", likewise
+-- @tparam string tags that a file must have or lack, such as "quick -slow"
+function selection.print_suites(lua, loop, tags)
+  local keys, groups = {}, {}
   for path in io.lines() do
-    local tags = tags_of[path]
-    if tags[tier] or tier == "gate" and not (tags.quick or tags.slow) then
-      local key = ("%s %s %s"):format(first_loop(path), folder_of(path), tags.lua or "lua5.4")
-      groups[key] = groups[key] or {}
+    local its_lua = lua == "own" and (tags_of[path].lua or "lua5.4") or lua
+    local its_loop = loop == "own" and first_loop(path) or loop
+    local is_for_others = selection.live_path(path) and reason_against(path, its_lua, its_loop)
+    if has_tags(path, tags) and not is_for_others then
+      local key = ("%s %s %s"):format(folder_of(path):match "^unit" or folder_of(path), its_lua,
+        its_loop)
+      if not groups[key] then groups[key], keys[#keys + 1] = {}, key end
       table.insert(groups[key], path)
     end
   end
-  for key, paths in pairs(groups) do print_group(key, paths) end
+  for _, key in ipairs(keys) do print_group(key, groups[key]) end
 end
 
 return selection

@@ -2,7 +2,6 @@
 -- a scene chooses. They must come back by themselves, without a repair, and lose nothing.
 -- SCALE=25 runs 100 rounds, SEED=n others, and SCENES="torn large" selects scenes. With
 -- MIXED=/path/to/checkout, each start of a machine runs either that built version or this one.
--- Tags: #versions
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local lingering = require "spec.support.lingering"

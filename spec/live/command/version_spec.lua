@@ -1,5 +1,4 @@
 -- What the command says about the version of libdqlite.
--- Tags: #versions
 local cjson = require "cjson"
 local eventually = require "spec.support.eventually"
 local library = require "dqlite.node.library"

@@ -1,5 +1,4 @@
 -- A leader answers only while a majority of the voters confirm it (docs/internals/leadership.md).
--- Tags: #versions
 local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"

@@ -1,4 +1,3 @@
--- Tags: #versions
 local cluster = require "spec.support.cluster"
 
 describe("dbstat", function()

@@ -1,5 +1,4 @@
 -- Before a node hands over or stops, each write is either committed or refused.
--- Tags: #versions
 local ask = require "spec.support.ask"
 local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"

@@ -1,5 +1,4 @@
 -- Orders of events that random faults rarely produce (docs/internals/server-hazards.md, Elections).
--- Tags: #versions
 local ask = require "spec.support.ask"
 local cluster = require "spec.support.cluster"
 local consistently = require "spec.support.consistently"

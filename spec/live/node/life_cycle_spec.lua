@@ -1,7 +1,6 @@
 -- Databases with random schemas survive random snapshots, restarts and changes of the cluster.
 -- SCALE=100 SEED=n runs more. With OTHER_RELEASES="trixie forky", nodes also restart on the
 -- libdqlite of those systems; `make test-life-cycles` sets that up. Needs no DQLITE_SERVERS.
--- Tags: #versions
 local run_cycle = require "spec.live.node.life_cycle"
 local scale = require "spec.support.scale"
 

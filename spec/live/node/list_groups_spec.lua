@@ -1,5 +1,4 @@
 -- Atomic lists in the groups of a guarded node (docs/internals/group-commit.md).
--- Tags: #versions
 local atomic = require "dqlite.client.atomic"
 local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"

@@ -1,5 +1,4 @@
 -- Readers that keep the WAL from being checkpointed (docs/limits.md, Forgotten readers).
--- Tags: #versions
 local attempts = require "spec.support.attempts"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"

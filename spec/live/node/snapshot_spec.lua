@@ -1,5 +1,4 @@
 -- Loading and installing Raft snapshots. life_cycle_spec.lua generates combinations of these.
--- Tags: #versions
 local ask = require "spec.support.ask"
 local cluster = require "spec.support.cluster"
 local damage = require "spec.support.damage"

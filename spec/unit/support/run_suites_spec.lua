@@ -6,30 +6,53 @@ local PASS, FAIL = "echo 1 passed, 0 failed", "echo 0 passed, 1 failed"
 
 local place = scratch.new()
 
-local function run(arguments)
+local function run(arguments, jobs)
   for i, each in ipairs(arguments) do arguments[i] = subprocess.quote(each) end
-  return subprocess.output_of(("JOBS=4 TMPDIR=%s spec/support/run_suites.sh %s 2>&1")
-    :format(place.path, table.concat(arguments, " ")))
+  return subprocess.output_of(("SUITE_LOG= JOBS=%d TMPDIR=%s spec/support/run_suites.sh %s 2>&1")
+    :format(jobs or 4, place.path, table.concat(arguments, " ")))
 end
 
 describe("the queue of suites", function()
-  it("keeps kinds apart, and stays within the job limit", function()
+  -- Calls a function with the numbers of running suites, each time they change.
+  local function watch(jobs, check)
     local log, suites = place:fresh "log", {}
     for kind in ("live cpu live alone cpu live cpu live alone live"):gmatch "%a+" do
       suites[#suites + 1] = ("%s:x=echo %s 1 >>%s; sleep 0.1; echo %s -1 >>%s; %s")
         :format(kind, kind, log, kind, log, PASS)
     end
-    assert.matches("\n10 passed, 0 failed\n$", run(suites))
-    local limits, running, current = { live = 4, cpu = 2, alone = 1 }, 0, nil
+    assert.matches("\n10 passed, 0 failed\n$", run(suites, jobs))
+    local running = { live = 0, cpu = 0, alone = 0 }
     for line in io.lines(log) do
       local kind, change = line:match "(%a+) (.*)"
-      if running > 0 then assert.equal(current, kind) end
-      running, current = running + tonumber(change), kind
-      assert.is_true(running <= limits[kind], kind)
+      running[kind] = running[kind] + tonumber(change)
+      check(running.live, running.cpu, running.alone)
     end
+  end
+
+  it("stays within the limit of each kind", function()
+    watch(4, function(live, cpu, alone)
+      assert.is_true(live <= 4 and cpu <= (live > 0 and 1 or 2))
+      assert.is_true(alone == 0 or live + cpu + alone == 1)
+    end)
   end)
 
-  it("gives a nested run one slot", function()
+  it("runs one suite at a time with JOBS=1", function()
+    watch(1, function(live, cpu, alone) assert.is_true(live + cpu + alone <= 1) end)
+  end)
+
+  it("runs a suite that computes beside one that waits", function()
+    local pipe = place:fresh "pipe"
+    scratch.run(".", "mkfifo " .. pipe)
+    assert.matches("\n2 passed, 0 failed\n$", run { "live:reader=cat " .. pipe,
+      ("cpu:writer=%s | tee %s"):format(PASS, pipe) })
+  end)
+
+  it("ends with the slowest suites, a note and the total", function()
+    assert.matches("The slowest:\n +[1-9]%d* s  a slow one\na note\n1 passed, 0 failed\n$",
+      run { "-n", "a note", "a slow one=sleep 1; " .. PASS })
+  end)
+
+  it("runs the suites of a nested run one at a time", function()
     assert.matches("\n1 passed, 0 failed\n$", run { "x=echo $JOBS passed, 0 failed" })
   end)
 
