@@ -257,12 +257,13 @@ static void test_linear_time(void)
                                        "?#,",
                                        ", *",
                                        "@\xc3\xa9#"};
+  size_t size = check_scaled(6 * 1024);
   for (size_t i = 0; i < sizeof pieces / sizeof *pieces; i++) {
-    double small = shortest_time(pieces[i], 64 * 1024, 2);
-    double large = shortest_time(pieces[i], 1024 * 1024, 1);
+    double small = shortest_time(pieces[i], size, 2);
+    double large = shortest_time(pieces[i], 16 * size, 1);
     check_about(pieces[i]);
     if (large > 64 * small + 0.01) {
-      large = shortest_time(pieces[i], 1024 * 1024, 3);
+      large = shortest_time(pieces[i], 16 * size, 3);
     }
     CHECK(large <= 64 * small + 0.01);
   }

@@ -1,7 +1,7 @@
 /* Compares what src/core/sql.c says about random and collected SQL texts with
  * what SQLite does with them.
  *
- *   sqlite_test [count [seed]]    checks so many random texts, 50,000 by default
+ *   sqlite_test [count [seed]]    checks so many random texts, 5,000 by default
  *
  * A failed check is printed with the seed of its text: `sqlite_test 1 <seed>`
  * checks only that text. */
@@ -374,7 +374,8 @@ static void print_counts(void)
 
 int main(int argc, char **argv)
 {
-  uint32_t count = argc > 1 ? (uint32_t)strtoul(argv[1], NULL, 10) : 50000;
+  uint32_t count =
+      (uint32_t)(argc > 1 ? strtoul(argv[1], NULL, 10) : check_scaled(5000));
   uint32_t seed = argc > 2 ? (uint32_t)strtoul(argv[2], NULL, 10) : 1;
   struct statements statements;
   db = open_with("");

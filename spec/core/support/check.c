@@ -97,6 +97,13 @@ void check_about(const char *subject)
   about = subject;
 }
 
+size_t check_scaled(size_t size)
+{
+  const char *factor = getenv("SCALE");
+  double scaled = (double)size * (factor ? atof(factor) : 1);
+  return scaled < 1 ? 1 : (size_t)scaled;
+}
+
 void check_fatal(const char *reason)
 {
   printf("%s%s%s: %s\n", about ? about : "", about ? ": " : "",

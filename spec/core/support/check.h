@@ -39,6 +39,9 @@ void check_bytes(struct dqc_bytes actual, struct dqc_bytes expected,
  * failure. The string must stay valid; NULL for no subject. */
 void check_about(const char *subject);
 
+/* Multiplies a default size by SCALE (spec/support/scale.lua); at least 1. */
+size_t check_scaled(size_t size);
+
 /* Ends the program without counts, because the test cannot continue. */
 void check_fatal(const char *reason);
 

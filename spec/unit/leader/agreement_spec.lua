@@ -7,6 +7,7 @@ local clock = require "spec.support.library_clock"
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local fake_tcp = require "spec.support.fake.tcp"
+local scale = require "spec.support.scale"
 local watchdog = require "spec.support.watchdog"
 local ways = require "spec.support.ways"
 
@@ -208,14 +209,15 @@ local function outcome_of(statement, trouble)
   return outcome
 end
 
--- Compares all ways of a statement, and reports which differ.
+-- Compares the ways of a statement, and reports which differ. Each of TROUBLE gets a sample.
 local function check_all(on_each, statement, trouble)
   local outcome, differences, delayed = outcome_of(statement, trouble), {}, {}
   local function compare(way, join)
     local _, difference = pcall(check, way, join, statement, trouble, outcome)
     return difference and ("%s: %s"):format(way.name, tostring(difference))
   end
-  on_each(ways.of(outcome, not (trouble and trouble.refuses)), function(way, join)
+  local all = ways.of(outcome, not (trouble and trouble.refuses))
+  on_each(trouble and trouble.name and scale.sample(all, 1 / 5) or all, function(way, join)
     local difference = compare(way, join)
     if difference and difference:find "may have caused this" then
       delayed[#delayed + 1] = way

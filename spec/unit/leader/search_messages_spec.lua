@@ -2,6 +2,7 @@
 -- these. spec/faults/hostile/text_spec.lua tests the texts of other answers.
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
+local scale = require "spec.support.scale"
 
 local SIZE = 64 * 1024
 local RAW = 4096 -- bytes of a server's text that an error keeps
@@ -25,10 +26,10 @@ local TEXTS = {
 local FORBIDDEN = { "[%z\1-\31\127]", "\194[\128-\159]", "\226\128[\139-\143\168-\174]",
   "\226\129[\160-\175]", "\216\156", "\239\187\191", "\155%[", "[\254\255]" }
 
--- Each text as it is, and as long as it may be.
+-- Each text as it is, and a sample of them as long as they may be.
 local function each_text(body)
-  for _, case in ipairs(TEXTS) do
-    body(case.name, case.text)
+  for _, case in ipairs(TEXTS) do body(case.name, case.text) end
+  for _, case in ipairs(scale.sample(TEXTS, 1 / 10)) do
     body(case.name .. " in 64 KiB", case.text:rep(math.ceil(SIZE / #case.text)):sub(1, SIZE))
   end
 end

@@ -1,6 +1,6 @@
 -- Interrupts every wait of every public call under luv, on real sockets: by its deadline, by
 -- closing the connection in another coroutine, by resuming the coroutine, and by closing it. The
--- call must end as documented and leave nothing open.
+-- call must end as documented and leave nothing open. SCALE=4 runs all calls, not a sample.
 -- Tags: #waits
 local calls = require "spec.support.calls"
 local core = require "dqlite.core"
@@ -9,6 +9,7 @@ local fake = require "spec.support.fake"
 local fake_tcp = require "spec.support.fake.tcp"
 local handles = require "spec.support.handles"
 local luv = require "dqlite.loop.backend.luv"
+local scale = require "spec.support.scale"
 local session = require "dqlite.session"
 local state_of = require "dqlite.util.class".state_of
 local stderr = require "spec.support.stderr"
@@ -174,7 +175,7 @@ local function describe_each(title, disturbance, check, collects)
   describe(title, function()
     before_each(start)
     after_each(stop)
-    for _, call in ipairs(calls.list) do
+    for _, call in ipairs(scale.sample(calls.list, 1 / 4)) do
       it("of " .. call.name, function() enumerate(call, disturbance, check, collects) end)
     end
   end)

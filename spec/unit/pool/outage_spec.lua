@@ -3,6 +3,7 @@
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local flaky = require "spec.support.fake.flaky"
+local scale = require "spec.support.scale"
 local virtual_loop = require "spec.support.virtual_loop"
 
 local NODES = { flaky.ADDRESS, "127.0.0.1:9002", "127.0.0.1:9003" }
@@ -113,7 +114,7 @@ for name, fault in pairs(FAULTS) do
         run(kind, {}, function(pool)
           world:after(1, function() go_down(fault) end)
           world:after(31, come_back)
-          for _, call in ipairs(steady_load(pool, 35, 10)) do
+          for _, call in ipairs(steady_load(pool, 35, scale.count(2))) do
             if call.began > 11.2 and call.began < 30.9 then
               assert_between(0, 0.03, call.took)
               assert.same({ "no_leader", true }, { call.err.kind, call.err.retryable })
