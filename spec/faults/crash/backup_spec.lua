@@ -1,6 +1,5 @@
 -- Copies from the directories of running nodes, during writes, snapshots and crashes.
 -- SCALE=100 SEED=n makes more.
--- Tags: #slow (each test crashes machines)
 local leashed = require "spec.support.leashed"
 local machine = require "spec.faults.crash.machine"
 local random = require "spec.support.random"

@@ -1,8 +1,8 @@
--- Disks that fail, fill up or hang while their nodes run.
--- Tags: #slow (each test crashes machines)
+-- Disks that fail, fill up or hang while their nodes run. SCALE=3 runs every case.
 local dqlite = require "dqlite"
 local machine = require "spec.faults.crash.machine"
 local rigs = require "spec.faults.crash.rig"
+local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
 
 local FOREVER = 1000000000 -- calls that fail
@@ -30,8 +30,9 @@ describe("a node whose disk fails for a while", function()
   setup(function() rig = rigs.start(3) end)
   teardown(rigs.close_all)
 
-  for i, calls in ipairs { "append *", "allocate *", "create open-*", "truncate *", "sync open-*",
-    "rename open-*", "sync data", "write tmp-*", "sync tmp-*", "unlink 0*", "*" } do
+  local CALLS = { "append *", "allocate *", "create open-*", "truncate *", "sync open-*",
+    "rename open-*", "sync data", "write tmp-*", "sync tmp-*", "unlink 0*", "*" }
+  for i, calls in ipairs(scale.sample(CALLS, 1 / 3)) do
     local leads = i % 2 == 1
     it(("recovers by itself: %s, as the %s"):format(calls, leads and "leader" or "follower"),
       function()
@@ -146,7 +147,7 @@ describe("a full disk", function()
     verify_across_restart(leader)
   end)
 
-  it("does not fill the memory of a follower", function()
+  it("does not fill the memory of a follower #slow", function()
     rig = rigs.start(3, 800)
     local node = rig:others(rig:leader())[1]
     node:fill()
@@ -170,8 +171,9 @@ describe("a full disk", function()
     rig:verify()
   end)
 
-  for _, case in ipairs { { "small writes", 0.2 }, { "a large write", 30 },
-    { "the first write after a start", 0.001, restarts = true } } do
+  local WRITES = { { "small writes", 0.2 }, { "a large write", 30 },
+    { "the first write after a start", 0.001, restarts = true } }
+  for _, case in ipairs(scale.sample(WRITES, 1 / 3)) do
     it("lets a sole voter refuse " .. case[1] .. ", and answer reads", function()
       rig = rigs.start(1, 100)
       if case.restarts then

@@ -1,7 +1,6 @@
 -- One bit flips in a file of one machine at a time, while that is down. The cluster must neither
 -- lose nor change a confirmed write, and the machine must come back by itself. SCALE=100 SEED=n
 -- runs more. The summary says which flips were noticed.
--- Tags: #slow (each test crashes machines)
 local damage = require "spec.support.damage"
 local files = require "dqlite.node.files"
 local random = require "spec.support.random"

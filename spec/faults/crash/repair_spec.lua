@@ -1,12 +1,12 @@
 -- Nodes with damaged files: when they repair themselves, when they must not, and what an operator
--- can do then.
--- Tags: #slow (each test crashes machines)
+-- can do then. SCALE=3 runs every case.
 local consistently = require "spec.support.consistently"
 local damage = require "spec.support.damage"
 local files = require "dqlite.node.files"
 local machine = require "spec.faults.crash.machine"
 local raft_wire = require "spec.support.raft_wire"
 local rigs = require "spec.faults.crash.rig"
+local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
 
 local DAMAGED = "this node's data is damaged"
@@ -193,7 +193,7 @@ describe("the founder, without --members, killed during its repair", function()
     end))
   end
 
-  for _, stage in ipairs(STAGES) do
+  for _, stage in ipairs(scale.sample(STAGES, 1 / 3)) do
     it("founds no second cluster: " .. stage[1], function()
       local founder, others = rig[1], rig:others(rig[1])
       os.remove(founder.dir .. "/repair")

@@ -52,7 +52,7 @@ describe("two clusters, of which an address leads to the other,", function()
     end)
   end
 
-  it("keep their own rows while both write and leaders stop #slow", function()
+  it("keep their own rows while both write and leaders stop", function()
     local a, b = start "1", start "2"
     local lent, host = a.nodes[3], b.nodes[3]
     lent:stop()

@@ -511,7 +511,7 @@ END
   end)
 
   -- Only what the command prints is used to decide what to do next.
-  it("recovers a cluster that has lost most of its nodes for good #slow", function()
+  it("recovers a cluster that has lost most of its nodes for good", function()
     nodes = plan(3)
     local function start(i)
       return ([[luadqlite node --dir $HOME/m%d --address %s --members $DQLITE_CLUSTER \

@@ -73,7 +73,7 @@ describe("luadqlite check", function()
   end)
 
   for _, role in ipairs { "follower", "leader" } do
-    it("names a " .. role .. " that differs, while a program writes #slow", function()
+    it("names a " .. role .. " that differs, while a program writes", function()
       start(3)
       local node = nodes:followers()[1]
       forge(node, "price 10")
@@ -96,7 +96,7 @@ describe("luadqlite check", function()
     end)
   end
 
-  it("advises to remove nothing without a majority #slow", function()
+  it("advises to remove nothing without a majority", function()
     start(3)
     for _, node in ipairs(nodes:followers()) do forge(node, "price 10") end
     assert.matches("no copy is confirmed by a majority", run("check", "shop"))

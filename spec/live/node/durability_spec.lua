@@ -119,7 +119,7 @@ describe("a cluster", function()
     cluster.stop_all()
   end)
 
-  it("forgets a large transaction that its deposed leader could not replicate #slow", function()
+  it("forgets a large transaction that its deposed leader could not replicate", function()
     local leader, followers = start()
     assert(execute(leader, "CREATE TABLE large AS SELECT 'kept' AS v, randomblob(5e6) AS filler"))
     assert(execute(leader, "INSERT INTO t VALUES ('second')"))
@@ -135,7 +135,7 @@ describe("a cluster", function()
   end)
 
   -- The former leader has a longer log than the new one, but cannot store anything more.
-  it("confirms no write because of a follower's stale entries #slow", function()
+  it("confirms no write because of a follower's stale entries", function()
     local old, followers = start { faulty = true, latency = 0.2 }
     local stale = {}
     for i = 1, 4 do stale[i] = old:connect { database = "stale" .. i } end
@@ -164,7 +164,7 @@ describe("a cluster", function()
   end)
 
   -- Figure 8 of the Raft paper
-  it("keeps an entry of an earlier term once it has applied it #slow", function()
+  it("keeps an entry of an earlier term once it has applied it", function()
     local first, followers = start()
     write_alone(first, followers, "INSERT INTO t VALUES ('applied')")
     first:kill()
@@ -212,7 +212,7 @@ describe("a cluster", function()
   end)
 
   for title, plan in pairs { fails = "eio 0 1000000 append *", hangs = "hang 0 0 append *" } do
-    it("gets a new leader if the disk " .. title .. ", and the old one catches up #slow", function()
+    it("gets a new leader if the disk " .. title .. ", and the old one catches up", function()
       local leader = start { faulty = true }
       leader:set_fault("plan", plan)
       send(leader, "INSERT INTO t VALUES ('during')")
@@ -249,7 +249,7 @@ describe("a cluster", function()
       node:set_fault "plan"
     end
 
-    it("truncates the log of a deposed leader #slow", function()
+    it("truncates the log of a deposed leader", function()
       local old, followers = start { faulty = true, snapshot_entries = SNAPSHOT_ENTRIES }
       hang_in_snapshot(old)
       write_alone(old, followers, "INSERT INTO t VALUES ('lost')")
@@ -258,7 +258,7 @@ describe("a cluster", function()
       assert.is_false(has_stored(old, "lost"))
     end)
 
-    it("truncates the log of a standby that was restarted #slow", function()
+    it("truncates the log of a standby that was restarted", function()
       local old, others = start { nodes = 4, roles = { [4] = "standby" }, faulty = true,
         snapshot_entries = SNAPSHOT_ENTRIES }
       local standby = table.remove(others)
@@ -300,7 +300,7 @@ describe("a cluster", function()
       assert.is_nil((members:find(NEW_MEMBER.address, 1, true)))
     end)
 
-    it("fails over meanwhile if no entries conflict, even if some once did #slow", function()
+    it("fails over meanwhile if no entries conflict, even if some once did", function()
       local first, followers = start { faulty = true, snapshot_entries = SNAPSHOT_ENTRIES }
       write_alone(first, followers, "INSERT INTO t VALUES ('lost')")
       overwrite_log(first, followers)
@@ -316,7 +316,7 @@ describe("a cluster", function()
     end)
   end)
 
-  it("keeps a follower that finishes storing an entry when it has no leader #slow", function()
+  it("keeps a follower that finishes storing an entry when it has no leader", function()
     local leader, followers = start { faulty = true }
     local slow, other = followers[1], followers[2]
     slow:set_fault("plan", "hang 0 0 append *")
@@ -328,7 +328,7 @@ describe("a cluster", function()
     assert_recovers(slow, "first,second")
   end)
 
-  it("keeps a follower that finishes installing a snapshot when it has no leader #slow", function()
+  it("keeps a follower that finishes installing a snapshot when it has no leader", function()
     local leader, followers = start { faulty = true, snapshot_entries = SNAPSHOT_ENTRIES }
     local slow = followers[1]
     slow:kill()
@@ -354,7 +354,7 @@ describe("a cluster", function()
   end)
 
   for stop, resume in pairs { freeze = "thaw", kill = "restart" } do
-    it("undoes a membership change after a snapshot and a " .. stop .. " #slow", function()
+    it("undoes a membership change after a snapshot and a " .. stop .. "", function()
       local old, followers = start { snapshot_entries = SNAPSHOT_ENTRIES }
       compact_log(old)
       for _, each in ipairs(followers) do each:kill() end
@@ -372,7 +372,7 @@ describe("a cluster", function()
     end)
   end
 
-  it("accepts a membership change after a snapshot has replaced an uncommitted one #slow",
+  it("accepts a membership change after a snapshot has replaced an uncommitted one",
     function()
     local old, followers = start { snapshot_entries = SNAPSHOT_ENTRIES }
     for _, each in ipairs(followers) do each:kill() end
@@ -396,7 +396,7 @@ describe("a cluster", function()
     end)
   end)
 
-  it("keeps a leader with a reader when its successor commits its last write #slow", function()
+  it("keeps a leader with a reader when its successor commits its last write", function()
     local old, followers = start { faulty = true, latency = cluster.STEADY }
     local reader = old:connect { database = "d" }
     assert(reader:execute "BEGIN")

@@ -127,7 +127,7 @@ describe("a standby", function()
 end)
 
 describe("no write is lost", function()
-  it("if a former leader is elected before it has stored its entries #slow", function()
+  it("if a former leader is elected before it has stored its entries", function()
     local old, second, third = start {}
     local conn = old:connect { database = "d" }
     old:set_fault("plan", "hang 0 0 append *")

@@ -147,7 +147,7 @@ describe("a leader", function()
     assert.is_table(ask(leader.address, "LEADER"))
   end)
 
-  it("answers no query during a transfer while its followers are silent #slow", function()
+  it("answers no query during a transfer while its followers are silent", function()
     local nodes = cluster.start { latency = cluster.STEADY }
     local leader, followers = nodes:leader(), nodes:followers()
     local conn = leader:connect()
@@ -159,7 +159,7 @@ describe("a leader", function()
     admin:close()
   end)
 
-  it("misses no table while it is slow to commit its first entry #slow", function()
+  it("misses no table while it is slow to commit its first entry", function()
     local nodes = cluster.start { faulty = true, latency = cluster.STEADY }
     write(nodes, "CREATE TABLE t (a)")
     for _, node in ipairs(nodes.nodes) do node:kill() end
