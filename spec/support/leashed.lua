@@ -84,6 +84,11 @@ local function states(pid)
   return table.concat(letters)
 end
 
+--- Waits until all threads of a process have ended, and so have released its files and ports.
+function leashed.await_end(pid)
+  eventually("the process has ended", function() return states(pid):match "^Z?$" end)
+end
+
 --- Stops all of its threads.
 function Leashed:freeze()
   assert(uv.kill(self.pid, "sigstop"))

@@ -40,6 +40,7 @@ function Service:crash()
   self.process:freeze()
   uv.kill(child, "sigkill")
   self.process:kill()
+  leashed.await_end(child)
 end
 
 --- Returns the events that were logged so far with this name.
