@@ -22,6 +22,12 @@ SETUP ?= spec/support/setup.sh
 # `make LIBDQLITE=system` ignores the private copy that `make libdqlite` has built.
 LIBDQLITE ?= $(if $(DQLITE_LIBS),system)
 override LIBDQLITE := $(LIBDQLITE)
+# The specs call `make env` hundreds of times. It needs nothing that these programs would find.
+ifeq ($(MAKECMDGOALS),env)
+override CC := false
+override PKG_CONFIG := false
+override LIBDQLITE := system
+endif
 include src/packages.mk
 
 LUA_VERSION := $(patsubst lua%,%,$(LUA:luajit=lua5.1))
@@ -200,7 +206,6 @@ $(out)/host/%.list: FORCE
 	@echo '$(embedded_$*)' | cmp -s - $@ || echo '$(embedded_$*)' >$@
 
 .SECONDARY:
-# The specs call `make env` hundreds of times.
 ifneq ($(MAKECMDGOALS),env)
 -include $(shell find $(BUILD) -type f -name '*.d' 2>/dev/null)
 endif
