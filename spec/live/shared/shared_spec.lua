@@ -253,6 +253,15 @@ live.each("pool:lock", function(server)
     assert.equal(1, count())
   end)
 
+  it("is lost to a holder that has needed the same number of attempts", function()
+    local lock = assert(pool:lock("a", NOW))
+    assert(other:execute "UPDATE dqlite_dict SET expires = 1")
+    assert(other:lock("a", NOW))
+    assert.same({ nil, "lost" }, { lock:transaction(insert) })
+    assert.same({ nil, "lost" }, { lock:renew() })
+    assert.equal(0, count())
+  end)
+
   it("is still held after its ttl if nobody has taken it", function()
     local lock = assert(pool:lock("a", { ttl = 0.01 }))
     dqlite.sleep(0.05)
@@ -281,6 +290,30 @@ live.each("pool:lock", function(server)
     assert(pool:lock("a", NOW))
   end)
 
+  -- Reserves the next turn at the lock "a" for a waiter of another program.
+  local function reserve(expires)
+    assert(other:execute(
+      "REPLACE INTO dqlite_dict VALUES ('dqlite.turns', 'a', 0, 'number', 0, ?, 2)", expires))
+  end
+
+  it("is reserved for a waiter only until its reservation expires", function()
+    assert(pool:lock "creates the table")
+    reserve(1e12)
+    assert.same({ nil, "timeout" }, { pool:lock("a", NOW) })
+    reserve(1)
+    assert(pool:lock("a", NOW))
+  end)
+
+  it("is held by a waiter once that has withdrawn its reservation", function()
+    assert(other:lock("a", { ttl = live.FOREVER }))
+    local waiter = open(server, { on_event = function(event)
+      if event.name == "query_end" and event.sql:find "VALUES %('dqlite.turns'" then
+        assert(other:execute "DELETE FROM dqlite_dict WHERE dict = 'dqlite.locks'")
+      end
+    end })
+    assert.is_true(assert(waiter:lock("a", { timeout = watchdog.SECONDS })):transaction(insert))
+  end)
+
   if live.is_concurrent then
     it("goes to who has waited, not to a holder that asks again at once", function()
       local lock, order = assert(pool:lock "a"), {}
@@ -305,6 +338,13 @@ live.each("pool:lock", function(server)
     local lossy, lose = open_lossy(server)
     assert(pool:lock "creates the table")
     lose "^INSERT"
+    assert.is_true(assert(lossy:lock("a", NOW)):transaction(insert))
+  end)
+
+  it("is taken although an answer is lost and a waiter reserves the next turn", function()
+    local lossy, lose = open_lossy(server)
+    assert(pool:lock "creates the table")
+    lose("^INSERT", function() reserve(1e12) end)
     assert.is_true(assert(lossy:lock("a", NOW)):transaction(insert))
   end)
 
