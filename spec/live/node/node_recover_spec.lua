@@ -1,9 +1,13 @@
 -- node.recover gives the data of a node a new membership.
 
 local damage = require "spec.support.damage"
+local eventually = require "spec.support.eventually"
+local files = require "dqlite.node.files"
+local generation = require "dqlite.node.generation"
 local node = require "dqlite.node"
 local nodes = require "spec.support.nodes"
 local salvage = require "dqlite.node.salvage"
+local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 
 local make, start, answer, fresh_dir = nodes.make, nodes.start, nodes.answer, nodes.fresh_dir
@@ -75,6 +79,31 @@ describe("dqlite.node", function()
       assert.same({ 1, found[2], { { address = second.address, is_voter = true } } }, found)
       assert.same(found, read(copy))
       assert.same({ 0, 0, {} }, read(fresh_dir()))
+    end)
+
+    it("starts a later generation than that of a recovery which it abandons", function()
+      first:stop()
+      scratch.write(first.dir .. "/" .. files.SUPERSEDED, "3 127.0.0.1:9\n")
+      assert.is_true(recover { member "1" })
+      assert.equal(4, generation.read(first.dir))
+    end)
+
+    it("does not start from a damaged snapshot", function()
+      first:stop()
+      local snapshot = eventually("there is a snapshot", function()
+        local again = start { dir = first.dir, snapshot = { threshold = 4, trailing = 1000 } }
+        with_connection(again.address, function(conn)
+          for _ = 1, 10 do assert(conn:execute "INSERT INTO t VALUES (1)") end
+        end)
+        again:stop()
+        return files.newest_snapshot(files.list(first.dir))
+      end)
+      local before = salvage.plan(first.dir)
+      assert.equal(snapshot.name, before.snapshot.name)
+      damage.flip(snapshot.path, 0)
+      local after = salvage.plan(first.dir)
+      assert.not_equal(snapshot.name, after.snapshot and after.snapshot.name)
+      assert.equal(before.index, after.index)
     end)
 
     it("refuses a directory in use", function()
