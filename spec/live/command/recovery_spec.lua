@@ -2,9 +2,14 @@
 local app_timing = require "spec.support.app_timing"
 local authority = require "spec.support.authority"
 local damage = require "spec.support.damage"
+local directory = require "dqlite.app.directory"
 local dqlite = require "dqlite"
+local embedded = require "dqlite.node"
 local eventually = require "spec.support.eventually"
+local files = require "dqlite.node.files"
 local generation = require "dqlite.node.generation"
+local node_core = require "dqlite.node_core"
+local nodes = require "spec.support.nodes"
 local patient = require "spec.support.patient"
 local ports = require "spec.support.ports"
 local scratch = require "spec.support.scratch"
@@ -166,5 +171,141 @@ describe("luadqlite recover", function()
     local output, status = cluster:run("recover", "--dir", cluster[3].dir, "--yes")
     assert.matches("the quorum may be intact.*TLS", output)
     assert.equal(1, status)
+  end)
+end)
+
+describe("luadqlite recover, given the directories of stopped nodes,", function()
+  setup(nodes.open)
+  teardown(nodes.close)
+  after_each(nodes.stop_all)
+
+  local function free_address() return "127.0.0.1:" .. ports.free() end
+
+  -- Runs the node for one call of `use`, which gets a connection.
+  local function with_node(node, use)
+    local running = nodes.start { dir = node.data, address = node.address }
+    local result = nodes.with_connection(node.address, use)
+    running:stop()
+    return result
+  end
+
+  local function new_node(id, address)
+    local node = { id = id, address = address, dir = nodes.fresh_dir() }
+    node.data = node.dir .. "/data"
+    assert(node_core.storage.make_directory(node.dir))
+    directory.save_member(node.dir, { id = id, address = address, members = { address } })
+    return node
+  end
+
+  -- Returns a cluster of one that has written each item in an entry of this term.
+  local function single(term, items)
+    local node = new_node("1", free_address())
+    with_node(node, function(conn) assert(conn:execute "CREATE TABLE orders (item)") end)
+    if term > 1 then files.write_metadata(node.data, 2, term) end
+    with_node(node, function(conn)
+      for _, item in ipairs(items) do
+        assert(conn:execute("INSERT INTO orders VALUES (?)", item))
+      end
+    end)
+    return node
+  end
+
+  -- Returns the members of a cluster, with these roles and the same log.
+  local function members_with(roles)
+    local list, members = { single(1, { "first", "second" }) }, {}
+    for i, role in ipairs(roles) do
+      list[i] = list[i] or new_node(tostring(i), free_address())
+      members[i] = { id = list[i].id, address = list[i].address, role = role }
+    end
+    assert(embedded.recover { id = "1", address = list[1].address, dir = list[1].data,
+      members = members })
+    for i = 2, #list do scratch.run(list[1].dir, "cp -r data " .. list[i].dir) end
+    return list
+  end
+
+  local function damaged()
+    local node = single(1, { "kept", "flipped", "later" })
+    damage.flip(damage.find(node.data, "flipped"))
+    return node
+  end
+
+  -- Returns the output of the command, and a last line if it fails.
+  local function command(list, options)
+    local line = subprocess.luadqlite() .. " recover " .. (options or "")
+    for _, node in ipairs(list) do line = line .. " --dir " .. node.dir end
+    return subprocess.output_of(line .. " 2>&1 || echo status $?")
+  end
+
+  local function orders_of(node)
+    return with_node(node, function(conn) return conn:fetchval(ORDERS) end)
+  end
+
+  local function assert_prefers(newer, older)
+    for _, list in ipairs { { newer, older }, { older, newer } } do
+      local plan = command(list, "--address " .. free_address())
+      assert.equal(newer.dir, plan:match "Recover it: luadqlite recover %-%-dir (%S+)", plan)
+    end
+  end
+
+  it("prefers a later term to the longer log of a deposed leader", function()
+    assert_prefers(single(2, { "confirmed" }), single(1, { "a", "b", "c", "d", "e" }))
+  end)
+
+  it("prefers the longer log within a term", function()
+    assert_prefers(single(1, { "a", "b" }), single(1, { "a" }))
+  end)
+
+  it("changes nothing without --yes", function()
+    local node = members_with { "voter", "voter", "voter" }[1]
+    local before = damage.fingerprint(node.dir)
+    assert.matches("1 of 3 voters remain, so the cluster has lost", command { node })
+    assert.equal(before, damage.fingerprint(node.dir))
+  end)
+
+  it("refuses while a majority of the voters is intact", function()
+    local list = members_with { "voter", "voter", "voter", "standby" }
+    assert.matches("^[^\n]*2 of 3 voters remain, which is enough.*status 1",
+      command({ list[1], list[2] }, "--yes"))
+    damage.flip(damage.find(list[2].data, "first"))
+    assert.matches("1 of 3 voters remain, so the cluster has lost",
+      command { list[1], list[2], list[4] })
+  end)
+
+  it("refuses a directory that is in use", function()
+    local node, lock = damaged(), node_core.handle()
+    assert(lock:lock(node.dir, false))
+    finally(function() lock:stop() end)
+    assert.matches("is in use.*status 1", command({ node }, "--yes"))
+  end)
+
+  it("saves what precedes the damage, and keeps the original files", function()
+    local node = damaged()
+    local before = damage.fingerprint(node.data)
+    assert.matches("is now a single%-node cluster", command({ node }, "--yes"))
+    assert.equal(before, damage.fingerprint(node.dir .. "/data.damaged"))
+    assert.equal("kept", orders_of(node))
+  end)
+
+  it("changes nothing if nothing can be saved", function()
+    local node = damaged()
+    damage.flip(files.list(node.data).closed[1].path, 50)
+    local before = damage.fingerprint(node.dir)
+    assert.matches("Nothing can be saved[^\n]*\nstatus 1\n$", command({ node }, "--yes"))
+    assert.equal(before, damage.fingerprint(node.dir))
+  end)
+
+  it("finds the data that an unfinished repair has set aside", function()
+    local node = damaged()
+    directory.save_repair(node.dir, node.id, "a flipped bit", {})
+    directory.set_data_aside(node.dir)
+    assert.matches("is now a single%-node cluster", command({ node }, "--yes"))
+    assert.equal("kept", orders_of(node))
+  end)
+
+  it("gives a damaged node a later generation than the one that has superseded it", function()
+    local node = damaged()
+    scratch.write(node.data .. "/" .. files.SUPERSEDED, "3 127.0.0.1:9\n")
+    assert.matches("abandons that recovery", command({ node }, "--yes"))
+    assert.equal(4, generation.read(node.data))
   end)
 end)
