@@ -326,6 +326,49 @@ describe("cluster:restore", function()
     conn:close()
   end)
 
+  it("repeats no step whose COMMIT was applied but not answered", function()
+    local front, steps, is_losing = proxy.start(three:leader().address), 0, false
+    finally(function() front:stop() end)
+    local lossy = assert(dqlite.cluster(front.address, patient {
+      translate = function() return front.address end,
+      on_event = function(event)
+        if event.name ~= "query_start" or event.sql ~= "COMMIT" then return end
+        if is_losing then front:lose_answer() end
+        is_losing = false
+      end,
+    }))
+    local path, database = large_file(6000), new_name()
+    assert(lossy:restore(database, path, { progress = function()
+      steps = steps + 1
+      is_losing = steps == 1
+    end }))
+    assert.is_true(steps > 2) -- so the lost answer was not that of the last step
+    assert.same(run(path, SUM), run(copy_of(database), SUM))
+  end)
+
+  for title, change in pairs {
+    ["its database is dropped"] = "DROP TABLE t; DROP TABLE dqlite_restoring",
+    ["another one begins"] = "UPDATE dqlite_restoring SET id = 'other'",
+  } do
+    it("fails if " .. title .. " before its last step", function()
+      local database = new_name()
+      local conn = assert(object:connect { database = database })
+      local err = live.fails("value", object:restore(database, new_file "CREATE TABLE t (a)", {
+        progress = function() conn:script(change) end,
+      }))
+      conn:close()
+      assert.matches("another restore has started in the meantime", err.message)
+    end)
+  end
+
+  it("replaces nothing unless `save` returns true", function()
+    local database = old_database()
+    local err = live.fails("value", object:restore(database, new_file "CREATE TABLE t (a)",
+      { replace = true, save = function() end }))
+    assert.matches("`save` must return true", err.message)
+    assert.same({ { "old" } }, run(copy_of(database), "SELECT text FROM t"))
+  end)
+
   it("ends if another one has begun anew", function()
     local path, database = large_file(), new_name()
     local other
