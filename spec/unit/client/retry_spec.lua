@@ -1,6 +1,7 @@
 -- dqlite.retry, and the rules for repeating calls and transactions.
 local dqlite = require "dqlite"
 local errors = require "dqlite.error"
+local events = require "dqlite.config.events"
 local fake = require "spec.support.fake"
 local retry = require "dqlite.client.retry"
 
@@ -77,6 +78,17 @@ describe("dqlite.retry", function()
     local late = with_fields { kind = "timeout", retryable = true }
     local tries, results = counted { { nil, busy }, { nil, late } }
     assert.same({ 2, { true, nil, busy } }, { tries, results })
+  end)
+
+  it("keeps that error ambiguous if an earlier attempt may have been applied", function()
+    local problems = {
+      with_fields { ambiguous = true, fatal = true },
+      with_fields { kind = "busy", retryable = true },
+      with_fields { kind = "timeout", retryable = true },
+    }
+    local _, err = retry.loop(server.loop, function(try) return nil, problems[try] end,
+      math.huge, math.huge, function() return true end, events.none)
+    assert.same({ "busy", true, false }, { err.kind, err.ambiguous, err.retryable })
   end)
 
   it("raises for invalid arguments", function()

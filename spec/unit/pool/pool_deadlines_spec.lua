@@ -75,6 +75,17 @@ describe("a call whose deadline passes just before a retry", function()
       assert.equal("closed", select(2, pool:fetchval "SELECT 1").kind)
     end)
   end)
+
+  it("is ambiguous if an attempt before that one may have been applied", function()
+    local write, answers = "DELETE FROM t", { { "close" }, { fake.failure(10250, "not leader") } }
+    run({ timeout = 0.5, setup = function(conn)
+      if not answers[1] then return world.loop.sleep(0.5) end
+      state_of(conn).channel.stream.source:on(write, table.remove(answers, 1))
+    end }, function(pool)
+      local _, err = pool:execute(write, {}, { idempotent = true })
+      assert.same({ "not_leader", true, false }, { err.kind, err.ambiguous, err.retryable })
+    end)
+  end)
 end)
 
 describe("the acquire_timeout of a pool", function()
