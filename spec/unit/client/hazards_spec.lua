@@ -158,6 +158,17 @@ describe("a write that may fail and keep rows", function()
     end)
   end)
 
+  it("keeps no rows if its error says that it may be retried", function()
+    local text = "INSERT OR FAIL INTO t SELECT a FROM u"
+    local conn, server = fake.open(nil, { busy_timeout = 0 })
+    server:on(text, function()
+      server:apply(text)
+      return { fake.failure(6, "database table is locked") }
+    end)
+    assert.is_true(select(2, conn:execute(text)).retryable)
+    assert.same({}, server.applied)
+  end)
+
   it("is made possible only on guarded nodes", function()
     each_version(function(version)
       local conn, server = fake.open(version)
