@@ -151,6 +151,13 @@ describe("certificates with rights", function()
     cluster[1]:await_event("refused", '"vault"')
   end)
 
+  it("do not reach a database whose name is the start of one that they name", function()
+    issue("neighbor", "--write", "shop2", "--read", "vault2")
+    for _, name in ipairs { "shop", "vault" } do
+      refused("lacks the right to read or write", connect("neighbor", name))
+    end
+  end)
+
   it("can use a list with only the right to read", function()
     assert.equal(1, connect("web", "blog"):fetchval("SELECT 2 IN (?)", dqlite.list { 1, 2 }))
   end)
