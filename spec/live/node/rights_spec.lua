@@ -49,6 +49,17 @@ local function open_session(name, database)
   return raw
 end
 
+local SEND = [[(cat %s; for i in $(seq 3000); do [ -s %s ] || sleep 0.02; done) |
+  openssl s_client -quiet -no_ign_eof -connect %s -cert %s -key %s >%s 2>/dev/null]]
+
+-- Sends a request that a session would refuse to send. Returns the bytes of the response.
+local function send_bytes(name, request)
+  local tls, input, output = ca:tls(name), place:fresh "in", place:fresh "out"
+  scratch.write(input, dqlite.wire.HANDSHAKE .. request)
+  subprocess.output_of(SEND:format(input, output, address, tls.cert, tls.key, output))
+  return scratch.read(output)
+end
+
 local function refused(pattern, result, err)
   assert.is_nil(result)
   assert.matches(pattern, err.message)
@@ -158,6 +169,11 @@ describe("certificates with rights", function()
     end
   end)
 
+  it("are not compared with a name that is too long for a database", function()
+    local open = "\255\3\0\0\3\0\0\0" .. ("/"):rep(1021 * 8) .. ("\0"):rep(2 * 8)
+    assert.matches("the database name is malformed", send_bytes("web", open))
+  end)
+
   it("can use a list with only the right to read", function()
     assert.equal(1, connect("web", "blog"):fetchval("SELECT 2 IN (?)", dqlite.list { 1, 2 }))
   end)
@@ -224,13 +240,9 @@ describe("certificates with rights", function()
   end)
 
   it("never speak raft, and leave no request type unchecked", function()
-    local CONNECT = [[(printf '\1\0\0\0\0\0\0\0\2\0\0\0\13\0\0\0\7\0\0\0\0\0\0\0node:1\0\0'
-      for i in $(seq 3000); do [ -s %s ] || sleep 0.02; done) |
-      openssl s_client -quiet -no_ign_eof -connect %s -cert %s -key %s >%s 2>/dev/null]]
+    local request = dqlite.wire.encode("CONNECT", { id = 7, address = "node:1" })
     for _, name in ipairs { "reader", "ops" } do
-      local tls, out = ca:tls(name), place:fresh "out"
-      subprocess.output_of(CONNECT:format(out, address, tls.cert, tls.key, out))
-      assert.matches("Raft connections require a node certificate", scratch.read(out))
+      assert.matches("Raft connections require a node certificate", send_bytes(name, request))
     end
     local allowed = "LEADER CLIENT OPEN PREPARE EXEC QUERY FINALIZE EXEC_SQL QUERY_SQL INTERRUPT"
       .. " DUMP CLUSTER DESCRIBE | HEARTBEAT CONNECT ADD ASSIGN REMOVE TRANSFER WEIGHT "
