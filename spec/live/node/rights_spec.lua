@@ -217,6 +217,18 @@ describe("certificates with rights", function()
     assert(open_session "ops":request("REMOVE", { id = 9 }))
   end)
 
+  it("need admin to make a node prepare for a handover", function()
+    local three = services.start(3, ca:variables "cluster")
+    finally(function() three:stop() end)
+    attempts.until_undisturbed(function() -- after a pause, the node may hand over by itself
+      local raw = assert(keep(session.connect(three[1].address, options "reader")))
+      local before = three[1]:events "transfer"
+      refused('lacks the right "admin"', raw:request("TRANSFER", { id = 0 }))
+      three[1]:await_event("refused", '"admin"')
+      assert.same(before, three[1]:events "transfer")
+    end)
+  end)
+
   it("let any client look up the members and the leader", function()
     local members = assert(dqlite.cluster(address, options "reader"))
     assert.equal(address, members:leader().address)
