@@ -229,6 +229,13 @@ describe("certificates with rights", function()
     end)
   end)
 
+  it("need admin to list the databases, even with a right to the status database", function()
+    local LIST = "SELECT lua_dqlite_database(1)"
+    ca:sign("nosy", "nsComment = critical, dqlite: read:.luadqlite")
+    assert.is_string(connect("ops", ".luadqlite"):fetchval(LIST))
+    assert.matches("no such function", select(2, connect("nosy", ".luadqlite"):fetch(LIST)).message)
+  end)
+
   it("let any client look up the members and the leader", function()
     local members = assert(dqlite.cluster(address, options "reader"))
     assert.equal(address, members:leader().address)
