@@ -251,6 +251,13 @@ describe("certificates with rights", function()
     assert.equal(SECRET, connect("plain", "vault"):fetchval "SELECT a FROM secrets")
   end)
 
+  it("are refused if their extension is misspelled, instead of getting all rights", function()
+    ca:sign("typo", "nsComment = critical, dqlit: read:blog")
+    local conn, err = connect("typo", "vault")
+    assert.is_nil(conn)
+    assert.matches("refuses the client certificate", err.message)
+  end)
+
   it("show a node's versions, clock and disk without admin, but no counters or sizes", function()
     local rows = assert(open_session "reader":request("QUERY_SQL", { sql = "SHOW NODE" })).rows
     assert.same({ "id", "version", "libdqlite_version", "is_tested", "clock", "disk",
