@@ -258,6 +258,15 @@ describe("certificates with rights", function()
     assert.matches("refuses the client certificate", err.message)
   end)
 
+  it("are refused if they come with an authority of their own", function()
+    local forger = authority.new(place:fresh "tls")
+    forger:write("cluster.pem", forger:read "cluster.pem" .. forger:read "ca.pem")
+    forger:write("ca.pem", ca:read "ca.pem")
+    local conn, err = keep(dqlite.connect(address, patient { tls = forger:tls "cluster" }))
+    assert.is_nil(conn)
+    assert.matches("refuses the client certificate", err.message)
+  end)
+
   it("show a node's versions, clock and disk without admin, but no counters or sizes", function()
     local rows = assert(open_session "reader":request("QUERY_SQL", { sql = "SHOW NODE" })).rows
     assert.same({ "id", "version", "libdqlite_version", "is_tested", "clock", "disk",
