@@ -2,6 +2,7 @@
 local authority = require "spec.support.authority"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
+local nodes = require "spec.support.nodes"
 local patient = require "spec.support.patient"
 local probe = require "dqlite.cluster.probe"
 local scratch = require "spec.support.scratch"
@@ -135,6 +136,24 @@ describe("the list of revoked certificates", function()
       assert.is_false(is_admitted(), damage)
     end
     cluster[1]:await_event("certificates", "the files cannot be used")
+  end)
+
+  it("also applies to the nodes that this one dials", function()
+    ca:sign("stolen", "subjectAltName = IP:127.0.0.1")
+    ca:write("own.pem", pem)
+    ca:write("ca.pem", pem .. "revoked serial=" .. ca:serial "stolen")
+    local tls, raw = ca:tls "stolen", assert(session.connect(cluster[1].address, options()))
+    tls.ca = ca.dir .. "/own.pem"
+    nodes.open()
+    finally(function()
+      raw:close()
+      nodes.stop_all()
+      nodes.close()
+    end)
+    assert(raw:request("ADD", { id = 9, address = nodes.start { id = 9, tls = tls }.address }))
+    assert(raw:request("ASSIGN", { id = 9, role = "standby" }))
+    cluster[1]:await_event("refused", "with another node failed: certificate revoked")
+    assert(raw:request("REMOVE", { id = 9 }))
   end)
 
   it("gives the reason to a command or a prompt that is already connected", function()
