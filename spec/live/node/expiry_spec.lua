@@ -49,7 +49,7 @@ describe("an expired certificate", function()
   end)
 
   it("ends a client's connection after its transaction or its result", function()
-    local idle, writer, chained, reader
+    local idle, writer, chained, reader, unopened
     before_expiry("web", WRITER, function()
       writer = open(dqlite.connect, "web")
       assert(writer:execute "BEGIN")
@@ -59,6 +59,8 @@ describe("an expired certificate", function()
       reader = open(dqlite.connect, "web"):rows [[WITH RECURSIVE n (i) AS
         (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 9000) SELECT zeroblob(3000) FROM n]]
       assert(reader())
+      unopened = open(session.connect, "web", cluster[1].address)
+      assert(unopened:request("DUMP", { database = "shop" }))
       idle = open(dqlite.connect, "web")
     end)
     await_end(idle)
@@ -74,6 +76,9 @@ describe("an expired certificate", function()
     end
     for _ = 1, 3 do assert.matches("certificate has expired", chained:receive().message) end
     for _ = 2, 9000 do assert(reader()) end
+    eventually("it gets no dump", function()
+      return not unopened:request("DUMP", { database = "shop" })
+    end)
     assert.equal(1, opened[1]:fetchval "SELECT count(*) FROM t")
   end)
 
