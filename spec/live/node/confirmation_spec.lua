@@ -2,13 +2,17 @@
 local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"
+local damage = require "spec.support.damage"
 local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
 local patient = require "spec.support.patient"
+local raft_wire = require "spec.support.raft_wire"
 local session = require "dqlite.session"
 local uv = require "luv"
 local watchdog = require "spec.support.watchdog"
 
 local NOT_LEADER, LEASE_SECONDS = 10250, 0.25
+local LATER = 1000 -- than any term or index here
 local NO_OP = "UPDATE t SET a = 1"
 
 -- The last statement of each list leaves no log entry.
@@ -61,8 +65,23 @@ local function assert_refused(raw, sql)
   assert.same({ "FAILURE", NOT_LEADER }, { response.name, tonumber(response.code) }, sql:sub(1, 60))
 end
 
+-- The leader holds the response until it steps down.
+local function assert_unconfirmed(raw)
+  local response = raw:receive(LEASE_SECONDS)
+  assert.equal("FAILURE", response and response.name or "FAILURE")
+end
+
 local function each(nodes, method)
   for _, node in ipairs(nodes) do node[method](node) end
+end
+
+-- Returns a request for a vote that applies even if the receiver has a leader.
+local function vote_request(candidate)
+  return { raft_wire.words(raft_wire.REQUEST_VOTE, 40, LATER, tonumber(candidate.id), LATER, 1, 1) }
+end
+
+local function await_vote(node)
+  eventually("it has voted", function() return damage.vote(node.dir) >= LATER end)
 end
 
 local function clean_up()
@@ -140,6 +159,20 @@ describe("a leader whose followers are silent", function()
     assert_refused(writer, NO_OP)
     local response = reader:receive() -- 1.18.7 closes the connection
     assert.equal("FAILURE", response and response.name or "FAILURE")
+  end)
+end)
+
+describe("a leader whose follower has voted for another node", function()
+  after_each(clean_up)
+
+  it("does not take its answer for a confirmation", function()
+    local nodes = cluster.start { nodes = 2, latency = 1 } -- the next heartbeat would depose it
+    local raw, follower = open(nodes:leader()), nodes.nodes[2]
+    local rival = { id = "7", address = "127.0.0.7:7" }
+    raft_wire.send(rival, follower, vote_request(rival))
+    await_vote(follower)
+    send(raw, NO_OP)
+    assert_unconfirmed(raw)
   end)
 end)
 
