@@ -197,6 +197,18 @@ describe("a lease", function()
     assert.equal("ROWS", open(successor):request("QUERY_SQL", { sql = READS[1] }).name)
   end)
 
+  it("ends when a follower's connection closes, since it may have restarted", function()
+    local nodes = cluster.start { nodes = 2, cuttable = true, latency = cluster.STEADY }
+    local leader = nodes:leader()
+    local raw = open { address = leader.inner }
+    assert.equal("ROWS", raw:request("QUERY_SQL", { sql = READS[1] }).name)
+    nodes.nodes[2]:freeze()
+    leader.proxy:cut()
+    for _ = 1, 3 do assert(raw:request "LEADER") end -- it serves its sockets in turn
+    send(raw, READS[1])
+    assert_unconfirmed(raw)
+  end)
+
   it("is not requested from a former member", function()
     local nodes = cluster.start { nodes = 4, cuttable = true }
     local raw, former = open(nodes:leader()), nodes:followers()[1]
