@@ -209,6 +209,22 @@ describe("a lease", function()
     assert_unconfirmed(raw)
   end)
 
+  it("is not renewed by the answers that confirm reads during a handover", function()
+    attempts.until_undisturbed(function() -- the transfer may have timed out
+      clean_up()
+      local nodes = cluster.start { latency = 0.5 }
+      local leader, followers = nodes:leader(), nodes:followers()
+      local raw = open(leader)
+      followers[1]:freeze()
+      sessions[2] = leader:send("TRANSFER", { id = followers[1].id })
+      eventually("it has begun", function() return raw:request "LEADER".address == "" end)
+      assert.equal("ROWS", raw:request("QUERY_SQL", { sql = READS[1] }).name)
+      followers[2]:freeze()
+      send(raw, READS[1])
+      assert_unconfirmed(raw)
+    end)
+  end)
+
   it("is not requested from a former member", function()
     local nodes = cluster.start { nodes = 4, cuttable = true }
     local raw, former = open(nodes:leader()), nodes:followers()[1]
