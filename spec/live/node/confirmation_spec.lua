@@ -237,20 +237,30 @@ describe("a lease", function()
     assert.equal(0, former.proxy:count())
   end)
 
-  -- Sends a ping that asks for a lease (src/node/raft/message.h), in the leader's name.
-  local function ask_for_lease(node, leader)
+  -- Sends a ping that asks for a lease (src/node/raft/message.h), in the leader's name, and then
+  -- any further bytes.
+  local function ask_for_lease(node, leader, further)
     local function word(low, high) return string.char(low, 0, 0, 0, 0, 0, 0, high or 0) end
     local connect = "\4\0\0\0\11\0\0\0" .. word(tonumber(leader.id))
       .. (leader.address .. ("\0"):rep(24)):sub(1, 24)
     local ping = word(1) .. word(40) .. word(0) .. word(1, 0x60) .. word(0):rep(3)
     local tcp, host, port = uv.new_tcp(), node.address:match "(.*):(%d+)"
-    tcp:connect(host, tonumber(port), function() tcp:write(word(1) .. connect .. ping) end)
+    local bytes = word(1) .. connect .. ping .. (further or "")
+    tcp:connect(host, tonumber(port), function() tcp:write(bytes) end)
     finally(function()
       tcp:close()
       uv.run()
     end)
     uv.run()
   end
+
+  it("keeps the follower that has granted it from voting", function()
+    local nodes = cluster.start { nodes = 2, latency = cluster.STEADY }
+    local leader, follower, began = nodes.nodes[1], nodes.nodes[2], core.now()
+    ask_for_lease(follower, leader, vote_request(leader)[1])
+    await_vote(follower)
+    assert.is_true(core.now() - began >= LEASE_SECONDS)
+  end)
 
   it("keeps the follower that has granted it from becoming the leader", function()
     local nodes = cluster.start { latency = cluster.STEADY }
