@@ -5,13 +5,14 @@ local core = require "dqlite.core"
 local damage = require "spec.support.damage"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
+local faults = require "spec.support.fault_control"
 local patient = require "spec.support.patient"
 local raft_wire = require "spec.support.raft_wire"
 local session = require "dqlite.session"
 local uv = require "luv"
 local watchdog = require "spec.support.watchdog"
 
-local NOT_LEADER, LEASE_SECONDS = 10250, 0.25
+local NOT_LEADER, LEADERSHIP_LOST, LEASE_SECONDS = 10250, 10506, 0.25
 local LATER = 1000 -- than any term or index here
 local NO_OP = "UPDATE t SET a = 1"
 
@@ -146,6 +147,20 @@ describe("a leader whose followers are silent", function()
       assert.equal("RESULT", raw:receive().name)
       assert.equal("ROWS", raw:receive().name)
     end)
+  end)
+
+  it("does not report a request that was partly committed as not applied", function()
+    local nodes = cluster.start { nodes = 2, cuttable = true, faulty = true,
+      latency = cluster.STEADY }
+    local leader, follower = nodes.nodes[1], nodes.nodes[2]
+    local raw = open(leader)
+    assert(raw:request("EXEC_SQL", { sql = "CREATE TEMP TABLE own (a)" }))
+    follower:set_fault("plan", "hang 0 0 append *")
+    send(raw, "INSERT INTO t VALUES (2, 2)")
+    eventually("the follower has the entry", function() return faults.first_hit(follower.dir) end)
+    follower.proxy:black_hole() -- it can still acknowledge the entry, but gets no ping
+    follower:set_fault "plan"
+    assert.equal(LEADERSHIP_LOST, tonumber(assert(raw:receive()).code))
   end)
 
   it("can be stopped while it holds responses", function()
