@@ -9,6 +9,7 @@ local files = require "dqlite.node.files"
 local library = require "dqlite.node.library"
 local lingering = require "spec.support.lingering"
 local raft_wire = require "spec.support.raft_wire"
+local salvage = require "dqlite.node.salvage"
 local watchdog = require "spec.support.watchdog"
 
 local PAGE_BYTES = 4096
@@ -149,6 +150,21 @@ describe("a node that is sent a snapshot", function()
     assert.matches("stopped", tostring(held))
     assert.equal(failure.message, select(2, held:stop()).message)
     assert.is_true(held:stop())
+  end)
+end)
+
+describe("a node that cannot apply an entry", function()
+  it("stops by itself, and tells its host why", function()
+    local leader, node = start(2)
+    leader:kill()
+    node:stop()
+    local last, COMMAND = salvage.plan(node.dir), 1
+    assert(embed(node))
+    local term = last.term + 1
+    raft_wire.send(leader, node, { raft_wire.APPEND_ENTRIES, 56, term, last.index, last.term,
+      last.index + 1, 1, term, COMMAND + 8 * 2 ^ 32, "nonsense" })
+    local failure = eventually("the node fails", function() return held:failure() end)
+    assert.matches("a log entry cannot be loaded", failure.message)
   end)
 end)
 
