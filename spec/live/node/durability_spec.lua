@@ -134,6 +134,17 @@ describe("a cluster", function()
     assert.equal("kept", values_at(leader, "large"))
   end)
 
+  it("does not checkpoint a large transaction that is not committed", function()
+    local leader, followers = start { nodes = 2, latency = cluster.STEADY }
+    assert(execute(leader, "CREATE TABLE large AS SELECT 'kept' AS v, randomblob(5e6) AS filler"))
+    followers[1]:freeze()
+    send(leader, "UPDATE large SET v = 'lost' || 'write', filler = randomblob(5e6)")
+    eventually("the entry is stored", function() return has_stored(leader, "lostwrite") end)
+    raft_wire.send(followers[1], leader, { APPEND_ENTRIES, 40, LATER_TERM, 0, 0, 0, 0 })
+    assert.equal("FAILURE", assert(sent:receive()).name)
+    assert.equal("kept", values_at(leader, "large"))
+  end)
+
   -- The former leader has a longer log than the new one, but cannot store anything more.
   it("confirms no write because of a follower's stale entries", function()
     local old, followers = start { faulty = true, latency = 0.2 }
