@@ -257,6 +257,12 @@ describe("group commit", function()
     end)
   end
 
+  it("lets no other client's write satisfy a deferred foreign key", function()
+    assert(gate:execute "CREATE TABLE child (id REFERENCES t DEFERRABLE INITIALLY DEFERRED)")
+    local responses = release(queue { "INSERT INTO child VALUES (1)", insert(1) })
+    assert.same({ "FAILURE", "RESULT" }, { responses[1].name, responses[2].name })
+  end)
+
   it("keeps the counts of each client", function()
     local waiting = queue { insert "1), (2), (3", insert(4), "DELETE FROM t WHERE a = 0" }
     release(waiting)
