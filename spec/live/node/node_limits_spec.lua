@@ -134,6 +134,32 @@ describe("a node", function()
     end
   end)
 
+  -- Returns a connection, a raw session whose transaction the node has rolled back, and the node.
+  local function lose_transaction(limit)
+    local conn, node = connect { idle_in_transaction_timeout = limit }
+    local raw = plain.open(node)
+    finally(function() raw:close() end)
+    assert.equal("RESULT", plain.execute(raw, "BEGIN IMMEDIATE").name)
+    assert(conn:execute "INSERT INTO t VALUES ('other')") -- waits until the node has rolled back
+    return conn, raw, node
+  end
+
+  it_limits("does not commit the rest of such a transaction in a group", function(limit)
+    local conn, raw, node = lose_transaction(limit)
+    local carrier = plain.open(node)
+    assert(conn:execute "BEGIN IMMEDIATE")
+    for i, each in ipairs { carrier, raw } do
+      assert(each:send("EXEC_SQL", { sql = ("INSERT INTO t VALUES (%d)"):format(i) }))
+      assert(each.channel:push(math.huge))
+      assert(conn:fetch "SELECT 1") -- the node reads the write meanwhile
+    end
+    assert(conn:execute "ROLLBACK")
+    assert(carrier:receive())
+    carrier:close()
+    assert.equal(516, assert(raw:receive()).code)
+    assert.is_nil(conn:fetchval "SELECT a FROM t WHERE a = 2")
+  end)
+
   -- A text that runs again is sent with another request behind it.
   it("ends a statement when its client has gone", function()
     local conn, node = connect {}
