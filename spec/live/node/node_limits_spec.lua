@@ -160,6 +160,14 @@ describe("a node", function()
     assert.is_nil(conn:fetchval "SELECT a FROM t WHERE a = 2")
   end)
 
+  it_limits("does not end such a transaction when its end is only prepared", function(limit)
+    local _, raw = lose_transaction(limit)
+    for _, sql in ipairs { "ROLLBACK", "COMMIT" } do
+      plain.request(raw, "PREPARE", { sql = sql })
+      assert.equal(516, plain.execute(raw, "INSERT INTO t VALUES ('rest')").code)
+    end
+  end)
+
   -- A text that runs again is sent with another request behind it.
   it("ends a statement when its client has gone", function()
     local conn, node = connect {}
