@@ -188,6 +188,13 @@ describe("the queue for the write lock", function()
     assert.same({ 1, 3, 4 }, values())
   end)
 
+  it("drops those of a client that has left after it sent more than the node buffers", function()
+    assert(gate:execute "BEGIN IMMEDIATE")
+    client():write(statement(insert(1) .. (" "):rep(27000), LONGEST_WAIT_MS):rep(10)):close()
+    release { client():send(insert(2)) }
+    assert.same({ 2 }, values())
+  end)
+
   it("goes on when the holder of the lock leaves", function()
     local holder = client()
     holder:send "BEGIN IMMEDIATE":receive()
