@@ -376,6 +376,24 @@ describe("a leader with waiting writes", function()
     end, { margin = 0.01 })
   end)
 
+  it("does not tell a group that it was not applied when it stops during the commit", function()
+    local is_repeated = false
+    attempts.until_undisturbed(function() -- a group takes no more writes after 10 ms
+      if is_repeated then stop() end
+      is_repeated = true
+      start { nodes = 2, latency = 0.5 }
+      local waiting, before = queue { insert(1), insert(2) }, count_entries()
+      freeze_followers()
+      assert(gate:execute "ROLLBACK")
+      eventually("the entry is in the leader's log", function() return count_entries() > before end)
+      node:stop()
+      for _, each in ipairs(waiting) do
+        local response = each:poll() -- or the connection is closed without one
+        assert.equal(LEADERSHIP_LOST, response and response.code or LEADERSHIP_LOST)
+      end
+    end, { margin = 0.01 })
+  end)
+
   it("tells those behind an open transaction when it has handed over", function()
     start { latency = 0.5 }
     local waiting = queue { insert(1), insert(2), "BEGIN IMMEDIATE" }
