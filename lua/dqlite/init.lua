@@ -283,7 +283,7 @@ end
 -- one without tables fails with an error named "SQLITE_CANTOPEN"
 -- @tfield[opt="leader"] "leader"|"linearizable" consistency "linearizable" rules out stale reads
 -- without relying on clocks: the leader first confirms its leadership with a majority. Unguarded
--- nodes and those up to 1.1.0 need a no-op write instead, before each read or transaction. Writes
+-- nodes need a no-op write instead, before each read or transaction. Writes
 -- and reads with `max_age` are not affected
 -- @tfield[opt=2] number connect_timeout seconds to connect to one node and ask it for the leader
 -- @tfield[opt] Loop loop default: nginx in its workers; in a coroutine, whichever of a host loop, a

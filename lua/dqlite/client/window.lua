@@ -36,7 +36,7 @@ local rolls_back = window.about_schema
 --- Returns true if the writes of a transaction can be pipelined. They cannot if one of them might
 -- roll back the transaction, because those after it would then run in autocommit mode
 -- (docs/internals/server-hazards.md, Transactions and writes). SQLITE_FULL can do that too, but a
--- node that confirms its leadership is also recent enough to refuse the writes that follow.
+-- guarded node, which confirms its leadership, refuses the writes that follow.
 -- @tparam table conn a connection with a call in progress and a transaction known to be open
 -- @treturn boolean|nil
 -- @treturn table|nil the error

@@ -51,7 +51,7 @@ local DROP_VIRTUAL = [[SELECT printf('DROP TABLE main."%w"', name) FROM sqlite_s
 WHERE type = 'table' AND rootpage = 0]]
 local DELETE_VIRTUAL = "DELETE FROM sqlite_schema WHERE type='table' AND rootpage=0"
 local UNDROPPABLE = ". A virtual table is broken, and removing it requires the admin right and a"
-  .. " leader newer than lua-dqlite 1.1.0"
+  .. " guarded leader"
 local DROP_OTHERS = [[SELECT CASE name WHEN 'sqlite_sequence' THEN 'DELETE FROM sqlite_sequence'
   ELSE printf('DROP %s main."%w"', type, name) END
 FROM sqlite_schema WHERE type IN ('table', 'view')]]

@@ -75,13 +75,12 @@ end
 
 --- Asks a node whether its disk is full, failing or hung. A request like those of
 -- dqlite.protocol.requests.
--- @treturn number|nil if so, the seconds for which its writes have been waiting; 0 for a
--- node of 2.0.0, which does not tell. nil if the disk works or its state is unknown
+-- @treturn number|nil if so, the seconds for which its writes have been waiting; nil if the
+-- disk works or its state is unknown
 function probe.storage_fault(channel, deadline)
   local response = requests.request(channel, "QUERY_SQL", { db = 0, sql = "SHOW NODE" }, deadline)
   local node = response and name_rows(response.rows)[1] or {}
   if node.can_store == 0 then return node.disk_wait_seconds end
-  if node.disk == "full" or node.disk == "failed" then return 0 end
 end
 
 local function run_command(conn, text, timeout)

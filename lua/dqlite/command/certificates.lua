@@ -145,7 +145,7 @@ Each node then closes that client's connections within a second and refuses new 
 
 local INCOMPLETE = [[
 luadqlite: warning: earlier certificates of %s may still be valid. issued.txt lacks those that were
-created by lua-dqlite 1.1.0, by another program or in another directory. To revoke one, copy it to
+created by another program or in another directory. To revoke one, copy it to
 %s/old.pem and use --revoke old. If you have no copy, replace the certificate authority: see
 docs/security.md.
 ]]

@@ -16,9 +16,8 @@ WITH RECURSIVE names (position, name) AS (SELECT 0, ?1
   WHERE name IS NOT NULL)
 SELECT name FROM names WHERE name <> ?1 ORDER BY name]]
 
-local CANNOT_LIST = "databases can be listed only if all nodes are guarded and the leader runs a"
-  .. " version of lua-dqlite later than 1.0.0. Use --dir with a node's directory instead, which"
-  .. " requires lua-dqlite-node"
+local CANNOT_LIST = "databases can be listed only if all nodes are guarded. Use --dir with a"
+  .. " node's directory instead, which requires lua-dqlite-node"
 
 local function list_names(context)
   local cluster = context:cluster()

@@ -50,7 +50,7 @@ function revocations.check(nodes, tls_option, add)
   end
   if longest.count == 0 or not unknown[1] then return nil end
   return ("the revoked certificates of %s, which did not report them (that requires a guarded"
-    .. " node newer than 1.1.0)"):format(table.concat(unknown, ", "))
+    .. " node)"):format(table.concat(unknown, ", "))
 end
 
 return revocations

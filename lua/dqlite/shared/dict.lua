@@ -226,7 +226,7 @@ local LINEARIZABLE = options.new { consistency = "linearizable" }
 
 -- Runs a DELETE. One that matches nothing commits without a quorum, so a partitioned leader could
 -- report success while missing newer entries. If no row matched, a linearizable read therefore
--- confirms the leadership, and the DELETE runs again. Nodes later than 1.1.0 confirm it themselves.
+-- confirms the leadership, and the DELETE runs again. Guarded nodes confirm it themselves.
 local function remove(self, text, params)
   local count, err = entries.write(self.pool, text, params, self.write_options)
   if count == 0 and not self.pool.slots.all_confirm then

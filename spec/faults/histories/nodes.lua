@@ -11,7 +11,7 @@ local uv = require "luv"
 
 local COUNT = tonumber(os.getenv "NODES" or 3)
 local VOTERS = tonumber(os.getenv "VOTERS" or COUNT < 5 and 3 or 5)
-local MIXED, IS_UPGRADE = os.getenv "MIXED", os.getenv "UPGRADE" == "1"
+local MIXED = os.getenv "MIXED"
 local TIMEOUT_SECONDS = 3 -- of a request to a node that may be down
 
 local Cluster = {}
@@ -20,9 +20,7 @@ Cluster.__index = Cluster
 -- ---- processes ----
 
 -- With MIXED, the first node always runs this version, the second the other, and the rest either.
--- In an upgrade, each node runs the other version until it is restarted.
 local function choose_checkout(self, node)
-  if IS_UPGRADE then return node.starts == 0 and assert(MIXED, "UPGRADE needs MIXED") or nil end
   if not MIXED or node == self.nodes[1] then return nil end
   return (node == self.nodes[2] or math.random(2) == 1) and MIXED or nil
 end

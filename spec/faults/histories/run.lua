@@ -17,7 +17,7 @@ local DIRECTORY = assert(arg[1], "usage: run.lua DIRECTORY")
 local PATH = DIRECTORY .. "/history.jsonl"
 local SEED = tonumber(os.getenv "SEED" or 1)
 local IS_STRICT, USES_APPS = os.getenv "STRICT" == "1", os.getenv "APPS" == "1"
-local STALE_SECONDS = 1.5 -- the lease of version 1.1.0
+local STALE_SECONDS = 1.5 -- allowed unless STRICT is set
 local IS_PLANNED = { handover = true, restart_leader = true, restart_follower = true,
   rolling = true }
 local MAX_PAUSE_SECONDS = 0.25 -- a longer pause of the machine is an unplanned fault

@@ -31,8 +31,7 @@ local COMMON = { append = 20, two_rows = 6, returning = 6, insert = 3, immediate
   incr = 3, add = 2, undo_set = 2 }
 local ATOMIC = { atomic = 8, atomic_read = 2, atomic_unchanged = 1, atomic_fallback = 1,
   atomic_failing = 2, atomic_optimistic = 2 }
--- 1.1.0 loses these.
-local UNDO = os.getenv "MIXED" and {} or { undo_update = 2, undo_insert = 2, undo_atomic = 1 }
+local UNDO = { undo_update = 2, undo_insert = 2, undo_atomic = 1 }
 local FRAGILE = { hurried_append = 2, hurried_once = 1, hurried_atomic = 2, hurried_read = 1,
   without_pool = 1 }
 

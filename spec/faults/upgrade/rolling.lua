@@ -4,10 +4,12 @@
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local patient = require "spec.support.patient"
+local release = require "dqlite.util.release"
 local services = require "spec.support.services"
 local uv = require "luv"
 
 local DATABASES = { "shop", "shop_archive", "sessions" }
+local PRIVATE = release.dotted(release.CURRENT) -- which only the last checkout has
 local WRITERS = 4 -- of each database
 
 local cluster, pools, writers = services.plan(3), {}, {}
@@ -63,7 +65,8 @@ local function verify(node)
 end
 
 local function version_of(node)
-  return (node:await_event("libdqlite", "(on: ").message:match "^(.-) %(")
+  local libdqlite = node:await_event("libdqlite", "guard").message:match "^(.-) %("
+  return ("%s with libdqlite %s"):format(node.checkout:match "[^/]*$", libdqlite), libdqlite
 end
 
 -- The node stays down until the others have taken two snapshots, so that it has to catch up.
@@ -75,9 +78,10 @@ local function replace(node, checkout)
   for _ = 1, 2 do await_snapshot((cluster:by_role())) end
   node.checkout = checkout
   node:start()
-  assert(version_of(node) ~= before, "the version of libdqlite has not changed")
+  local after, libdqlite = version_of(node)
+  assert((libdqlite == PRIVATE) == (checkout == arg[#arg]), "the wrong libdqlite: " .. after)
   for _, each in ipairs(cluster) do verify(each) end
-  print(("ok    %s, from %s to %s"):format(node.address, before, version_of(node)))
+  print(("ok    %s, from %s to %s"):format(node.address, before, after))
   passed = passed + 1
 end
 

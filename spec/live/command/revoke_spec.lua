@@ -13,7 +13,6 @@ local function issue(name)
   return ca:serial(name)
 end
 
--- Version 1.1.0 understands only this form of the line.
 local function assert_revoked(expected)
   local found = {}
   for serial in ca:read "ca.pem":gmatch "\nrevoked serial=(%x+) " do found[#found + 1] = serial end

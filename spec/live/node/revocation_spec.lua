@@ -120,8 +120,7 @@ describe("the list of revoked certificates", function()
     expect({ "1A", "1A", "1A" }, "differs from that of this command.*status 3")
     expect({ serial, serial, serial }, "healthy.*status 0")
     three[3]:crash()
-    three[3].checkout = os.getenv "MIXED"
-    if not three[3].checkout then three[3].variables = three[3].variables .. " DQLITE_GUARD=0" end
+    three[3].variables = three[3].variables .. " DQLITE_GUARD=0"
     three[3]:start()
     three[3]:await("/readyz", 200)
     assert.matches("Skipped the revoked certificates of " .. three[3].address,

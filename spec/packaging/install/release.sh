@@ -22,10 +22,8 @@ version=$(basename "$tarball" .tar.gz)
 version=${version#lua-dqlite-}
 step 'a commit' commit
 step 'make release' release
-if [ -e tools/libdqlite.sh ]; then # upgrade.sh releases version 1.1.0 with this script
-  step 'it includes the source of libdqlite' env -C "$dir/release" sha256sum -c "$PWD/tools/libdqlite.sha256"
-  step 'so does its tarball' tar tf "$dir/release/${tarball##*/}" --wildcards '*/libdqlite/source/*.dsc'
-fi
+step 'it includes the source of libdqlite' env -C "$dir/release" sha256sum -c "$PWD/tools/libdqlite.sha256"
+step 'so does its tarball' tar tf "$dir/release/${tarball##*/}" --wildcards '*/libdqlite/source/*.dsc'
 step 'it has made the tag' git rev-parse --verify "refs/tags/v$version"
 step 'another commit' git -c user.name=x -c user.email=x commit -q --allow-empty -m y
 step 'make release refuses the tag of an earlier commit' fails_with 'another commit' release

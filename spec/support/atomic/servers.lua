@@ -8,7 +8,6 @@ local tls = require "spec.support.tls"
 local servers = {}
 
 local FIRST_SEED, SEEDS = tonumber(os.getenv "SEED" or 1), scale.count(1)
-local MIXED = (os.getenv "MIXED" or ""):match ".+"
 
 --- The range of the seeds to run.
 servers.FIRST_SEED, servers.LAST_SEED = FIRST_SEED, FIRST_SEED + SEEDS - 1
@@ -18,7 +17,6 @@ servers.KINDS = {
   { name = "a node with #TLS", groups_lists = true, has_tls = true },
   { name = "an #unguarded node", is_unguarded = true, variables = "DQLITE_GUARD=0",
     lacks_returning = features.block_size and not features.snapshot_strategy },
-  MIXED and { name = "a node of an #earlier version", checkout = MIXED },
 }
 
 -- Returns the option for a client, and the variables for the node.
@@ -41,7 +39,6 @@ function servers.start(kind)
   local cluster = services.plan(1, kind.variables)
   local node, options = cluster[1], patient()
   if kind.has_tls then options.tls, node.variables = make_certificates(cluster.place.path) end
-  node.checkout = kind.checkout
   node:start()
   node:await("/readyz", 200)
   return { address = node.address, options = options, groups_lists = kind.groups_lists,

@@ -13,7 +13,6 @@ local CONFIRMS, GUARDED = 0x464E4F43, "\243\217" -- src/core/frame.h
 
 local NODES = {
   ["a node that confirms"] = { extra = GUARDED, pad = CONFIRMS, confirms = true },
-  ["a node of 1.1.0"] = { extra = GUARDED, pad = 0 },
   ["an unguarded node"] = { extra = "\0\0", pad = CONFIRMS }, -- as uninitialized memory may be
 }
 
