@@ -299,7 +299,7 @@ end
 -- @treturn true
 function Connection:close()
   local conn = state_of(self)
-  if conn.closed == "released" then return true end
+  if conn.closed and conn:is_released() then return true end
   conn:mark_closed()
   conn.channel:quit()
   if conn.lease then conn.lease.pool:give(conn) end
@@ -412,7 +412,7 @@ end
 
 function Connection:__tostring()
   local conn = state_of(self)
-  local state = conn.closed == "released" and "released" or conn.closed and "closed"
+  local state = conn:is_released() and "released" or conn.closed and "closed"
     or conn:is_open() and "open" or "lost"
   return ("dqlite connection to %s (%s)"):format(errors.visible(conn.address), state)
 end

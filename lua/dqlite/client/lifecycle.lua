@@ -41,11 +41,11 @@ end
 --- Raises if the connection was released to its pool, was closed by this coroutine, or is in
 -- another coroutine's transaction. If another coroutine closed it, the call returns an error later.
 function lifecycle.check_usable(conn)
-  local closed = conn.closed
-  if closed == "released" then
+  if conn.closed and conn:is_released() then
     errors.misuse("the connection was released to its pool: acquire another one")
+  elseif conn.closed and conn.closed_by == loops.running() then
+    errors.misuse("the connection is closed")
   end
-  if closed and closed == loops.running() then errors.misuse("the connection is closed") end
   check_transaction_owner(conn)
 end
 
