@@ -120,11 +120,13 @@ local function fate_of(self, record)
   if is_intact(self, record.version) then return "applied" end
   local current, description = self.known[record.version], description_of(record)
   local keeps_name = current and description_of(current) == description
+  local has_text = record.checksum and record.checksum ~= EMPTY
   for _, other in ipairs(self.list) do
-    local is_same = record.checksum and record.checksum ~= EMPTY
-      and other.checksum == record.checksum
-      or description and not keeps_name and description_of(other) == description
-    if is_same and not is_intact(self, other.version) then return "renumbered", other end
+    local has_same_text = has_text and other.checksum == record.checksum
+    local has_taken_name = description and not keeps_name and description_of(other) == description
+    if (has_same_text or has_taken_name) and not is_intact(self, other.version) then
+      return "renumbered", other
+    end
   end
   return keeps_name and "edited" or current and "replaced" or "missing", current
 end

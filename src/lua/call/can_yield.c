@@ -5,7 +5,7 @@
  * names of the modules that provide event loops. */
 enum { HAS_TASKS = 2, LOADED, LUV, CQUEUES, HOST };
 
-static const char KEY[] = "dqlite.core_place";
+static const char KEY[] = "dqlite.core_can_yield";
 
 /* LuaJIT has lua_isyieldable, too, but the headers for 5.1 do not declare
  * it. */

@@ -14,9 +14,9 @@
  * reloads the schema first, inside a savepoint that keeps it from changing
  * again. The RELEASE ends only that savepoint, not an enclosing
  * transaction. */
-static const char REFRESH_BEGIN_SQL[] = "SAVEPOINT dqlite_look";
+static const char REFRESH_BEGIN_SQL[] = "SAVEPOINT dqlite_refresh";
 static const char REFRESH_SCHEMA_SQL[] = "SELECT 1 FROM sqlite_schema LIMIT 0";
-static const char REFRESH_END_SQL[] = "RELEASE dqlite_look";
+static const char REFRESH_END_SQL[] = "RELEASE dqlite_refresh";
 
 /* Enqueues a request that has SQL text and no parameters. */
 static int enqueue_sql(struct dql_session *s, uint8_t request, uint64_t tag,
