@@ -121,7 +121,9 @@ function calls.run(conn, name, info, ...)
     if info.begins then write_lock.track(conn) end
     -- The server does not report whether a RELEASE has ended the transaction.
     if answer and info.releases and not conn.level then savepoints.find_open(conn) end
-    if not (failed and server_features.needs_transaction(failed)) then return answer, failed end
+    local needs_transaction = failed and not conn.level
+      and server_features.needs_transaction(conn, info, failed)
+    if not needs_transaction then return answer, failed end
   end
   return savepoints.run(conn, info.fails and WRAPPED_OR_FAIL or WRAPPED, run_wrapped, name, ...)
 end

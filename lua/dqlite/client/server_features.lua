@@ -7,13 +7,14 @@
 -- @module dqlite.client.server_features
 
 local lifecycle = require "dqlite.client.lifecycle"
-local protection = require "dqlite.util.protection"
 local request = require "dqlite.client.request"
 local sql = require "dqlite.client.statement_info"
 
 local ipairs, setmetatable = ipairs, setmetatable
 
 local server_features = {}
+
+local GROUP_COMMIT = 8 -- the highest feature flag in src/core/frame.h
 
 local TRIVIAL = sql.examine "SELECT 1"
 
@@ -81,11 +82,10 @@ end
 -- @tparam table conn
 -- @treturn boolean
 function server_features.group_commit(conn)
-  return protection.has(conn.core:node_features() or protection.NONE, protection.GROUP_COMMIT)
+  return (conn.core:node_features() or 0) >= GROUP_COMMIT
 end
 
---- Returns true if the node may run an atomic list in a group. Nodes that do not confirm their
--- leadership are older than such lists.
+--- Returns true if the node may run an atomic list in a group.
 function server_features.lists(conn)
   return not conn.detected.refuses_lists and conn.core:confirms_leadership()
     and server_features.group_commit(conn)
@@ -98,9 +98,15 @@ end
 
 local SQLITE_AUTH = 23
 
---- Returns true if the node rejected a RETURNING statement because no transaction was open.
-function server_features.needs_transaction(err)
-  return err.code == SQLITE_AUTH and err.message:find "^RETURNING works only in a trans" ~= nil
+--- Returns true if the node may have rejected a statement only because it has RETURNING and no
+-- transaction was open. If there was another reason, the node rejects it in a transaction too.
+-- @tparam table conn
+-- @tparam table info the statement, as classified by dqlite.client.statement_info
+-- @tparam table err its error
+function server_features.needs_transaction(conn, info, err)
+  if err.code ~= SQLITE_AUTH or not info.returning then return false end
+  local is_guarded, version_range = conn.core:node_features()
+  return is_guarded and version_range ~= SINCE_1_18_2
 end
 
 -- Some servers send a NULL in a BOOLEAN column as false (docs/internals/server-hazards.md, Silent

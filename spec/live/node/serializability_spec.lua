@@ -9,7 +9,6 @@ local has_serial_order = require "spec.live.node.serial.search"
 local in_loop = require "spec.support.in_loop"
 local luv_loop = require "dqlite.loop.backend.luv"
 local models = require "spec.live.node.serial.model"
-local needs_transaction = require "dqlite.client.server_features".needs_transaction
 local outcome = require "spec.live.node.serial.outcome"
 local random = require "spec.support.random"
 local scale = require "spec.support.scale"
@@ -71,7 +70,7 @@ local function run_pipeline(client, entries)
     local step, entry, failure = empty_step(client, steps), entries[i], result.error
     if failure and failure.kind == "busy" then
       step.met_lock = true
-    elseif not (failure and needs_transaction(failure)) then -- RETURNING, outside a group
+    elseif not (failure and failure.message:find "^RETURNING works only") then -- outside a group
       step[1] = { entry = entry, outcome = outcome_of(entry, not failure and result, failure) }
     end
   end
