@@ -111,8 +111,9 @@ local function fetch(job, replica, checks_integrity)
     return checksum_pages(path)
   end)
   if checksums then return checksums end
-  local is_corrupt = errors.is_error(err) and err.name == "SQLITE_CORRUPT"
-  fail(replica, is_corrupt and "corrupt" or "unchecked", output.describe(err))
+  local name = errors.is_error(err) and err.name
+  replica.is_denied = name == "SQLITE_PERM" or nil
+  fail(replica, name == "SQLITE_CORRUPT" and "corrupt" or "unchecked", output.describe(err))
 end
 
 -- Commits a test write and waits until each follower has applied it. A follower that times out is
@@ -220,7 +221,8 @@ end
 -- @tparam table health from cluster:health()
 -- @tparam[opt] number size as for copy.progress_hook
 -- @treturn table a list with `address`, `leads`, `state` and perhaps a `detail` for each voter and
--- standby. The state is "intact", "corrupt", "different", "uncompared" or "unchecked"
+-- standby. The state is "intact", "corrupt", "different", "uncompared" or "unchecked". `is_denied`
+-- is set if the certificate lacks a right
 function replicas.check(context, database, health, size)
   local job = { context = context, cluster = context:cluster(), database = database,
     health = health, size = size, replicas = list_replicas(health) }
@@ -228,6 +230,7 @@ function replicas.check(context, database, health, size)
   for _, replica in ipairs(job.replicas) do
     if not compared and fetch(job, replica, true) then
       fail(replica, "uncompared", output.describe(err))
+      replica.is_denied = errors.is_error(err) and err.name == "SQLITE_PERM" or nil
     end
     fail(replica, "intact")
   end
