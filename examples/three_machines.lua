@@ -9,8 +9,17 @@ io.stdout:setvbuf "line"
 local machines, addresses = {}, {}
 for i = 1, 3 do addresses[i] = "127.0.0.1:" .. port + i end
 
+-- An app refuses to run on an untested libdqlite, but these notes have no value.
+local node = require "dqlite.node"
+local is_guarded = node.features.statement_timeout -- which only the guard enforces
+if not is_guarded then
+  print(("libdqlite %s is untested, or the guard is off. This demo therefore runs unguarded, and\n"
+    .. "its failover takes seconds. For real data, run `make libdqlite`.\n"):format(node.version))
+end
+
 local function start(i)
-  local command = ("exec %s examples/notes.lua %d %d %s"):format(arg[-1], i, port, dir)
+  local command = ("exec env %s %s examples/notes.lua %d %d %s"):format(
+    is_guarded and "" or "DQLITE_GUARD=0", arg[-1], i, port, dir)
   machines[i] = io.popen(command, "w")
 end
 

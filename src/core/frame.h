@@ -16,11 +16,10 @@
  * to identify itself:
  *
  *   bits 8-15  the marker DQC_GUARDED
- *   bits 4-7   feature flags: 1 guard, 2 disk protection, 4 workarounds,
- *              8 group commit. lua-dqlite 1.0.0 nodes send 1, and 1.0.0
- *              clients ignore these bits
+ *   bits 4-7   DQC_PROTECTIONS, which clients of 2.1.0 expect, plus
+ *              DQC_GROUP_COMMIT if the node has that
  *   bits 0-3   libdqlite version: 0 before 1.15, 1 before 1.17, 2 before
- *              1.18.2, 3 otherwise. 1.0.0 clients know only these values
+ *              1.18.2, 3 otherwise
  *
  * In requests, libdqlite ignores them. A guarded node reads them as how long
  * the statement may wait for the write lock, in milliseconds plus 1; 0 means
@@ -28,6 +27,8 @@
 #define DQC_EXTRA 6
 #define DQC_GUARDED 0xD900
 #define DQC_FEATURES_SHIFT 4
+#define DQC_PROTECTIONS 7u
+#define DQC_GROUP_COMMIT 8u
 
 /* A guarded node that can confirm its leadership with a majority of the voters
  * puts DQC_CONFIRMS in the unused half of its DB response, which other clients

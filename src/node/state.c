@@ -8,9 +8,9 @@ __thread struct dqn_node *dqn_thread_node;
 __thread struct dqn_node *dqn_loop_node;
 __thread struct dqn_client *dqn_current_client;
 int dqn_is_exiting;
-unsigned dqn_features;
+int dqn_is_guarded, dqn_has_group_commit;
 unsigned dqn_version_range;
-unsigned dqn_version_answer;
+int dqn_version, dqn_is_tested;
 const struct dqn_compat *dqn_compats[DQN_MAX_COMPATS + 1];
 
 static struct dqn_node *nodes;

@@ -7,7 +7,6 @@ local backup_set = require "dqlite.command.backup_set"
 local clusters = require "dqlite.cluster"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local native = require "dqlite.util.native"
 local write_probe = require "dqlite.command.write_probe"
 
 local error, io, ipairs, math, os, pairs, pcall, require, table, type =
@@ -29,10 +28,13 @@ local STOP_THE_NODE = ". To copy its data anyway, stop the node first"
 
 -- ---- the node ----
 
+local function load_modules(context)
+  node_storage = context:load_node().storage
+  files, pages = require "dqlite.node.files", require "dqlite.node.pages"
+end
+
 -- Returns the directory with libdqlite's files, and whether its node is running.
 local function find_node(dir)
-  node_storage = native.load "dqlite.node_core".storage
-  files, pages = require "dqlite.node.files", require "dqlite.node.pages"
   local names, reason = node_storage.list(dir)
   if not names then error(reason:sub(#dir + 3), 0) end
   local data, is_running = files.names(dir .. "/data")[1] and dir .. "/data" or dir, false
@@ -249,6 +251,7 @@ end
 -- @tparam string dir
 -- @treturn table a list with `database` and `size` in bytes
 function extract.list(context, dir)
+  load_modules(context)
   return check_result(dir, pcall(with_log, context, dir, function(log)
     return (read_databases(context, log, function() end))
   end))
@@ -264,6 +267,7 @@ end
 -- last entry; `is_current`, false if the node is not running; `time` in seconds since 1970: current
 -- copies have all writes that were confirmed before it, and others have none from after it
 function extract.copy(context, dir, staging, wanted)
+  load_modules(context)
   return check_result(dir, pcall(copy, context, dir, staging, wanted))
 end
 

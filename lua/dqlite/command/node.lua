@@ -2,7 +2,6 @@
 -- @module dqlite.command.node
 
 local errors = require "dqlite.error"
-local native = require "dqlite.util.native"
 local output = require "dqlite.command.output"
 
 local math, os, table, ipairs, pcall, require, tonumber =
@@ -197,7 +196,7 @@ end
 
 function node.run(args, context)
   local settings = read_options(args, context)
-  local node_core = native.load "dqlite.node_core"
+  local node_core = context:load_node()
   local is_json, http_address = context.json or settings.log_format == "json", settings.http
   settings.log_format, settings.http, settings.stderr = nil, nil, false
   settings.tls = context:tls()

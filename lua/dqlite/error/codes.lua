@@ -1,7 +1,7 @@
 --- Classifies the error codes in a server's FAILURE response.
 -- @module dqlite.error.codes
 
-local ipairs, pairs = ipairs, pairs
+local ipairs, pairs, type = ipairs, pairs, type
 
 local codes = {}
 
@@ -118,6 +118,20 @@ local LOSES_ROWS = { name = "SQLITE_ROW", kind = "unsupported",
 -- The target of a leadership transfer did not take over in time.
 local TRANSFER_FAILED = { name = "SQLITE_ERROR", kind = "busy", effect = REFUSED }
 
+-- A superseded app refuses requests with this code, plus the generation that has replaced its own.
+local SUPERSEDED = 1000000
+
+--- Returns the code with which an app says that a generation has superseded it.
+function codes.superseded(generation)
+  return SUPERSEDED + generation
+end
+
+--- Returns the generation that such a code names; nil for any other code, or none.
+function codes.successor(code)
+  return type(code) == "number" and code > SUPERSEDED and code < 2 * SUPERSEDED
+    and code - SUPERSEDED or nil
+end
+
 local function classify(code, text, about)
   if about.one_statement and code == 1 and text == "nonempty statement tail" then
     return NOT_STARTED
@@ -136,6 +150,7 @@ local function classify(code, text, about)
     return DATABASE_NOT_OPEN
   end
   if CODES[code] then return CODES[code] end
+  if codes.successor(code) then return { name = "SUPERSEDED", kind = "sql" } end
   if code % 256 == 10 then return CODES[10] end
   return { name = "code " .. code, kind = "sql" }
 end

@@ -54,9 +54,12 @@ function preflight.explain_permanent(message)
   return advice and message .. ". " .. advice
 end
 
-local function failure(kind, message, retryable, address)
+--- The `cause` of an error about the node's address (errors.cause_of).
+preflight.CANNOT_LISTEN = { name = "cannot_listen" }
+
+local function failure(kind, message, retryable, address, cause)
   return nil, errors.new { kind = kind, message = errors.visible(message), retryable = retryable,
-    address = address }
+    address = address, cause = cause }
 end
 
 local function check_port(bind)
@@ -64,7 +67,7 @@ local function check_port(bind)
   if kind ~= "tcp" then return true end
   local free, reason, is_taken = core.unused_port(host, port)
   if free then return true end
-  return failure("connect", "cannot listen: " .. reason, is_taken, bind)
+  return failure("connect", "cannot listen: " .. reason, is_taken, bind, preflight.CANNOT_LISTEN)
 end
 
 local function check_files(dir)

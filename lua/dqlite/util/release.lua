@@ -32,4 +32,13 @@ function release.name(number)
   return AMBIGUOUS[number] or release.dotted(number)
 end
 
+local SNAPSHOT_LIMIT = ". This version cannot restart from a snapshot above 2 GB, but 1.18.7 can"
+  .. " start from the same directory"
+
+--- Returns the warning that a node with this version logs, or nil.
+function release.outdated(number)
+  if number >= release.CURRENT then return nil end
+  return release.OUTDATED .. (number < 11200 and SNAPSHOT_LIMIT or "")
+end
+
 return release

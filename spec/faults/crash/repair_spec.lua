@@ -98,7 +98,7 @@ describe("a damaged node", function()
     node:start()
     node:await_log "The repair will start when there is enough space"
     node:await_log "error damaged: "
-    rig:await_status "damaged\n.+its data is damaged.+when there is enough space"
+    rig:await_status "damaged\n.+this node's data is damaged.+when there is enough space"
     node:await_log "error damaged: "
     assert.equal(before, damage.fingerprint(node.dir))
     node:make_room()
@@ -112,7 +112,6 @@ describe("a damaged node", function()
     corrupt_recent_write { node }
     node.init = [[local library = require "dqlite.node.library"
       library.max_message_bytes = 500 * 2 ^ 20
-      function library.install() return require "dqlite.util.protection".ALL end
       require "dqlite.node.files".snapshot_size = function() return 600e6 end]]
     local before = damage.fingerprint(node.dir)
     node:start()

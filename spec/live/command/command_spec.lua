@@ -299,7 +299,7 @@ describe("luadqlite", function()
       kill $node; wait $node; cat $HOME/log]]
     shows("export DQLITE_GUARD=0\n" .. node, "this node is not guarded", "DQLITE_GUARD is 0")
     local log = run(node)
-    assert.matches("libdqlite: 1[^\n]*on: guard, disk protection, version%-specific", log)
+    assert.matches("libdqlite: 1[^\n]*%(guarded%)", log)
     assert.not_matches("not guarded", log)
   end)
 

@@ -21,11 +21,9 @@ describe("the version of libdqlite", function()
     assert.matches(pinned, release.OUTDATED, 1, true)
   end)
 
-  it("is shown by --version, with the protections", function()
-    local command = subprocess.lua_command("bin/luadqlite", "--version")
-    assert.matches(("libdqlite %s)\nprotections on: guard, disk protection, version-specific"
-      .. " workarounds\n"):format(library.release), subprocess.output_of(command), 1, true)
-    assert.matches("\nprotections off: guard", subprocess.output_of("DQLITE_GUARD=0 " .. command))
+  it("is shown by --version", function()
+    assert.matches(("libdqlite %s)\n"):format(library.release),
+      subprocess.output_of(subprocess.lua_command("bin/luadqlite", "--version")), 1, true)
   end)
 
   it("is the subject of one warning in each log, if it is outdated", function()
@@ -33,6 +31,7 @@ describe("the version of libdqlite", function()
       node:await_event("ready", "")
       local _, count = node.process:output():gsub("make libdqlite", "")
       assert.equal(IS_OUTDATED and 1 or 0, count)
+      assert.equal(library.release == "1.11.1", node.process:output():find "above 2 GB" ~= nil)
     end
   end)
 

@@ -382,10 +382,10 @@ describe("a leader with waiting writes", function()
       if is_repeated then stop() end
       is_repeated = true
       start { nodes = 2, latency = 0.5 }
-      local waiting, before = queue { insert(1), insert(2) }, count_entries()
+      local waiting, before = queue { insert(1), insert(2) }, node:last_index()
       freeze_followers()
       assert(gate:execute "ROLLBACK")
-      eventually("the entry is in the leader's log", function() return count_entries() > before end)
+      eventually("the leader has the entry", function() return node:last_index() > before end)
       node:stop()
       for _, each in ipairs(waiting) do
         local response = each:poll() -- or the connection is closed without one

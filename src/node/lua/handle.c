@@ -18,7 +18,7 @@
  * run while the process exits. */
 static void drain(struct dqn_node *node)
 {
-  if (!(dqn_features & DQN_GUARD) || dqn_is_set(&dqn_is_exiting)) return;
+  if (!dqn_is_guarded || dqn_is_set(&dqn_is_exiting)) return;
   dqn_set_flag(&node->is_shutting_down, 1);
   dqn_request_transfer(node, node->id);
 }
@@ -139,8 +139,7 @@ int dqn_handle_set_dial(struct dqn_handle *handle,
   struct dqn_node *node = &handle->node;
   int error =
       endpoint ? dqn_proxy_start(&handle->acceptor, endpoint, address, bound,
-                                 dqn_features & DQN_GUARD ? DQN_HAND_OFF
-                                                          : DQN_FORWARD)
+                                 dqn_is_guarded ? DQN_HAND_OFF : DQN_FORWARD)
                : 0;
   if (endpoint && !error)
     error =

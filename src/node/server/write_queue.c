@@ -288,8 +288,7 @@ static void describe(struct dqn_writer *writer,
 {
   const struct dqn_client *client = writer->client;
   writer->need = client->has_temp_objects ? DQN_MAY_LOCK : info->need;
-  if (is_groupable(writer) && !(dqn_features & DQN_GROUP_COMMIT))
-    writer->need = DQN_LOCKS;
+  if (is_groupable(writer) && !dqn_has_group_commit) writer->need = DQN_LOCKS;
   writer->must_be_grouped =
       dqn_list_flags(request) ||
       (info->yields_rows && returning_needs_transaction());

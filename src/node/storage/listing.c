@@ -87,17 +87,15 @@ static int add_file(struct dqn_listing *listing, const char *path,
   struct dqn_log_span span;
   struct stat info;
   uint64_t index = snapshot_index_of(name);
-  int is_open = strncmp(name, "open-", strlen("open-")) == 0;
   if (index > listing->log.snapshot_index)
     return add_snapshot(listing, path, name) || errno == ENOENT;
   if (index > listing->log.previous_index &&
       index < listing->log.snapshot_index)
     listing->log.previous_index = index;
-  if (!is_open && !parse_segment_name(name, &span)) return 1;
+  if (!parse_segment_name(name, &span)) return 1;
   if (stat(path, &info) != 0) return errno == ENOENT;
   span.bytes = (uint64_t)info.st_size;
-  if (is_open) listing->open_bytes += span.bytes;
-  return is_open || add_span(listing, span);
+  return add_span(listing, span);
 }
 
 static int compare_spans(const void *a, const void *b)

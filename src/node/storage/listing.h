@@ -10,7 +10,6 @@
 struct dqn_listing {
   struct dqn_log_summary log;
   uint64_t file_bytes; /* of the newest snapshot */
-  uint64_t open_bytes; /* of all open segments, including unused space */
   struct dqn_log_span
       *spans; /* the memory of log.spans, which the caller frees */
   size_t capacity;
