@@ -63,6 +63,29 @@ describe("a transaction", function()
     end
   end)
 
+  it("that the server rolls back is lost at every level, with one error", function()
+    local conn, server = open()
+    local inner
+    local _, outer = conn:transaction(function()
+      conn:transaction(function()
+        conn:execute(ENDS)
+        inner = select(2, write(conn))
+      end)
+      server:log(true)
+      assert.equal(inner, select(2, write(conn)))
+      assert_sent(server, {})
+    end)
+    assert.matches("an earlier failure ended the transaction", outer.message)
+  end)
+
+  it("is rolled back, and may be retried, if its deadline passes before COMMIT", function()
+    local conn, server = open()
+    state_of(conn).limit = server.loop.now() + 10
+    fails({ message = "the deadline passed before COMMIT", retryable = true, ambiguous = false },
+      conn:transaction(function() server.loop.sleep(11) end))
+    assert.not_matches("COMMIT", table.concat(server.applied, " "))
+  end)
+
   it("inside another is a savepoint, with a name for each depth", function()
     local conn, server = open()
     assert(conn:transaction(function()
