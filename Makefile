@@ -89,7 +89,9 @@ node_libs := -lsqlite3 -luv -ldl
 libraries := core terminal_core $(if $(has_dqlite),node_core) $(if $(has_openssl),tls_core)
 
 objects = $(patsubst src/%.c,$(out)/obj/%.o,$(wildcard $(1)))
-lua_path := $(CURDIR)/lua/?.lua;$(CURDIR)/lua/?/init.lua;;
+# While spec/suites.sh runs, Lua 5.4 loads the bytecode that it has just built (spec/programs.mk).
+lua_root := $(if $(and $(BYTECODE),$(filter lua5.4,$(LUA))),$(BYTECODE),$(CURDIR)/lua)
+lua_path := $(lua_root)/?.lua;$(lua_root)/?/init.lua;;
 lua_cpath := $(abspath $(out))/?.so;;
 # Lua 5.2 and later prefer these variables, which `luarocks path` sets.
 versioned := $(if $(filter-out 5.1,$(LUA_VERSION)),\
@@ -207,7 +209,7 @@ $(out)/host/%.list: FORCE
 
 .SECONDARY:
 ifneq ($(MAKECMDGOALS),env)
--include $(shell find $(BUILD) -type f -name '*.d' 2>/dev/null)
+-include $(shell find $(out) $(BUILD)/sanitize -type f -name '*.d' 2>/dev/null)
 endif
 
 # Running from the source tree ------------------------------------------------

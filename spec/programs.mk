@@ -28,6 +28,15 @@ $(out)/spec/%.so: spec/%.c $(out)/compile
 	$(call say,link $@)
 	$(quiet)$(compile) $(LIBFLAG) -o $@ $<
 
+# The specs start thousands of processes, which would spend half of their time compiling the library.
+# The bytecode names the sources, so messages and tracebacks are the same.
+.PHONY: bytecode
+bytecode:
+	@rm -rf $(BUILD)/bytecode
+	@mkdir -p $(patsubst lua%,$(BUILD)/bytecode%,$(shell find lua -type d))
+	@for file in $(shell find lua -name '*.lua'); do \
+	  luac5.4 -o $(BUILD)/bytecode/$${file#lua/} '$(CURDIR)'/$$file || exit; done
+
 .PHONY: musl-syntax
 musl-syntax:
 	@spec/packaging/cross/musl.sh -std=c99 $(warnings)
