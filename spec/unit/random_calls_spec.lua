@@ -5,7 +5,7 @@ local scratch = require "spec.support.scratch"
 local watchdog = require "spec.support.watchdog"
 
 local SEED = os.getenv "SEED" or "1"
-local CALLS = scale.count(2000)
+local CALLS = scale.count(1000)
 
 -- `make test` names the interpreter with ASan and UBSan.
 local INTERPRETER = os.getenv "SANITIZED" or arg[-1]

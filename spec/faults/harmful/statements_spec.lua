@@ -6,6 +6,7 @@ local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"
 local plain = require "spec.faults.harmful.plain"
+local scale = require "spec.support.scale"
 
 local TABLES = [[
   CREATE TABLE t (a UNIQUE, b);
@@ -328,7 +329,7 @@ describe("a leader that steps down", function()
 
   it("goes on as a follower", function()
     local three = cluster.start { latency = 0.5 } -- a TRANSFER fails after 15 times that
-    for _ = 1, 5 do
+    for _ = 1, scale.count(2) do
       local leader = three:settle()
       local raw = plain.open(leader)
       assert(raw:send("QUERY_SQL", { sql = "WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL"

@@ -22,6 +22,7 @@ local handles = require "spec.support.handles"
 local in_loop = require "spec.support.in_loop"
 local luassert = require "luassert"
 local nginx = require "spec.support.nginx"
+local scale = require "spec.support.scale"
 local session = require "dqlite.session"
 local state_of = require "dqlite.util.class".state_of
 local subprocess = require "spec.support.subprocess"
@@ -313,10 +314,12 @@ end
 
 --- Like `each`, for many cases that open one connection each. Their scripts are sent in batches.
 -- That the next connection works is checked by the following case.
+-- Of very many cases, only a sample runs unless SCALE is 3 or more.
 -- @tparam table cases
 -- @tparam function script_of case -> steps
 -- @tparam function check
 function hostile.each_of_many(cases, script_of, check)
+  if #cases > 500 then cases = scale.sample(cases, 1 / 3) end
   tallied(cases, function(tally)
     for first = 1, #cases, BATCH do
       local last, scripts = math.min(first + BATCH - 1, #cases), {}

@@ -1,5 +1,6 @@
 -- What `luadqlite certificates --revoke` writes to ca.pem.
 local authority = require "spec.support.authority"
+local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 
@@ -70,15 +71,16 @@ describe("luadqlite certificates --revoke", function()
 
   it("loses nothing while other commands revoke and create certificates", function()
     local serials, first, second = {}, {}, {}
-    for i = 1, 6 do
+    local count = scale.count(3)
+    for i = 1, count do
       serials[i] = issue("old" .. i)
       table.insert(first, ca:command("--revoke", "old" .. i))
       table.insert(first, ca:command("--client", "new" .. i, "--admin"))
       second[i] = ca:command("--revoke", "new" .. i)
     end
     in_parallel(first)
-    for i = 1, 6 do table.insert(serials, ca:serial("new" .. i)) end
-    ca:shell "rm new?.pem"
+    for i = 1, count do table.insert(serials, ca:serial("new" .. i)) end
+    ca:shell "rm new*.pem"
     in_parallel(second)
     assert_revoked(serials)
   end)

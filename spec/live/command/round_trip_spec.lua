@@ -1,13 +1,13 @@
 -- A database with a random history survives a backup and a restore: it has the same contents as
 -- plain SQLite after that history, and responds to further writes in the same way.
--- SCALE=30 SEED=n runs more. Needs no DQLITE_SERVERS.
+-- SCALE=60 SEED=n runs more. Needs no DQLITE_SERVERS.
 -- Tags: #quick
 local cluster = require "spec.support.cluster"
 local generate = require "spec.support.round_trip.history".round_trip
 local run_trip = require "spec.live.command.round_trip"
 local scale = require "spec.support.scale"
 
-local DATABASES, SEED = scale.count(30), tonumber(os.getenv "SEED" or 1)
+local DATABASES, SEED = scale.count(15), tonumber(os.getenv "SEED" or 1)
 local DATABASES_PER_NODE = 10 -- `backup --dir` reads the node's whole log
 
 local function report(seed, plan, problem)

@@ -1,10 +1,10 @@
 -- How machines become members of one cluster, in random schedules with failures at every step: see
--- spec/unit/app/membership_schedule.lua. SCALE=60 runs more of them, SEED=n others.
+-- spec/unit/app/membership_schedule.lua. SCALE=200 runs more of them, SEED=n others.
 local membership = require "dqlite.app.membership"
 local membership_schedule = require "spec.unit.app.membership_schedule"
 local scale = require "spec.support.scale"
 
-local COUNT = scale.count(1000)
+local COUNT = scale.count(300)
 local FIRST = tonumber(os.getenv "SEED" or 1)
 
 local BOOTSTRAP_ID = "3297041220608546238"

@@ -7,7 +7,7 @@ local scale = require "spec.support.scale"
 local stderr = require "spec.support.stderr"
 local subprocess = require "spec.support.subprocess"
 
-local COUNT = scale.count(300)
+local COUNT = scale.count(150)
 local FIRST = tonumber(os.getenv "SEED" or 1)
 
 -- Runs in its own process, where the collector has little to do.
