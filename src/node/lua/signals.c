@@ -5,7 +5,6 @@
 #include <errno.h>
 #include <signal.h>
 #include <string.h>
-#include <sys/resource.h>
 #include <sys/socket.h>
 #include <time.h>
 #include <unistd.h>
@@ -57,25 +56,9 @@ static int core_leave_on_crash(lua_State *L)
   return 0;
 }
 
-/* forbid_file_writes(forbidden) -> true | nil, message. Meanwhile, every write
- * of this process to a file fails with EFBIG. */
-static int core_forbid_file_writes(lua_State *L)
-{
-  struct rlimit size;
-  signal(SIGXFSZ, SIG_IGN);
-  getrlimit(RLIMIT_FSIZE, &size);
-  size.rlim_cur = lua_toboolean(L, 1) ? 0 : size.rlim_max;
-  if (setrlimit(RLIMIT_FSIZE, &size) != 0)
-    return dqn_push_os_error(L, "setrlimit", errno);
-  lua_pushboolean(L, 1);
-  return 1;
-}
-
-static const luaL_Reg functions[] = {
-    {"forbid_file_writes", core_forbid_file_writes},
-    {"leave_on_crash", core_leave_on_crash},
-    {"await_end", core_await_end},
-    {NULL, NULL}};
+static const luaL_Reg functions[] = {{"leave_on_crash", core_leave_on_crash},
+                                     {"await_end", core_await_end},
+                                     {NULL, NULL}};
 
 void dqn_open_signals(lua_State *L)
 {
