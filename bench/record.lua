@@ -4,7 +4,7 @@
 local machine = require "bench.support.machine"
 local scratch = require "spec.support.scratch"
 
-assert(not require "dqlite.node.library".is_outdated,
+assert(not require "dqlite.node.library".outdated,
   "benchmarks are recorded with the libdqlite for production: run `make libdqlite` first")
 
 local RESULTS = "docs/internals/benchmark-results.md"

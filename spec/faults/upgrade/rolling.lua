@@ -65,7 +65,8 @@ local function verify(node)
 end
 
 local function version_of(node)
-  local libdqlite = node:await_event("libdqlite", "guard").message:match "^(.-) %("
+  local libdqlite, guard = node:await_event("libdqlite", "guard").message:match "^(.-) %((.*)%)$"
+  assert(guard == "guarded" or guard:find "^on: [^;]*$", "the node is not guarded")
   return ("%s with libdqlite %s"):format(node.checkout:match "[^/]*$", libdqlite), libdqlite
 end
 
