@@ -89,7 +89,7 @@ node_libs := -lsqlite3 -luv -ldl
 libraries := core terminal_core $(if $(has_dqlite),node_core) $(if $(has_openssl),tls_core)
 
 objects = $(patsubst src/%.c,$(out)/obj/%.o,$(wildcard $(1)))
-# While spec/suites.sh runs, Lua 5.4 loads the bytecode that it has just built (spec/programs.mk).
+# Suites may have Lua 5.4 load bytecode that was just built (spec/programs.mk).
 lua_root := $(if $(and $(BYTECODE),$(filter lua5.4,$(LUA))),$(BYTECODE),$(CURDIR)/lua)
 lua_path := $(lua_root)/?.lua;$(lua_root)/?/init.lua;;
 lua_cpath := $(abspath $(out))/?.so;;
