@@ -50,7 +50,7 @@ describe("a node whose disk fails for a while", function()
       end)
   end
 
-  it("installs a snapshot that it could not store at first", function()
+  it("installs a snapshot that it could not store at first #slow", function()
     local node = rig:others(rig:leader())[1]
     node:kill()
     rig:write(260)
@@ -60,7 +60,7 @@ describe("a node whose disk fails for a while", function()
     verify_across_restart(node)
   end)
 
-  it("says so in its log and in the status, and can be stopped meanwhile", function()
+  it("says so in its log and in the status, and can be stopped meanwhile #slow", function()
     local node = rig:others(rig:leader())[1]
     rig:start_writers()
     node:plan("eio 0 %d append *", FOREVER)
@@ -72,7 +72,7 @@ describe("a node whose disk fails for a while", function()
     verify_across_restart(node)
   end)
 
-  it("restarts if only one file stays unwritable", function()
+  it("restarts if only one file stays unwritable #slow", function()
     local node = rig:others(rig:leader())[1]
     node:stop()
     node.disk_restart_seconds = 1
@@ -91,7 +91,7 @@ describe("a leader", function()
   setup(function() rig = rigs.start(3) end)
   teardown(rigs.close_all)
 
-  it("hands over when a write hangs, and is neither fenced nor restarted", function()
+  it("hands over when a write hangs, and is neither fenced nor restarted #slow", function()
     local leader = rig:leader()
     leader:plan "hang 0 0 append *"
     rig:start_writers()
@@ -103,7 +103,7 @@ describe("a leader", function()
     assert.not_matches("cannot write", leader:log())
   end)
 
-  it("keeps storing on a slow disk", function()
+  it("keeps storing on a slow disk #slow", function()
     local leader = rig:leader()
     for _, each in ipairs(rig) do each:plan "slow 0 1200 append *" end
     for i = 1, 3 do rig:execute(("REPLACE INTO large VALUES (1, %d)"):format(i)) end

@@ -42,7 +42,7 @@ end
 describe("a damaged node", function()
   after_each(rigs.close_all)
 
-  it("restarts after a snapshot that it cannot install, and then gets a new copy", function()
+  it("restarts after a snapshot that it cannot install, and then gets a new copy #slow", function()
     start(3)
     local leader = rig:leader()
     local node, term = rig:others(leader)[1], 100
@@ -88,7 +88,7 @@ describe("a damaged node", function()
     rig:verify()
   end)
 
-  it("waits for room for a second copy", function()
+  it("waits for room for a second copy #slow", function()
     if not machine.can_mount then pending "needs spec/support/with_network.sh" end
     start(3, 100)
     local node = rig[2]
@@ -106,7 +106,7 @@ describe("a damaged node", function()
     rig:verify()
   end)
 
-  it("stays as it is if libdqlite could not receive its data again", function()
+  it("stays as it is if libdqlite could not receive its data again #slow", function()
     start(3)
     local node = rig[2]
     corrupt_recent_write { node }
@@ -119,7 +119,7 @@ describe("a damaged node", function()
     assert.equal(before, damage.fingerprint(node.dir))
   end)
 
-  it("is not what a node is whose files cannot be read or written", function()
+  it("is not what a node is whose files cannot be read or written #slow", function()
     start(3)
     local node, id = rig[2], rig:id_of(rig[2])
     node:kill()

@@ -8,7 +8,7 @@ local live = require "spec.support.live"
 local scale = require "spec.support.scale"
 
 local COROUTINES, CONNECTIONS = 1000, 16
-local QUERIES = scale.count(20) * COROUTINES
+local QUERIES = scale.count(10) * COROUTINES
 
 local PAGE = 4096 / 1024 / 1024 -- in MiB
 

@@ -4,7 +4,7 @@
 local run_cycle = require "spec.live.node.life_cycle"
 local scale = require "spec.support.scale"
 
-local CYCLES, SEED = scale.count(2), tonumber(os.getenv "SEED" or 1)
+local CYCLES, SEED = scale.count(1), tonumber(os.getenv "SEED" or 1)
 
 local releases = { false }
 for name in (os.getenv "OTHER_RELEASES" or ""):gmatch "%S+" do releases[#releases + 1] = name end

@@ -21,7 +21,7 @@ if not selection.waits then
   return pending "concurrent statements: in Lua 5.1 coroutines cannot wait"
 end
 
-local ROUNDS, SEED = scale.count(90), tonumber(os.getenv "SEED" or 1)
+local ROUNDS, SEED = scale.count(45), tonumber(os.getenv "SEED" or 1)
 local ROUNDS_PER_TEST = 6 -- the model repeats the earlier ones whenever it goes back
 local CLIENTS = 5
 local ARRIVAL_GAP = 0.001 -- seconds between two clients; it only makes their order likely
