@@ -7,8 +7,8 @@
 # The kind of a suite decides how many run at a time. JOBS is twice the number of cores by default.
 #
 #   live    mostly waits for servers: up to JOBS
-#   cpu     keeps a core busy; this is the default. Up to JOBS / 2, and one for each core. Beside live
-#           suites, whose nodes must not miss a heartbeat, half as many. It has a lower priority
+#   cpu     keeps a core busy; this is the default. Up to JOBS / 2, and one for each core. Half as many
+#           beside JOBS live suites, and at a lower priority, so that nodes miss no heartbeat
 #   alone   does both, and runs by itself, as every suite does with JOBS=1
 #
 # A suite prints `N passed, N failed` last, `SKIP what` for each test case that it could not run, and
@@ -74,7 +74,7 @@ can_start() { # INDEX
   [ ${#running[@]} -gt 0 ] || return 0
   for i in "${!running[@]}"; do count[${kinds[i]}]=$((count[${kinds[i]}] + 1)); done
   [[ $jobs -gt 1 && ${kinds[$1]} != alone && ${count[alone]} -eq 0 ]] || return
-  [ "${kinds[$1]}" = live ] || limit=$((count[live] > 0 ? (cpu_jobs + 1) / 2 : cpu_jobs))
+  [ "${kinds[$1]}" = live ] || limit=$((count[live] >= jobs ? (cpu_jobs + 1) / 2 : cpu_jobs))
   [ "${count[${kinds[$1]}]}" -lt "$limit" ]
 }
 

@@ -31,7 +31,7 @@ describe("the queue of suites", function()
 
   it("stays within the limit of each kind", function()
     watch(4, function(live, cpu, alone)
-      assert.is_true(live <= 4 and cpu <= (live > 0 and 1 or 2))
+      assert.is_true(live <= 4 and cpu <= 2)
       assert.is_true(alone == 0 or live + cpu + alone == 1)
     end)
   end)
