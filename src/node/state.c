@@ -43,8 +43,8 @@ struct dqn_node *dqn_find_node(const void *engine_or_vfs)
   return node;
 }
 
-void dqn_fail_node(struct dqn_node *node, int is_damage, const char *format,
-                   ...)
+void dqn_fail_node(struct dqn_node *node, enum dqn_damage damage,
+                   const char *format, ...)
 {
   struct dqn_fatal_error *error = &node->fatal_error;
   va_list arguments;
@@ -52,7 +52,7 @@ void dqn_fail_node(struct dqn_node *node, int is_damage, const char *format,
   pthread_mutex_lock(&nodes_lock);
   if (!dqn_has_failed(node)) {
     vsnprintf(error->message, sizeof error->message, format, arguments);
-    error->is_damage = is_damage;
+    error->damage = damage;
     __atomic_store_n(&error->is_set, 1, __ATOMIC_RELEASE);
   }
   pthread_mutex_unlock(&nodes_lock);

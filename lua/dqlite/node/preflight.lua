@@ -43,14 +43,16 @@ function preflight.is_transient(message)
   return false
 end
 
---- Adds advice to a message if retrying cannot help. Returns nil for other messages.
-function preflight.explain_permanent(message)
+local PERMISSION_BY_CAUSE = {
+  cannot_listen = "Ports below 1024 need CAP_NET_BIND_SERVICE: choose a higher port",
+  tls = "The user that runs the node needs permission to read this file",
+}
+
+--- Adds advice to a message if retrying cannot help. Returns nil for other messages. `cause` is
+-- "cannot_listen" or "tls" for a failure that does not concern the node's directory.
+function preflight.explain_permanent(message, cause)
   local advice = PERMANENT[message:match ": ([^:]+)$"]
-  if advice == PERMISSION and message:find "^cannot listen" then
-    advice = "Ports below 1024 need CAP_NET_BIND_SERVICE: choose a higher port"
-  elseif advice == PERMISSION and message:find "^tls%." then
-    advice = "The user that runs the node needs permission to read this file"
-  end
+  if advice == PERMISSION then advice = PERMISSION_BY_CAUSE[cause] or advice end
   return advice and message .. ". " .. advice
 end
 

@@ -35,7 +35,7 @@ describe("the repair of a damaged node", function()
     place:close()
   end)
 
-  local function run() repair.run(env, place.path, OLD_ID, DAMAGE) end
+  local function run() repair.run(env, place.path, OLD_ID, { text = DAMAGE }) end
 
   local function assert_keeps_data(pattern)
     assert.error_matches(run, pattern)

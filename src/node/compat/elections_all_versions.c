@@ -93,7 +93,7 @@ static void tick(struct io *io)
 {
   if (is_in_state(io->raft, RAFT_UNAVAILABLE) &&
       !dqn_is_set(&dqn_loop_node->is_stopping))
-    dqn_fail_node(dqn_loop_node, 0,
+    dqn_fail_node(dqn_loop_node, DQN_NO_DAMAGE,
                   "Raft has shut down: it is out of memory, or its log "
                   "conflicts with the leader's");
   raft_tick(io);

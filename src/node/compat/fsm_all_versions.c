@@ -59,13 +59,15 @@ static void fail(struct fsm *fsm, const char *source, int rc)
 {
   struct dqn_node *node = node_of(fsm);
   if (*cause.database)
-    dqn_fail_node(node, rc == RAFT_CORRUPT,
+    dqn_fail_node(node,
+                  rc == RAFT_CORRUPT ? DQN_DAMAGED_DATABASE : DQN_NO_DAMAGE,
                   "database \"%s\" in %s cannot be loaded: %s", cause.database,
                   source, cause.reason);
   else if (*cause.reason)
-    dqn_fail_node(node, 1, "%s cannot be loaded: %s", source, cause.reason);
+    dqn_fail_node(node, DQN_DAMAGED_FILES, "%s cannot be loaded: %s", source,
+                  cause.reason);
   else
-    dqn_fail_node(node, 0,
+    dqn_fail_node(node, DQN_NO_DAMAGE,
                   "%s cannot be loaded, possibly for lack of memory "
                   "(libdqlite error %d)",
                   source, rc);

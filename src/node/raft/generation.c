@@ -51,7 +51,7 @@ void dqn_check_superseded(struct dqn_node *node, const char *address,
       other->cluster != dqn_identity_get(node->identity))
     return;
   record_successor(node, address, other->generation);
-  dqn_fail_node(node, 0,
+  dqn_fail_node(node, DQN_NO_DAMAGE,
                 "the cluster was recovered at %s without this node, whose "
                 "files may hold newer writes",
                 address);
