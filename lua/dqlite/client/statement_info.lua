@@ -89,15 +89,20 @@ local function can_prepare(scanned)
   return not scanned.explain and (scanned.kind == "read" or scanned.kind == "change")
 end
 
--- Returns N for the first parameter $N that is not the Nth parameter. PostgreSQL binds $N by its
--- number, but SQLite treats it as a name and numbers it by first appearance, so positional values
--- would be mixed up. A cast, as in $2::int, is part of the name for SQLite.
+-- Returns the first parameter $N, :N or @N that is out of order, and its intended position. Other
+-- databases bind it by its number, but SQLite treats it as a name and numbers it by first
+-- appearance, so positional values would be mixed up. For SQLite, the cast in $2::int is part of
+-- the name.
 local function misplaced_number(scanned)
   if type(scanned.numbering) == "number" then return nil end -- there are no names
+  local numbered, offset = {}, 0
   for i = 1, scanned.params do
-    local name = scanned.numbering:name(i)
-    local number = name and (name .. ":"):match "^%$([1-9]%d*):"
-    if number and tonumber(number) ~= i then return number end
+    numbered[i] = ((scanned.numbering:name(i) or "") .. ":"):match "^([$:@]%d+):"
+    if numbered[i] and numbered[i]:find "^.0+$" then offset = 1 end -- they count from 0
+  end
+  for i = 1, scanned.params do
+    local position = numbered[i] and tonumber(numbered[i]:sub(2)) + offset
+    if position and position ~= i then return numbered[i], position end
   end
 end
 
@@ -111,10 +116,10 @@ local function problem(text, scanned)
   if scanned.misnumbered then
     return "value", "parameters are numbered from ?1 to ?32766"
   end
-  local number = misplaced_number(scanned)
-  if number then
-    return "value", ("write ?%s instead of $%s, which SQLite numbers by its position in the text")
-      :format(number, number)
+  local parameter, position = misplaced_number(scanned)
+  if parameter then
+    return "value", ("write ?%.0f instead of %s, which SQLite numbers by its position in the text")
+      :format(position, parameter)
   end
 end
 

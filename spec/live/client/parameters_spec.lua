@@ -47,6 +47,8 @@ live.each("parameters", function(server)
       assert.same({ 1, 2, 3 }, row("SELECT :a, @a, $a", 1, 2, 3))
       assert.same({ 9, 10 }, row("SELECT ?9, $x", { 1, 2, 3, 4, 5, 6, 7, 8, 9, 10 }))
       assert.same({ 1, 2, 1 }, row("SELECT $1, $2, $1", 1, 2))
+      assert.same({ 1, 2, 1 }, row("SELECT :1, :2, :1", 1, 2))
+      assert.same({ 1, 2, 1 }, row("SELECT @0, @1, @0", 1, 2))
     end)
 
     it("marks in strings, names and comments do not count", function()

@@ -38,7 +38,7 @@ live.each("prepare", function(server)
     for sql, n in pairs {
       ["SELECT 1"] = 0, ["SELECT ?"] = 1, ["SELECT ?, ?, ?"] = 3, ["SELECT ?7"] = 7,
       ["SELECT :a, @a, $a, :a"] = 3, ["SELECT ?2, ?, :x, ?"] = 5, ["SELECT '?', \"a\" -- ?"] = 0,
-      ["SELECT :größe, $a::b(c), :1"] = 3,
+      ["SELECT :größe, $a::b(c), :3"] = 3,
     } do
       local statement = prepare(sql)
       assert.equal(n, statement.nparams, sql)

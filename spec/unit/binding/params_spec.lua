@@ -126,7 +126,7 @@ describe("parameters by name", function()
   end)
 
   it("may have any name that SQLite accepts", function()
-    assert.same({ 1, 2, n = 2 }, params("SELECT $a::b(c), :1", { ["a::b(c)"] = 1, ["1"] = 2 }))
+    assert.same({ 1, 2, n = 2 }, params("SELECT $a::b(c), :2", { ["a::b(c)"] = 1, ["2"] = 2 }))
     assert.same({ 1, n = 1 }, params("SELECT :\195\164", { ["\195\164"] = 1 }))
     assert.same({ 7, n = 1 }, params("SELECT :n", { n = 7 }))
     assert.same({ 8, n = 1 }, params("SELECT :n", { 8 }))
