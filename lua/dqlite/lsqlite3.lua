@@ -20,6 +20,7 @@ local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
 local connection_state = require "dqlite.lsqlite3.connection_state"
+local numbers = require "dqlite.util.number"
 local pool_options = require "dqlite.config.pool_options"
 local sql = require "dqlite.client.statement_info"
 local statements = require "dqlite.lsqlite3.statement"
@@ -70,7 +71,7 @@ end
 local function text_of(value, kind)
   if type(value) ~= "number" then return value end
   if is_integer(value, kind) then return ("%d"):format(value) end
-  local text = ("%.15g"):format(value)
+  local text = numbers.format("%.15g", value)
   return text:find("%.") and text or (text:gsub("^-?%d+", "%0.0"))
 end
 

@@ -2,7 +2,7 @@
 #ifndef DQC_SIZE_H
 #define DQC_SIZE_H
 
-#include <stdio.h>
+#include "core/decimal.h"
 
 typedef char dqc_size_text[32];
 
@@ -13,8 +13,9 @@ static inline const char *dqc_format_size(dqc_size_text text, double bytes)
   static const char *const units[] = {"bytes", "kB", "MB"};
   int unit = 0;
   for (; unit < 2 && bytes >= 999.5; unit++) bytes /= 1000;
-  int decimals = unit > 0 && bytes < 99.95;
-  snprintf(text, sizeof(dqc_size_text), "%.*f %s", decimals, bytes,
+  dqc_decimal_text number;
+  snprintf(text, sizeof(dqc_size_text), "%.24s %s",
+           dqc_format_decimal(number, unit > 0 && bytes < 99.95, bytes),
            units[unit]);
   return text;
 }

@@ -2,8 +2,9 @@
 -- @module dqlite.app.launch
 
 local node_core = require "dqlite.node_core"
+local numbers = require "dqlite.util.number"
 
-local package, table, pairs, tostring, type = package, table, pairs, tostring, type
+local package, table, pairs, type = package, table, pairs, type
 local load = rawget(_G, "loadstring") or load
 
 local launch = {}
@@ -11,7 +12,7 @@ local launch = {}
 -- Serializes a value as a Lua literal on one line.
 local function literal(value)
   if type(value) == "string" then return (("%q"):format(value):gsub("\\\n", "\\n")) end
-  if type(value) ~= "table" then return tostring(value) end
+  if type(value) ~= "table" then return numbers.tostring(value) end
   local parts = {}
   for key, each in pairs(value) do
     parts[#parts + 1] = ("[%s]=%s"):format(literal(key), literal(each))

@@ -4,6 +4,7 @@
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local numbers = require "dqlite.util.number"
 local terminal = require "dqlite.util.native".load "dqlite.terminal_core"
 
 local io, math, table = io, math, table
@@ -79,8 +80,8 @@ end
 local function number_text(value)
   if value == math.huge or value == -math.huge then return value > 0 and "9e999" or "-9e999" end
   if is_integer(value) then return ("%d"):format(value) end
-  local text = ("%.15g"):format(value)
-  if tonumber(text) ~= value then text = ("%.17g"):format(value) end
+  local text = numbers.format("%.15g", value)
+  if tonumber(text) ~= value then text = numbers.format("%.17g", value) end
   return text:find "[.e]" and text or text .. ".0"
 end
 

@@ -10,6 +10,7 @@ local fork = require "dqlite.util.fork"
 local loops = require "dqlite.loop"
 local addresses = require "dqlite.util.address"
 local members = require "dqlite.util.node_list"
+local numbers = require "dqlite.util.number"
 local stores = require "dqlite.store"
 local tls = require "dqlite.config.tls"
 
@@ -119,7 +120,7 @@ function endpoints.read_store(store, loop, seconds)
   if reading.is_over then return reading.list, reading.err end
   return nil, errors.new {
     kind = "timeout",
-    message = ("the store did not respond within %g s"):format(seconds),
+    message = ("the store did not respond within %s s"):format(numbers.format("%g", seconds)),
   }
 end
 

@@ -4,6 +4,7 @@
 
 local errors = require "dqlite.error"
 local lists = require "dqlite.util.node_list"
+local numbers = require "dqlite.util.number"
 
 local math, table, ipairs = math, table, ipairs
 
@@ -31,7 +32,7 @@ local function reasons(search, now)
     end
     local status = node.status
     if node.in_flight and not (status and now - node.sent_at < SILENT_SECONDS) then
-      status = ("no response for %.1f s"):format(now - node.sent_at)
+      status = ("no response for %s s"):format(numbers.format("%.1f", now - node.sent_at))
     end
     list[i] = shorten(errors.visible(node.name)) .. ": " .. shorten(status or "not contacted yet")
   end
@@ -78,7 +79,7 @@ end
 local function new_error(seconds, reason)
   return errors.new {
     kind = "no_leader",
-    message = ("no leader was found in %.1f s (%s)"):format(seconds, reason),
+    message = ("no leader was found in %s s (%s)"):format(numbers.format("%.1f", seconds), reason),
     fatal = true,
     retryable = true,
   }

@@ -3,6 +3,7 @@
 -- @module dqlite.luasql.class
 
 local errors = require "dqlite.error"
+local numbers = require "dqlite.util.number"
 
 local setmetatable, tostring, type = setmetatable, tostring, type
 
@@ -63,7 +64,7 @@ end
 -- @treturn string
 function object.text(value, position, method)
   if type(value) == "string" then return value end
-  if type(value) == "number" then return tostring(value) end
+  if type(value) == "number" then return numbers.tostring(value) end
   errors.misuse(("bad argument #%d to '%s' (string expected, got %s)"):format(position, method,
     value == nil and "no value" or type(value)))
 end

@@ -4,9 +4,10 @@
 local check = require "dqlite.util.check"
 local errors = require "dqlite.error"
 local node_problem = require "dqlite.config.tls".node_problem
+local numbers = require "dqlite.util.number"
 
 local math, string, ipairs, pairs = math, string, ipairs, pairs
-local tonumber, tostring, type = tonumber, tostring, type
+local tonumber, type = tonumber, type
 
 local UINT32_MAX = 4294967295
 local INT_MAX = 2147483647
@@ -64,7 +65,7 @@ end
 
 -- Converts seconds to whole milliseconds, which libdqlite uses.
 local function milliseconds(low, high)
-  local expected = string.format("a number of seconds from %g to %d", low, high)
+  local expected = ("a number of seconds from %s to %d"):format(numbers.format("%g", low), high)
   return function(value)
     if type(value) ~= "number" or not (value >= low and value <= high) then
       return nil, expected
@@ -108,7 +109,7 @@ end
 -- ---- tables of options ----
 
 local function shown(value)
-  if type(value) == "number" then return tostring(value) end
+  if type(value) == "number" then return numbers.tostring(value) end
   if type(value) == "string" then return string.format("%q", value:sub(1, 40)) end
   return type(value)
 end

@@ -12,6 +12,7 @@ local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local entries = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
+local numbers = require "dqlite.util.number"
 local options = require "dqlite.config.options"
 local retry = require "dqlite.client.retry"
 local until_commit = require "dqlite.config.pool_options".until_commit
@@ -77,7 +78,7 @@ end
 local function key_of(self, key)
   errors.check_self(self)
   if key == nil then return nil, "nil key" end
-  key = tostring(key)
+  if type(key) ~= "string" then key = numbers.tostring(key) end
   if key == "" then return nil, "empty key" end
   if #key > 65535 then return nil, "key too long" end
   return entries.string(key)

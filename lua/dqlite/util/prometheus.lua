@@ -2,6 +2,7 @@
 -- @module dqlite.util.prometheus
 
 local errors = require "dqlite.error"
+local numbers = require "dqlite.util.number"
 
 local table, ipairs, pairs, setmetatable, tostring = table, ipairs, pairs, setmetatable, tostring
 
@@ -13,14 +14,13 @@ Writer.__index = Writer
 local ESCAPES = { ["\\"] = "\\\\", ['"'] = '\\"', ["\n"] = "\\n" }
 
 local function format_label(name, value)
-  local text = tostring(value)
+  local text = numbers.tostring(value)
   if errors.to_utf8(text) ~= text then text = errors.visible(text) end
   return ('%s="%s"'):format(name, (text:gsub('[\\"\n]', ESCAPES)))
 end
 
--- Formats a number with "." as the decimal separator, regardless of the locale.
-local function format_number(number, form)
-  return ((form or "%.14g"):format(number):gsub("[^%de+-]+", "."))
+local function format_number(number)
+  return numbers.format("%.14g", number)
 end
 
 local function add_labels(list, labels, except)
@@ -78,7 +78,7 @@ function Writer:add_histogram(name, help, histogram)
       { le = format_number(bucket.le) })
   end
   add_sample(self, name .. "_bucket", format_number(histogram.count), { le = "+Inf" })
-  add_sample(self, name .. "_sum", format_number(histogram.sum, "%.9f"))
+  add_sample(self, name .. "_sum", numbers.format("%.9f", histogram.sum))
   add_sample(self, name .. "_count", format_number(histogram.count))
 end
 

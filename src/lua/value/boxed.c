@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "core/decimal.h"
 #include "lua/value/bytes.h"
 #include "lua/value/number.h"
 
@@ -105,17 +106,16 @@ static int to_string(lua_State *L)
 {
   const struct dqc_value *v = &check_boxed(L, 1)->value;
   char digits[32];
-  int len;
   if (v->type == DQC_BLOB || v->is_list) {
     dql_push_bytes(L, v->as.bytes);
     return 1;
   }
   if (v->type == DQC_FLOAT) {
-    len = snprintf(digits, sizeof digits, "%.17g", v->as.real);
+    snprintf(digits, sizeof digits, "%.17g", v->as.real);
   } else {
-    len = snprintf(digits, sizeof digits, "%" PRId64, v->as.integer);
+    snprintf(digits, sizeof digits, "%" PRId64, v->as.integer);
   }
-  lua_pushlstring(L, digits, (size_t)len);
+  lua_pushstring(L, dqc_use_decimal_point(digits));
   return 1;
 }
 

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "core/decimal.h"
 #include "core/status.h"
 #include "lua/alloc.h"
 #include "lua/value/bytes.h"
@@ -39,23 +40,6 @@ static int append_integer(struct dqc_buf *out, int64_t integer)
   return append(out, digits);
 }
 
-/* Appends a formatted double with "." as its decimal point, whatever the
- * locale. Adds ".0" to a whole number, so that SQLite reads it as a REAL. */
-static int append_decimal(struct dqc_buf *out, const char *digits)
-{
-  char text[64];
-  size_t len = 0;
-  int real = 0;
-  for (; *digits; digits++) {
-    int known = strchr("0123456789+-e", *digits) != NULL;
-    if (known || !real) text[len++] = known ? *digits : '.';
-    if (!known || *digits == 'e') real = 1;
-  }
-  text[len] = 0;
-  int rc = append(out, text);
-  return rc || real ? rc : append(out, ".0");
-}
-
 /* Appends a double with just enough digits to round-trip. JSON has no
  * infinity, but SQLite reads an overflowing number as infinity. */
 static int append_real(struct dqc_buf *out, double real)
@@ -67,7 +51,9 @@ static int append_real(struct dqc_buf *out, double real)
     snprintf(digits, sizeof digits, "%.*g", precision, real);
     if (strtod(digits, NULL) == real) break;
   }
-  return append_decimal(out, digits);
+  int rc = append(out, dqc_use_decimal_point(digits));
+  /* Without a fraction or an exponent, SQLite would read an INTEGER. */
+  return rc || strpbrk(digits, ".e") ? rc : append(out, ".0");
 }
 
 static int append_escape(struct dqc_buf *out, uint8_t byte)

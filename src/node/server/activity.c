@@ -5,6 +5,7 @@
 
 #include <stdio.h>
 
+#include "core/decimal.h"
 #include "node/io/stream.h"
 #include "node/server/notify.h"
 #include "node/sql/catalog.h"
@@ -64,11 +65,12 @@ static void log_if_slow(const struct dqn_activity *activity,
                         const char *outcome)
 {
   char message[128];
+  dqc_decimal_text seconds;
   if (activity->run_ms < dqn_slow_statement_ms || !dqn_slow_statement_ms)
     return;
   activity->client->node->stats.slow_statements++;
-  snprintf(message, sizeof message, "a statement %s %.3f seconds", outcome,
-           (double)activity->run_ms / 1000);
+  snprintf(message, sizeof message, "a statement %s %s seconds", outcome,
+           dqc_format_decimal(seconds, 3, (double)activity->run_ms / 1000));
   dqn_activity_warn(activity, "slow_statement", message);
 }
 

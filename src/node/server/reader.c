@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <sys/ioctl.h>
 
+#include "core/decimal.h"
 #include "core/size.h"
 #include "node/io/stream.h"
 #include "node/sql/authorizer.h"
@@ -148,11 +149,13 @@ static void log_abort(const struct dqn_activity *activity)
 {
   char message[256];
   dqc_size_text size;
+  dqc_decimal_text seconds;
   snprintf(
       message, sizeof message,
-      "ended the read snapshot of idle client %" PRIu64 " after %.1f "
+      "ended the read snapshot of idle client %" PRIu64 " after %s "
       "seconds because the WAL has grown to %s, above max_wal_size",
-      activity->id, (double)dqn_reader_ms(activity) / 1000,
+      activity->id,
+      dqc_format_decimal(seconds, 1, (double)dqn_reader_ms(activity) / 1000),
       dqc_format_size(size, (double)activity->client->database->wal_bytes));
   dqn_activity_warn(activity, "limit_exceeded", message);
 }

@@ -5,6 +5,7 @@
 
 #include "node/storage/watchdog.h"
 
+#include "core/decimal.h"
 #include "node/os/log.h"
 #include "node/os/memory.h"
 #include "node/raft/lease.h"
@@ -126,10 +127,11 @@ static void log_slow_disk(struct dqn_watchdog *watchdog,
   int waited_ms = watchdog->slow_ms;
   watchdog->slow_ms = status.state == DQN_DISK_SLOW ? status.waiting_ms : 0;
   if (waited_ms > watchdog->slow_ms && !status.error) {
+    dqc_decimal_text seconds;
     __atomic_add_fetch(&watchdog->node->disk->n_slow, 1, __ATOMIC_RELAXED);
     dqn_log(DQN_WARNING("disk"),
-            "the disk is slow: a file operation took %.1f seconds",
-            waited_ms / 1000.0);
+            "the disk is slow: a file operation took %s seconds",
+            dqc_format_decimal(seconds, 1, waited_ms / 1000.0));
   } else if (watchdog->slow_ms == STUCK_MS) {
     dqn_log(
         DQN_WARNING("disk"),
