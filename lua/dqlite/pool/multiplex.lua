@@ -140,6 +140,13 @@ local function adapt_to_node(self, conn, now)
   end
 end
 
+-- Ends an exchange whose next read has been given up. A guarded node stops the statements of a
+-- closed connection; others would run them all the same.
+local function abandon(exchange)
+  while exchange:oldest() do exchange:finish(nil, nil, true) end
+  exchange.conn.channel:close()
+end
+
 function Reads:serve(exchange)
   local conn, yield_at = exchange.conn, exchange.since + STALL_SECONDS
   local channel, fastest = conn.channel, math.huge
@@ -147,6 +154,7 @@ function Reads:serve(exchange)
   conn.core:set_pipelined(true)
   send(self, exchange, yield_at)
   for entry in exchange.oldest, exchange do
+    if entry.state == "left" and conn.core:node_features() then return abandon(exchange) end
     local expected_at = math.max(exchange.since, entry.sent_at + JITTER * self.round_trip)
     local value, err = exchange:receive(entry, entry.call.deadline)
     local now = exchange.since

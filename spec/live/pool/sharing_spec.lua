@@ -138,6 +138,28 @@ live.each("reads that share a connection", function(server)
     release()
   end)
 
+  it("stop running on the node once they have been sent again", function()
+    open()
+    if not live.is_guarded(server:connect()) then return pending "the node is not guarded" end
+    local COUNT = live.NUMBERS .. "SELECT count(*) FROM c"
+    local function read(rows) return pool:fetchval(COUNT, rows) end
+    eventually("a read was given up behind a slow one", function()
+      pool:close()
+      open { min_size = 0, max_size = 2, timeout = live.FOREVER }
+      pool:bind()
+      pool.multiplex_from, pool.reads.min_in_use = 0, 0
+      local first, second = dqlite.spawn(read, 1000000), dqlite.spawn(read, 1)
+      dqlite.sleep(0)
+      local exchange = pool.reads.exchange
+      assert.equal(1, second:wait())
+      local was_given_up = exchange.sent == 2 and exchange.finished == 0
+      local channel = exchange.conn and exchange.conn.channel
+      assert.equal(1000000, first:wait())
+      if was_given_up then assert.is_false(channel:is_open()) end
+      return was_given_up
+    end)
+  end)
+
   it("fail in time if the server does not answer", function()
     local between = proxy.start(server.address)
     finally(function() between:stop() end)
