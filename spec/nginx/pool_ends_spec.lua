@@ -34,6 +34,35 @@ describe("a pool in a worker of nginx", function()
       return size]])
   end)
 
+  it("frees the slot of a discarded call before a new caller waits behind others", function()
+    start()
+    assert.same({ 1, true, true }, { inside [[
+      local own = assert(dqlite.create_pool(where, { max_size = 1, timeout = WATCHDOG }))
+      assert(own:ping())
+      local first = ngx.thread.spawn(own.ping, own)
+      local second = ngx.thread.spawn(own.ping, own)
+      next(own.slots.all).channel.stream:interrupt "as if its response had arrived"
+      assert(ngx.thread.kill(first))
+      own.queue.scan_at = 0
+      local third = ngx.thread.spawn(own.ping, own)
+      return own:stats().closes, select(2, ngx.thread.wait(second)),
+        (select(2, ngx.thread.wait(third)))]] })
+  end)
+
+  it("passes on a slot at once if its new holder is discarded before it resumes", function()
+    start()
+    assert.same({ 1, 1, 1 }, { inside [[
+      local own = assert(dqlite.create_pool(where, { max_size = 1 }))
+      local conn = assert(own:acquire())
+      local waiter = ngx.thread.spawn(own.acquire, own)
+      conn:release()
+      own.slots:reclaim()
+      local granted = own:stats().connecting
+      assert(ngx.thread.kill(waiter))
+      own.slots:reclaim()
+      return granted, own:stats().idle, own:stats().connects]] })
+  end)
+
   -- After the first block, an answer has arrived and its request could continue. Before it does,
   -- the second block keeps the worker busy, and then the pool looks for abandoned connections.
   it("takes no connection from a request that a busy worker has not resumed yet", function()

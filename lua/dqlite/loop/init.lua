@@ -47,8 +47,7 @@ function loops.is_lost(loop, thread)
   return loops.is_dead(thread) or loop.is_lost(thread)
 end
 
---- Returns true if a coroutine that waits on a condition will never resume. Ask before signalling
--- the condition: under nginx, a waiter that was just woken looks the same.
+--- Returns true if a coroutine that waits on a condition will never resume.
 -- @tparam table loop
 -- @tparam thread thread
 -- @tparam table cond on which no other coroutine waits

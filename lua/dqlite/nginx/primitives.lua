@@ -48,19 +48,21 @@ Cond.__index = Cond
 
 --- Creates a condition. Waiters are woken in FIFO order, and may be in different contexts.
 function nginx.cond()
-  return setmetatable({ sem = semaphore.new(0), is_waiting = false }, Cond)
+  return setmetatable({ sem = semaphore.new(0), is_waiting = false, posts = 0 }, Cond)
 end
 
 --- Wakes the first waiter. Without a waiter, the next `wait` returns immediately.
 function Cond:signal()
-  if self.sem:count() < 1 then self.sem:post(1) end
+  if self.sem:count() >= 1 then return end
+  self.sem:post(1)
+  self.posts = self.posts + 1
 end
 
 --- Waits for a signal.
 -- @treturn boolean false if the deadline has passed
 function Cond:wait(deadline)
   local signalled, left
-  self.is_waiting = true
+  self.is_waiting, self.posts = true, 0
   repeat -- nginx's timers may fire early
     left = deadline and deadline - now() or MAX_WAIT_SECONDS
     signalled = self.sem:wait(math.max(0, math.min(left + 0.001, MAX_WAIT_SECONDS)))
@@ -69,9 +71,10 @@ function Cond:wait(deadline)
   return signalled or false
 end
 
---- Returns true if the request that was waiting on this condition has ended.
+--- Returns true if nginx has discarded the only waiter, whether before or after a signal. The
+-- semaphore's count is the number of signals since the wait began, less that of the waiters.
 function Cond:is_abandoned()
-  return self.is_waiting and self.sem:count() >= 0
+  return self.is_waiting and self.sem:count() >= self.posts
 end
 
 -- ---- connect ----

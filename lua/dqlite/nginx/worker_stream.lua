@@ -13,7 +13,7 @@ local semaphore = require "ngx.semaphore"
 local math, pcall, setmetatable = math, pcall, setmetatable
 local ngx = require "dqlite.util.platform".ngx
 local kill, spawn = ngx.thread.kill, ngx.thread.spawn
-local now, responsive_time = core.now, jobs.responsive_time
+local now = core.now
 
 local worker_stream = {}
 
@@ -33,7 +33,7 @@ Stream.__index = Stream
 
 local function wake(self)
   if self.woken:count() >= 0 then return end -- nobody waits
-  self.woken_at = responsive_time()
+  self.was_woken = true
   self.woken:post(1)
 end
 
@@ -95,7 +95,7 @@ local function wait(self, is_done, deadline)
     if self.failure then return nil, self.failure[1], self.failure[2] end
     local left, before = deadline - now(), self.interrupts
     if left <= 0 then return nil, "timeout", TIMED_OUT end
-    self.waiting, self.woken_at = true, false
+    self.waiting, self.was_woken = true, false
     self.woken:wait(math.min(left + 0.001, MAX_WAIT_SECONDS)) -- nginx counts whole milliseconds
     self.waiting = false
     if self.interrupts ~= before then return nil, "closed", self.interrupt_reason end
@@ -123,7 +123,7 @@ function worker_stream.connect(address, deadline, on_stream, tls)
     has_output = semaphore.new(0), -- posted when there is something to send, and on close
     woken = semaphore.new(0), -- posted to wake the waiting call
     waiting = false, -- true while a call waits; stays true if its request ends meanwhile
-    woken_at = false, -- when the waiting call was woken, by responsive_time()
+    was_woken = false, -- true if `woken` has been posted for the waiting call
     failure = false, -- kind and reason of the error that has ended the connection
     closing = false, -- the error message, once `close` was called
     interrupts = 0, -- counts calls of `interrupt`
@@ -225,11 +225,9 @@ function Stream:is_usable()
 end
 
 --- Returns true if the nginx request that was waiting on this stream has ended: `waiting` is still
--- set, but nobody waits on the semaphore. A call that has just been woken looks the same, so it
--- gets WAKE_SECONDS to resume first.
+-- set, but nobody waits on the semaphore, whose count is that of the posts less the waiters.
 function Stream:is_abandoned()
-  return self.waiting and self.woken:count() >= 0
-    and (not self.woken_at or responsive_time() - self.woken_at > jobs.WAKE_SECONDS)
+  return self.waiting and self.woken:count() >= (self.was_woken and 1 or 0)
 end
 
 Stream.was_killed = Stream.is_abandoned

@@ -15,6 +15,8 @@ local eviction = require "dqlite.pool.eviction"
 local limit_wait = require "dqlite.pool.call_record".limit_wait
 local lock_holder = require "dqlite.client.write_lock".holder
 local loops = require "dqlite.loop"
+local set_waiter = require "dqlite.pool.slots".set_waiter
+local numbers = require "dqlite.util.number"
 
 local math, error, pairs, pcall = math, error, pairs, pcall
 local select, setmetatable, type = select, setmetatable, type
@@ -25,6 +27,7 @@ local Queue = {}
 Queue.__index = Queue
 
 local RECLAIM_SECONDS = 0.05 -- between scans for abandoned slots, which the waiters take in turns
+local MAX_SCAN_SHARE = 0.1 -- of the time, for the further scans of new callers
 local OUTAGE_CHECK_SECONDS = 0.5 -- how often a waiter checks whether an outage ends its wait
 local LOCK_WAIT_SECONDS = 0.01 -- a shorter wait is not worth opening an extra connection
 local SLOW_READ_SECONDS = 0.1 -- nor is a shorter read worth a second one
@@ -45,6 +48,7 @@ function queues.new(pool)
     waiting = 0, -- how many of them wait for a connection to be released
     waiting_reads = 0, -- how many of those are reads
     reclaim_at = 0, -- the time of the next scan for abandoned slots
+    scan_at = 0, -- the earliest time at which a new caller scans while others are waiting
     spare = false, -- finished entries for reuse, linked through their `spare` field
   }, Queue)
 end
@@ -157,8 +161,18 @@ end
 --- Ends the wait of `next_served` with a slot that is reserved for its owner.
 function Queue:grant(entry, slot)
   entry.slot = slot
+  set_waiter(slot, entry)
   if entry.sender then leave_backlog(self, self.rings[entry.sender.kind].next) end
   self:finish(entry, "done")
+end
+
+--- Passes on a slot that was granted to a caller who will never resume. Returns true if so.
+function Queue:revoke(entry, slot)
+  if entry.slot ~= slot or not loops.is_waiter_gone(entry.loop, entry.owner, entry.cond) then
+    return false
+  end
+  cancel(self, entry)
+  return true
 end
 
 --- Ends all queued calls of a kind with "again".
@@ -246,11 +260,12 @@ end
 local function timeout_error(self, seconds)
   local slots, outage = self.pool.slots, self.pool.outage:error(seconds / 2)
   if outage then return outage end
+  seconds = numbers.format("%.1f", seconds)
   if slots.used_count == 0 or slots.max_size == math.huge then
-    local message = ("no connection was established in %.1f s"):format(seconds)
+    local message = ("no connection was established in %s s"):format(seconds)
     return errors.new { kind = "timeout", message = message, retryable = true }
   end
-  return pool_error(true, "no connection became free in %.1f s: %d of %d are in use, %d other calls"
+  return pool_error(true, "no connection became free in %s s: %d of %d are in use, %d other calls"
     .. " are waiting", seconds, slots.used_count, slots.max_size, self.waiting)
 end
 
@@ -310,6 +325,14 @@ local function check_slot(self, entry, now, sender)
   return math.min(self.pool.outage:limit(entry.call), now + pause)
 end
 
+-- nginx discards coroutines all the time, so there every caller looks, as far as time allows.
+local function reclaim_before_waiting(self, me, now)
+  local pool = self.pool
+  if self:oldest "slot" and (not pool.loop.is_per_worker or now < self.scan_at) then return end
+  pool.slots:reclaim(me)
+  if pool.loop.is_per_worker then self.scan_at = now + (pool.loop.now() - now) / MAX_SCAN_SHARE end
+end
+
 -- Returns the error of a call that has not got a connection.
 local function failure(self, entry)
   local pool, now = self.pool, entry.loop.now()
@@ -331,7 +354,7 @@ function Queue:take(call, now, sender)
   local slots, me = self.pool.slots, loops.running()
   if slots.closed then return nil, queues.closed_error() end
   eviction.sweep(self.pool, now)
-  if not slots:has_free() and not self:oldest "slot" then slots:reclaim(me) end
+  if not slots:has_free() then reclaim_before_waiting(self, me, now) end
   if slots:has_free() then return slots:take_free(me) end
   local is_holder = not sender and lock_holder(self.pool) == "caller"
   local extra = is_holder and "statement"

@@ -63,8 +63,13 @@ function Slots:reserve(slot, owner)
   slot.holder.thread = owner
   slot.holder:on_reserved()
   if slot.state == "used" then self.used_count = self.used_count - 1 end
-  slot.state, slot.generation = "reserved", slot.generation + 1
+  slot.state, slot.generation, slot.waiter = "reserved", slot.generation + 1, false
   return slot
+end
+
+--- Records the entry of the queue that a reserved slot was granted to.
+function slots.set_waiter(slot, entry)
+  slot.waiter = entry
 end
 
 -- Returns how many more slots any caller may take.
@@ -96,6 +101,7 @@ local function add(self, owner)
     generation = 0, -- incremented by each reservation
     -- Who has the slot, unless it is idle (dqlite.loop.holder).
     holder = setmetatable({ loop = self.loop, thread = false }, self.loop.Holder),
+    waiter = false, -- the entry of the queue that it was reserved for, if any
     channel = false,
     conn = false, -- the connection object; false while it is checked out
     lease = false, -- that object's lease; false until the `init` hook has run
@@ -342,7 +348,8 @@ end
 function Slots:reclaim(requester)
   self.has_leak = false
   for slot in pairs(self.all) do
-    if slot.state ~= "idle" and is_left(slot, requester) then
+    local is_revoked = slot.waiter and self.queue:revoke(slot.waiter, slot)
+    if not is_revoked and slot.state ~= "idle" and is_left(slot, requester) then
       local lease = slot.lease
       local trace = lease and lease.is_leaked and not self.closed and lease.acquired
       self:drop(slot)
