@@ -22,6 +22,7 @@ local DEFAULTS = {
   refusal = nothing,
   home = nothing,
   is_over = never,
+  is_running = never,
   is_ending = never,
   is_lost = never,
   lacks_timer = never,

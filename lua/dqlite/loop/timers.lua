@@ -112,6 +112,16 @@ function Timers:expired(now)
   end
 end
 
+--- Returns a list of the waits that have not ended.
+function Timers:list()
+  local list = {}
+  for i = 1, self.n do
+    local wait = self.waits[i]
+    if wait.key == self.keys[i] and wait.deadline then list[#list + 1] = wait end
+  end
+  return list
+end
+
 --- Removes all entries. No wait may be in progress.
 function Timers:clear()
   for i = 1, self.n do

@@ -174,28 +174,34 @@ function lifecycle.use_settings(pool, settings)
 end
 
 -- Waits for the connections in use to be released, and aborts those that are not.
-local function close_used(pool, timeout)
+local function finish_closing(pool, deadline)
   local slots = pool.slots
-  local deadline = pool.loop.now() + timeout
-  if pool.loop.now() < deadline and loops.can_wait(pool.loop) then
+  if slots.size > 0 and pool.loop.now() < deadline and loops.can_wait(pool.loop) then
     local _, kind, reason = slots:wait_empty(deadline)
     if kind == "misuse" then errors.misuse(reason) end
   end
   for slot in pairs(slots.all) do -- their users still return the slots
     if slot.channel then slot.channel:fail("closed", "the pool was closed") end
   end
+  if pool.options.remove_node then pool.options.remove_node() end -- see dqlite.temporary
 end
 
 --- See Pool:close.
 -- @tparam table pool
--- @tparam number timeout seconds
+-- @tparam[opt] number timeout seconds
 function lifecycle.close(pool, timeout)
   if fork.is_inherited(pool.process) then return pool.slots:close_inherited() end
   pool.slots:close()
   close_idle(pool)
   pool.cache = false
-  if pool.slots.size > 0 then close_used(pool, timeout) end
-  if pool.options.remove_node then pool.options.remove_node() end -- see dqlite.temporary
+  if pool.slots.size == 0 or timeout == 0 then return finish_closing(pool, -math.huge) end
+  local loop = pool.loop
+  local finish = coroutines.bind(finish_closing, pool,
+    loop.now() + (timeout or pool.settings.timeout))
+  -- If the loop is not known to be running, only a timeout shows that it will run again.
+  local may_defer = loop.background and not loop.is_blocking and (timeout or loop.is_running())
+  if loops.can_wait(loop) or not may_defer then return finish() end
+  loop.background(finish)
 end
 
 return lifecycle

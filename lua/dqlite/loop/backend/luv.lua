@@ -64,21 +64,13 @@ detect.set_luv_test(function()
   return false
 end)
 
-local start = scheduler.start
-
-function scheduler:start(fn)
-  start(self, function()
-    tasks[running()] = true
-    fn()
-    tasks[running()] = nil
-  end)
-end
-
 -- ---- the libuv timer and idle handles, shared by all connections ----
 
 local timer, idle = nil, nil -- the timer handle and the idle handle
 local timer_due = math.huge -- the time at which the timer fires
 local users = 0 -- number of open streams; the handles stay open while there are any
+local open_streams = setmetatable({}, { __mode = "k" }) -- as keys
+local detached = {} -- maps the timers of `sleep_detached` to their conditions
 local on_timer, on_idle
 
 -- Creates the timer and the idle handle if they do not exist. Allocating them may run a finalizer
@@ -125,6 +117,63 @@ end
 
 on_idle = callback(function() scheduler:run_idle() end)
 
+local function arm(deadline)
+  if deadline >= timer_due then return end
+  timer_due = deadline
+  timer:start(math.max(0, math.ceil(math.min(deadline - core.now(), MAX_WAIT_SECONDS) * 1000)), 0,
+    on_timer)
+end
+
+-- ---- recovering after the program has closed our handles ----
+-- A program that ends by closing every handle with uv.walk must be able to exit. So nothing happens
+-- until it starts a task, connects or waits again, or `run` finds its task unfinished.
+
+local HANDLES_CLOSED = "the wait has ended because the program closed luv's handles, as with"
+  .. " uv.walk. If this call writes, it may have been applied"
+
+local function fail_later(wait)
+  local thread = wait.thread
+  scheduler:later(function()
+    if wait.thread == thread then scheduler:wake(wait, nil, "misuse", HANDLES_CLOSED) end
+  end)
+end
+
+-- Replaces closed handles, and ends the waits that relied on them. Returns true if there were any.
+local function recover()
+  if not (timer and handles.were_closed(timer, idle)) then return false end
+  close(timer)
+  close(idle)
+  timer, scheduler.is_scheduled = nil, false
+  scheduler:schedule_queue()
+  if scheduler.refs > 0 then timer:ref() end
+  arm(scheduler.timers:first())
+  for _, wait in pairs(scheduler.timers:list()) do
+    if scheduler:is_parked(wait) then fail_later(wait) end
+  end
+  for stream in pairs(open_streams) do
+    if stream.watched then stream:watch(stream.watched) end
+  end
+  for handle, woken in pairs(detached) do
+    detached[handle] = nil
+    close(handle)
+    woken:signal()
+  end
+  return true
+end
+
+-- ---- tasks and deadlines ----
+
+local start = scheduler.start
+
+function scheduler:start(fn)
+  recover()
+  start(self, function()
+    tasks[running()] = true
+    fn()
+    tasks[running()] = nil
+  end)
+end
+
 function scheduler:ref() -- luacheck: ignore self
   open_handles()
   timer:ref()
@@ -136,10 +185,8 @@ function scheduler:unref() -- luacheck: ignore self
 end
 
 function scheduler:arm(deadline) -- luacheck: ignore self
-  if deadline >= timer_due then return end
-  timer_due = deadline
-  timer:start(math.max(0, math.ceil(math.min(deadline - core.now(), MAX_WAIT_SECONDS) * 1000)), 0,
-    on_timer)
+  recover()
+  arm(deadline)
 end
 
 -- The timer is rearmed for at least 1 ms. With 0 ms, libuv's uv__run_timers would call it again
@@ -148,7 +195,7 @@ on_timer = callback(function()
   timer_due, users = 0, users + 1
   call(scheduler.run_deadlines, scheduler)
   timer_due, users = math.huge, users - 1
-  scheduler:arm(math.max(scheduler.timers:first(), core.now() + 0.001))
+  arm(math.max(scheduler.timers:first(), core.now() + 0.001))
   close_unused_handles()
 end)
 
@@ -179,16 +226,22 @@ local function on_poll_error(stream)
   scheduler:on_ready(stream.wait)
 end
 
+local function new_poll(sock)
+  local poll, reason = handles.new(uv.new_poll, sock:fd())
+  if poll then poll:unref() end
+  return poll, reason
+end
+
 -- Creates a stream with a poll handle. The handle's callback references the stream, so if the
 -- application drops a connection, its stream survives garbage collection until the loop closes it.
 function Stream:new(_, sock)
-  local poll, reason = handles.new(uv.new_poll, sock:fd())
+  local poll, reason = new_poll(sock)
   if not poll then return nil, reason end
-  poll:unref()
+  recover()
   open_handles()
   users = users + 1
   local stream = new_stream(self, scheduler, sock)
-  stream.poll = poll
+  stream.poll, open_streams[stream] = poll, true
   stream.on_event = function(err, events)
     local before = in_callback
     in_callback = true
@@ -208,7 +261,10 @@ function Stream:watch(events)
   -- Refuse in a forked child: poll:start would first remove the descriptor from the epoll set,
   -- which the child shares with its parent.
   if scheduler:is_inherited() then return nil, "misuse", scheduler:refusal() end
-  if self.poll:is_closing() then return nil, "closed", "the event loop is shutting down" end
+  if self.poll:is_closing() then
+    self.poll = new_poll(self.sock) or self.poll
+    if self.poll:is_closing() then return nil, "closed", "the event loop is shutting down" end
+  end
   local started, reason = self.poll:start(events, self.on_event)
   if not started then return nil, "closed", reason end
   silence(self.poll)
@@ -219,7 +275,7 @@ end
 --- Closes the poll handle, before the descriptor is closed.
 function Stream:unwatch()
   local poll = self.poll
-  self.poll = nil
+  self.poll, open_streams[self] = nil, nil
   close(poll)
   users = users - 1
   close_unused_handles()
@@ -243,7 +299,9 @@ end
 function luv.sleep_detached(seconds)
   local woken, handle = luv.cond(), handles.new(uv.new_timer)
   handle:unref()
+  detached[handle] = woken
   handle:start(math.ceil(seconds * 1000), 0, callback(function()
+    detached[handle] = nil
     close(handle)
     woken:signal()
   end))
@@ -268,7 +326,7 @@ end
 function luv.run(is_done)
   in_run = true
   repeat
-    local more = uv.run()
+    local more = uv.run() or not is_done() and recover()
   until is_done() and background_count == 0 or not more
   in_run = false
 end

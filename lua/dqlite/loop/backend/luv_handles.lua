@@ -50,6 +50,11 @@ function handles.new(create, ...)
   return handle
 end
 
+--- Returns true if the program has closed either of two handles, but is not closing the Lua state.
+function handles.were_closed(first, second)
+  return (first:is_closing() or second:is_closing()) and not is_state_closing
+end
+
 --- Stops and closes a handle, unless the program has already closed it.
 function handles.close(handle)
   if handle:is_closing() then return end
