@@ -34,6 +34,7 @@
 -- * "value": a value or an address cannot be sent, or the client certificate is unusable or revoked
 -- * "unsupported": the server or libdqlite does not support the operation
 -- * "exists": the node to be added is already a member
+-- * "lost": the caller no longer holds a lock; only strict objects raise this
 -- @table ErrorKind
 
 local codes = require "dqlite.error.codes"
@@ -52,7 +53,7 @@ local KINDS = {
   connect = true, timeout = true, closed = true, protocol = true, sql = true,
   busy = true, constraint = true, not_leader = true, no_leader = true,
   policy = true, pool = true, value = true, unsupported = true,
-  exists = true,
+  exists = true, lost = true,
 }
 
 -- ---- sanitizing text ----

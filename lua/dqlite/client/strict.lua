@@ -6,7 +6,7 @@ local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 
 local error, getmetatable, ipairs, setmetatable = error, getmetatable, ipairs, setmetatable
-local tostring, type = tostring, type
+local select, tostring, type = select, tostring, type
 
 local strict = {}
 
@@ -54,10 +54,6 @@ function strict.callback(fn)
   return function(conn) return raised_to_returned(coroutines.pcall(fn, strict.new(conn))) end
 end
 
-function methods:transaction(fn, opts)
-  return protected_call(self, "transaction", strict.callback(fn), opts)
-end
-
 function methods:with(fn, opts)
   return protected_call(self, "with", strict.callback(fn), opts)
 end
@@ -85,11 +81,55 @@ for _, name in ipairs { "acquire", "begin", "prepare", "dict" } do
   methods[name] = function(self, ...) return wrap(call(self, name, ...)) end
 end
 
-function methods:lock(name, fn, opts)
-  if type(fn) ~= "function" and type(opts) ~= "function" then
-    return wrap(call(self, "lock", name, fn, opts))
+-- ---- locks, which report these failures as strings ----
+
+local LOCK_ERRORS = {
+  timeout = { kind = "timeout", message = "another caller holds the lock '%s'", retryable = true },
+  lost = { kind = "lost", message = "the lock '%s' has expired or was released" },
+}
+
+-- Passes on the results of a lock's method, but raises if they report `state`.
+local function raise_if(state, name, ...)
+  local result, reason = ...
+  if result or reason ~= state or not state then return ... end
+  local err = errors.new(LOCK_ERRORS[state])
+  errors.raise(errors.with(err, { message = err.message:format(errors.visible(name)) }))
+end
+
+-- Like `raise_if`, for the results of `run(callback)`. The function may return such a string too.
+local function run_with_lock(state, name, fn, run)
+  local callback, own_reason = strict.callback(fn), nil
+  local function note(...)
+    own_reason = select(2, ...)
+    return ...
   end
-  return protected_call(self, "lock", name, strict.callback(fn), strict.callback(opts))
+  local function check(...)
+    return raise_if(own_reason ~= state and state, name, ...)
+  end
+  return check(run(function(object) return note(callback(object)) end))
+end
+
+function methods:renew()
+  return raise_if("lost", self.name, call(self, "renew"))
+end
+
+function methods:transaction(fn, opts)
+  errors.check_self(self)
+  local function run(callback) return protected_call(self, "transaction", callback, opts) end
+  if type(fn) ~= "function" or not self.target.renew then return run(strict.callback(fn)) end
+  return run_with_lock("lost", self.name, fn, run)
+end
+
+-- With `timeout = 0`, the caller asks whether the lock is free, and "timeout" is an answer.
+function methods:lock(name, fn, opts)
+  if type(fn) ~= "function" then fn, opts = opts, fn end
+  local state = not (type(opts) == "table" and opts.timeout == 0) and "timeout"
+  if type(fn) ~= "function" then
+    return wrap(raise_if(state, name, call(self, "lock", name, opts, fn)))
+  end
+  return run_with_lock(state, name, fn, function(callback)
+    return protected_call(self, "lock", name, callback, opts)
+  end)
 end
 
 -- ---- the wrapper's metamethods and constructor ----

@@ -102,6 +102,26 @@ live.each("a strict object", function(server)
     assert.matches("closed", certificates:set("key", "data"))
   end)
 
+  it("raises if a lock times out, unless it was asked whether the lock is free", function()
+    local held, BRIEFLY = db:lock "a", { timeout = 0.001 }
+    raises(line(), "timeout", function() db:lock("a", BRIEFLY) end)
+    raises(line(), "timeout", function() db:lock("a", error, BRIEFLY) end)
+    raises(line(), "timeout", function() db:lock("a", BRIEFLY, error) end)
+    assert.same({ nil, "timeout" }, { db:lock("a", error, { timeout = 0 }) })
+    held:unlock()
+    assert.same({ nil, "timeout" }, { db:lock("a", function() return nil, "timeout" end) })
+  end)
+
+  it("raises if a lock is lost", function()
+    local held = db:lock "a"
+    assert.same({ nil, "lost" }, { held:transaction(function() return nil, "lost" end) })
+    for _, text in ipairs { "DELETE FROM dqlite_dict", "DROP TABLE dqlite_dict" } do
+      db:execute(text)
+      raises(line(), "lost", function() held:renew() end)
+      raises(line(), "lost", function() held:transaction(error) end)
+    end
+  end)
+
   it("can be used with dqlite.retry", function()
     local tries = 0
     assert.equal(3, dqlite.retry(function()
