@@ -201,7 +201,9 @@ end
 -- @tparam fun(conn:dqlite.connection):T fn called with the connection. The transaction is rolled
 -- back if the function raises an error (which is rethrown), if it returns `nil, err` or
 -- `false, err` (which are returned), or if one of its calls fails outside a nested transaction
--- (that call's error is returned)
+-- (that call's error is returned). A lost connection, a rollback by the server and the end of the
+-- deadline take precedence over what the function returns or raises. Any other failure except a
+-- constraint violation takes precedence over an error of its own that it returns
 -- @tparam[opt] TransactionOptions opts
 -- @tparam[opt="immediate"] TransactionMode opts.mode
 -- @tparam[opt="rollback"] "rollback"|"commit" opts.on_error "commit" commits the statements that

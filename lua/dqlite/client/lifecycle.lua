@@ -74,6 +74,7 @@ end
 -- Builds the timeout error for a call whose deadline passed before it began, for example while a
 -- pool was connecting or running its `init` function.
 local function deadline_passed(conn)
+  conn:note_missed_limit()
   return errors.new {
     kind = "timeout",
     message = "the deadline passed before the call began: nothing was sent",

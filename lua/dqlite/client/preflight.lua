@@ -25,13 +25,7 @@ local function confirm_open(conn)
   local is_known, err = savepoints.find_open(conn)
   if not is_known then return nil, err end
   if conn.core:transaction() then return true end
-  level:lose(errors.new {
-    kind = "sql",
-    message = "an earlier failure ended the transaction: all of it was rolled back",
-    address = conn.address,
-    sql = conn.sql,
-  })
-  return nil, level.error
+  return nil, level:lose()
 end
 
 local function check_param_count(conn, info)

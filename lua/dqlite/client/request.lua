@@ -196,8 +196,7 @@ handlers[LOST] = function(conn, _, kind, reason, stmt)
   if kind ~= "misuse" then return DONE, nil, fail_connection(conn, kind, reason, stmt) end
   -- The call was resumed in a forked child, or by something other than its event loop.
   reason = fork.refusal(conn.channel.process, "the connection") or reason
-  conn.channel:fail("closed", "the call was interrupted by a foreign resume",
-    error_context(conn, stmt))
+  conn.channel:fail_foreign_resume(error_context(conn, stmt))
   conn:set_mistake(lifecycle.mistake(reason))
   return DONE, nil, conn.mistake
 end

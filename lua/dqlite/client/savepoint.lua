@@ -102,16 +102,18 @@ end
 -- ended the transaction. If the rollback fails, the connection is closed.
 -- @treturn true|nil
 -- @treturn table|nil the error
+-- @treturn boolean|nil true if the whole transaction turned out to have ended, or had to end
 function savepoints.undo(conn, opened)
   if not conn.channel.stream then return true end
   if opened ~= TRANSACTION then
     local rolled_back, err = control(conn, "ROLLBACK TO " .. opened)
     if rolled_back then return release(conn, opened) end
-    if conn.channel.stream then undo_all(conn) end
-    return nil, err
+    if not conn.channel.stream then return nil, err end
+    undo_all(conn)
+    return nil, err, true
   end
   local rolled_back, err = control(conn, "ROLLBACK")
-  if rolled_back or failures.is_no_transaction(err) then return true end
+  if rolled_back or failures.is_no_transaction(err) then return true, nil, not rolled_back end
   close(conn)
   return nil, err
 end

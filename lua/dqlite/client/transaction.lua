@@ -15,7 +15,8 @@ local preflight = require "dqlite.client.preflight"
 local request = require "dqlite.client.request"
 local savepoints = require "dqlite.client.savepoint"
 
-local error, pcall, select, setmetatable, type = error, pcall, select, setmetatable, type
+local error, pcall, select, setmetatable = error, pcall, select, setmetatable
+local tostring, type = tostring, type
 
 local transaction = {}
 
@@ -48,17 +49,25 @@ end
 local Level = {}
 Level.__index = Level
 
---- Records that a statement has failed. Only the first error counts.
+--- Records that a statement has failed.
 -- @local
 function Level:fail(err)
   self.failed = self.failed or err
+  if err.kind == "constraint" or err == self.error then return end
+  self.unexpected = self.unexpected or err
 end
 
---- Records that the server has rolled back the whole transaction.
+--- Records that the server has rolled back the whole transaction, and returns the error for that.
 -- @local
-function Level:lose(err)
-  self.state, self.error = "lost", err
-  if self.parent then self.parent:lose(err) end
+function Level:lose()
+  if self.state ~= "ended" then self.state = "lost" end
+  self.error = self.parent and self.parent:lose() or errors.new {
+    kind = "sql",
+    message = "an earlier failure ended the transaction: all of it was rolled back",
+    address = self.conn.address,
+    sql = self.conn.sql,
+  }
+  return self.error
 end
 
 --- Records that the outcome of COMMIT is unknown.
@@ -88,13 +97,14 @@ local function new_level(conn, mode, scoped)
   return setmetatable({
     conn = conn,
     state = "open",
-    error = false, -- why the state is "lost" or "unknown"
+    error = false, -- why the state is or was "lost" or "unknown"
     parent = parent, -- the enclosing level
     scope = false, -- "transaction" or a savepoint's name (dqlite.client.savepoint)
     scoped = scoped, -- true for transaction(fn), false for begin()
     owner = loops.running(), -- the coroutine that opened the level
     read_only = mode == "read" or parent and parent.read_only or false,
     failed = nil, -- the first error at this level
+    unexpected = nil, -- the first one that is neither a constraint violation nor `error`
   }, Level)
 end
 
@@ -113,13 +123,19 @@ local function check(conn)
   return conn.channel:check(conn.channel.loop.now() + conn.settings.timeout)
 end
 
+local function undo(conn, level)
+  local done, err, has_ended = savepoints.undo(conn, level.scope)
+  if has_ended and level.scoped then level:lose() end
+  return done, err
+end
+
 -- Rolls back a level. If the connection is in use, this raises and the level stays open.
 local function roll_back(conn, level)
   if conn.level == level and conn.channel.stream then check(conn) end
   local must_send = conn.level == level and conn.channel.stream and level.state ~= "lost"
   level:finish()
   if not must_send then return true end
-  return perform(conn, "ROLLBACK", savepoints.undo, level.scope)
+  return perform(conn, "ROLLBACK", undo, level)
 end
 
 local INTERRUPTED = errors.lost("closed", "COMMIT was interrupted", { write = true })
@@ -133,9 +149,14 @@ local function keep(conn, level)
   return done, err
 end
 
+local function is_late(conn)
+  return conn.limit and conn.channel.loop.now() >= conn.limit
+end
+
 -- Builds the error for a COMMIT that is not sent because the deadline has passed. Sending it
 -- without waiting for the response would make the outcome ambiguous.
 local function late_error(conn)
+  conn:note_missed_limit()
   return errors.new {
     kind = "timeout",
     message = "the deadline passed before COMMIT",
@@ -149,7 +170,7 @@ end
 -- is still open. It also stays set if the server rejects COMMIT and leaves the transaction open.
 local function commit(conn, level)
   if not conn.channel.stream then return nil, conn.channel:closed_error() end
-  if conn.limit and conn.channel.loop.now() >= conn.limit then return nil, late_error(conn) end
+  if is_late(conn) then return nil, late_error(conn) end
   local done, err = perform(conn, "COMMIT", keep, level)
   if done then
     level:finish()
@@ -203,15 +224,63 @@ local function roll_back_scoped(conn, level)
   error(raised, 0)
 end
 
+-- True if a raised value cancels the function: a foreign resume, a fork, or Ctrl-C under `lua`.
+local function is_cancellation(conn, raised)
+  local channel = conn.channel
+  return errors.cause_of(channel.cause) == "foreign_resume" or channel:is_inherited()
+    or type(raised) == "string" and raised:find "interrupted!$" ~= nil
+end
+
+-- Returns the error if the connection was lost, or the deadline has passed, while the function ran.
+-- What a function raises before any call has missed the deadline is not a reaction to that.
+local function find_interruption(conn, level, has_raised)
+  local channel, err = conn.channel, level.unexpected
+  if not channel.stream and conn.closed_by ~= level.owner then
+    return err and err.fatal and err or channel.cause or channel:closed_error()
+  elseif is_late(conn) and (conn.has_missed_limit or not has_raised) then
+    return err and err.kind == "timeout" and err or late_error(conn)
+  end
+end
+
+-- Adds a statement's error to the message that a function has raised, which may be a mere symptom.
+local function with_cause(raised, err)
+  if not err or type(raised) ~= "string" or errors.behind(raised)
+    or raised:find(err.message, 1, true) then
+    return raised
+  end
+  return ("%s (after a failed statement: %s)"):format(raised, tostring(err))
+end
+
+-- Returns the outcome of a level that was rolled back on a working connection. `ok, ...` are the
+-- results of pcall. The database's failure comes before the function's reaction to it.
+local function report_failure(level, counts_failures, ok, ...)
+  local first, second = ...
+  local has_failed = not ok or errors.is_failure(first, second)
+  local reason = errors.behind(ok and second or not ok and first)
+  local unexpected = counts_failures and level.unexpected
+  if not has_failed then
+    return nil, level.failed
+  elseif level.error and not reason then -- the server has rolled back
+    return nil, unexpected or counts_failures and level.failed or level.error
+  elseif not ok then
+    error(with_cause(first, level.unexpected or level.failed), 0)
+  elseif unexpected and not reason then
+    return nil, unexpected
+  end
+  return ...
+end
+
+-- Decides the outcome of transaction(fn), and so of every call that runs a function in one.
 local function leave(conn, level, settings, ok, ...)
+  local is_cancelled = not ok and is_cancellation(conn, (...))
+  local interruption = not is_cancelled and find_interruption(conn, level, not ok)
   close_if_unusable(conn)
-  local inside = unwind_to(conn, level)
-  local failed = settings.on_error ~= "commit" and level.failed or nil
-  if not ok or failed or errors.is_failure(...) then
+  local inside, counts_failures = unwind_to(conn, level), settings.on_error ~= "commit"
+  if interruption or not ok or counts_failures and level.failed or errors.is_failure(...) then
     if inside then roll_back_scoped(conn, level) end
-    if not ok then error((...), 0) end
-    if errors.is_failure(...) then return ... end
-    return nil, failed
+    if is_cancelled then error((...), 0) end
+    if interruption then return nil, interruption end
+    return report_failure(level, counts_failures, ok, ...)
   end
   conn.channel:check_process()
   if not inside then return nil, conn.channel:closed_error() end

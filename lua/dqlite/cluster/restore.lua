@@ -115,7 +115,7 @@ function Restore:transact(action)
     local mark, err = find_mark(conn)
     if err then return nil, err end
     return action(conn, mark)
-  end, TIMEOUT_FACTOR * self.pool.settings.timeout, is_lost)
+  end, { timeout = TIMEOUT_FACTOR * self.pool.settings.timeout, retries_timeouts = true }, is_lost)
 end
 
 -- Runs functions of (conn, mark) in a transaction that is applied exactly once. The exception is a

@@ -141,13 +141,15 @@ end
 -- @tparam number timeout the pool's default
 -- @tparam number retries the pool's default
 -- @treturn table the options for dqlite.config.options.transaction
--- @treturn number the timeout
--- @treturn number the retries
--- @treturn boolean|nil the option `idempotent`
+-- @treturn table `timeout`, `retries`, `mode`, and `once_more`, which is the option `idempotent`
 function pool_options.transaction(given, timeout, retries)
   given = check.options(given, POOL_TRANSACTION)
-  return { mode = given.mode, on_error = given.on_error }, given.timeout or timeout,
-    given.retries or retries, given.idempotent
+  return { mode = given.mode, on_error = given.on_error }, {
+    timeout = given.timeout or timeout,
+    retries = given.retries or retries,
+    mode = given.mode,
+    once_more = given.idempotent,
+  }
 end
 
 return pool_options

@@ -386,31 +386,37 @@ end
 -- ---- transactions ----
 
 --- Runs a function with a connection, and retries while `should_retry` agrees and time remains. A
--- failure to get the first connection is not retried.
+-- failure to get the first connection is not retried. Nor is a timeout on a connection: a statement
+-- may take all the time of the call, unless it has a shorter timeout of its own.
 -- @tparam table pool
 -- @tparam function fn called with the connection; runs a transaction
--- @tparam number seconds the timeout for all attempts together
--- @tparam number retries the maximum number of retries
+-- @tparam table plan
+-- @tparam number plan.timeout seconds for all attempts together
+-- @tparam[opt] number plan.retries the maximum number of retries
+-- @tparam[opt] string plan.mode that of the transaction
+-- @tparam[opt] boolean plan.retries_timeouts statements keep the pool's timeout, and may be retried
 -- @tparam function should_retry called with the error, with true if an outage makes the call fail
 -- fast, and with true if an earlier attempt may have been applied
--- @tparam[opt] string mode that of the transaction
 -- @return what `fn` returns
-function pool_calls.transact(pool, fn, seconds, retries, should_retry, mode)
+function pool_calls.transact(pool, fn, plan, should_retry)
   pool:bind()
-  local loop, has_connected, is_rejected = pool.loop, false, false
-  local call = records.new(loop.now(), seconds)
-  call.is_internal, call.is_read = false, mode == "read"
+  local loop, has_connected, is_rejected, is_timeout_final = pool.loop, false, false, false
+  local call = records.new(loop.now(), plan.timeout)
+  call.is_internal, call.is_read = false, plan.mode == "read"
   local function try()
     local conn, err, refused = take(pool, call)
     is_rejected = not conn and pool.outage:rejects(call)
     has_connected = has_connected or conn ~= nil or refused
+    is_timeout_final = conn and not plan.retries_timeouts
     if not conn then return nil, err end
+    if is_timeout_final then conn:extend_timeout(plan.timeout) end
     return pool_calls.with(pool, conn, fn, conn)
   end
   local function may_repeat(problem, is_ambiguous)
-    return has_connected and should_retry(problem, is_rejected, is_ambiguous)
+    local is_final = is_timeout_final and errors.is_error(problem) and problem.kind == "timeout"
+    return has_connected and not is_final and should_retry(problem, is_rejected, is_ambiguous)
   end
-  return retry.loop(loop, try, call.deadline, retries, may_repeat, pool.observer)
+  return retry.loop(loop, try, call.deadline, plan.retries or math.huge, may_repeat, pool.observer)
 end
 
 --- See Pool:transaction.
@@ -419,14 +425,12 @@ function pool_calls.transaction(pool, fn, opts)
   if type(fn) ~= "function" then
     errors.misuse("a transaction requires a function, not a " .. type(fn))
   end
-  local conn_opts, seconds, retries, once_more = options.transaction(opts,
-    pool.settings.timeout, pool.options.retries)
-  local call = { once_more = once_more }
+  local conn_opts, plan = options.transaction(opts, pool.settings.timeout, pool.options.retries)
   local function should_retry(problem, is_rejected)
-    return not is_rejected and (retry.is_undone(problem) or use_once_more(call, problem))
+    return not is_rejected and (retry.is_undone(problem) or use_once_more(plan, problem))
   end
   local function apply(conn) return conn:transaction(fn, conn_opts) end
-  return pool_calls.transact(pool, apply, seconds, retries, should_retry, conn_opts.mode)
+  return pool_calls.transact(pool, apply, plan, should_retry)
 end
 
 return pool_calls

@@ -119,8 +119,8 @@ end
 
 --- Runs a function with retries, for `once` and migrations. See dqlite.pool.calls.
 -- @local
-function Pool:transact(fn, seconds, retries, should_retry)
-  return pool_calls.transact(self, fn, seconds, retries, should_retry)
+function Pool:transact(fn, plan, should_retry)
+  return pool_calls.transact(self, fn, plan, should_retry)
 end
 
 --- The result of `once`.
@@ -365,15 +365,16 @@ function Pool:metrics(labels)
 end
 
 --- Closes the pool. Callers waiting for a connection get an error. The call waits up to `timeout`
--- for the connections in use to be released, then aborts the rest; where it cannot wait, it aborts
--- them at once. A second call waits again.
+-- for the connections in use to be released, then aborts the rest. A second call waits again.
+-- Where it cannot wait, as in a luv callback, it returns at once and does that in the background.
+-- Outside luv's running loop this requires `timeout`: otherwise, it aborts them at once.
 -- @tparam[opt] number timeout seconds; default: the connections' `timeout`
 -- @treturn true
 function Pool:close(timeout)
   if timeout ~= nil and (type(timeout) ~= "number" or not (timeout >= 0)) then
     errors.misuse("close takes a number of seconds")
   end
-  lifecycle.close(self, timeout or self.settings.timeout)
+  lifecycle.close(self, timeout)
   return true
 end
 

@@ -190,8 +190,14 @@ end
 -- something other than the loop resumed the coroutine, or the process forked during the call.
 function Channel:fail_wait(kind, reason, about)
   if kind ~= "misuse" then return self:fail(kind, reason, about) end
-  self:fail("closed", "the call was interrupted by a foreign resume", about)
+  self:fail_foreign_resume(about)
   errors.misuse(reason)
+end
+
+--- Fails the channel because something other than its loop has ended a wait.
+function Channel:fail_foreign_resume(about)
+  self:fail("closed", "the call was interrupted by a foreign resume", about,
+    { name = "foreign_resume" })
 end
 
 --- Calls the stream's I/O method and waits for it. If the response is not there by `overdue_at`,

@@ -84,14 +84,13 @@ end
 -- earlier attempt was applied, and do nothing in that case.
 -- @tparam table pool
 -- @tparam function fn called with a connection; returns a value, or nil and an error
--- @tparam number seconds the timeout for all attempts together
+-- @tparam table plan as for pool_calls.transact
 -- @tparam function should_retry called with an error; returns true to retry even a permanent one
 -- @tparam[opt] function prepare called with the connection before each transaction; returns true,
 -- or nil and an error
--- @tparam[opt] table opts the options of the transaction
 -- @return what `fn` returns, or nil and an error, which is `ambiguous` if the outcome is still
 -- unknown
-function exactly_once.until_known(pool, fn, seconds, should_retry, prepare, opts)
+function exactly_once.until_known(pool, fn, plan, should_retry, prepare)
   local applied = false -- the last attempt reached its COMMIT
   local function try(conn)
     local done, err = fn(conn)
@@ -103,7 +102,7 @@ function exactly_once.until_known(pool, fn, seconds, should_retry, prepare, opts
       local ready, err = prepare(conn)
       if not ready then return nil, err end
     end
-    return conn:transaction(try, opts)
+    return conn:transaction(try, { mode = plan.mode })
   end
   local function may_repeat(problem, is_rejected, is_ambiguous)
     if is_rejected then return is_ambiguous end -- in an outage, retry only to resolve a lost COMMIT
@@ -112,7 +111,7 @@ function exactly_once.until_known(pool, fn, seconds, should_retry, prepare, opts
     applied = false
     return lost or should_retry(problem) or problem.retryable and problem.kind ~= "pool"
   end
-  local done, err = pool:transact(run, seconds, math.huge, may_repeat)
+  local done, err = pool:transact(run, plan, may_repeat)
   if done ~= nil then return done end
   return nil, err
 end
@@ -180,7 +179,7 @@ function exactly_once.run(pool, id, fn, opts)
     end
     return apply(conn, id, fn)
   end
-  return exactly_once.until_known(pool, try, seconds, function(problem)
+  return exactly_once.until_known(pool, try, { timeout = seconds }, function(problem)
     needs_table = needs_table or is_missing(problem)
     return is_missing(problem)
   end)

@@ -250,11 +250,17 @@ end
 function Lock:transaction(fn, opts)
   errors.check_self(self)
   if type(fn) ~= "function" then return self.pool:transaction(fn) end -- raises
-  return self.pool:transaction(function(conn)
+  local is_lost = false
+  local function run(conn)
     local held, err = renew(self, conn)
+    is_lost = err == "lost"
     if not held then return nil, err end
     return fn(conn)
-  end, opts)
+  end
+  local results = pack(self.pool:transaction(run, opts))
+  -- Without the table, the transaction has returned the statement's error instead.
+  if is_lost and entries.is_missing(results[2]) then return nil, "lost" end
+  return unpack(results, 1, results.n)
 end
 
 --- Releases the lock. Does nothing if it was already lost or released.

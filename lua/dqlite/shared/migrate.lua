@@ -21,7 +21,6 @@ local refuse = errors.refuse
 
 -- The table `dqlite_restoring` marks an unfinished restore; see dqlite.cluster.restore.
 local IS_UNFINISHED = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'dqlite_restoring'"
-local READ_ONLY = { mode = "read" }
 local BRIEFLY = require "dqlite.config.options".new { busy_timeout = 0.2 }
 
 -- ---- foreign keys ----
@@ -166,8 +165,10 @@ function Step:run(action)
   end
   -- This module's own statements are safe to retry after a lost response, however long they took.
   local function is_repeatable(problem) return problem.fatal and not self.is_applying end
-  local history, err = exactly_once.until_known(pool, try, self.job.deadline - pool.loop.now(),
-    is_repeatable, function(conn) return self:prepare(conn) end, not action and READ_ONLY or nil)
+  local plan = { timeout = self.job.deadline - pool.loop.now() }
+  if not action then plan.mode = "read" end
+  local history, err = exactly_once.until_known(pool, try, plan, is_repeatable,
+    function(conn) return self:prepare(conn) end)
   if self.is_unfinished and errors.is_error(err) and err.kind == "timeout" then err = UNFINISHED end
   return history, self.migration and name_in(err, self.migration) or err
 end

@@ -1,6 +1,7 @@
 -- Every writing call of a pool, with and without `idempotent`, meets every pair of faults. The
 -- database shows what was applied, and so what the error may claim. The seed chooses the round
--- trips at which the faults occur; SCALE=n SEED=n runs more.
+-- trips at which the faults occur, the reactions, and which calls are strict;
+-- SCALE=n SEED=n runs more.
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local in_loop = require "spec.support.in_loop"
@@ -8,6 +9,7 @@ local live = require "spec.support.live"
 local paths = require "spec.support.paths"
 local random = require "spec.support.random"
 local scale = require "spec.support.scale"
+local strict = require "dqlite.client.strict"
 
 local SEED, SEEDS = tonumber(os.getenv "SEED" or 1), scale.count(1)
 
@@ -22,7 +24,7 @@ local WRITE = "INSERT INTO log VALUES (?)"
 
 -- A call has `run(pool, key, opts)`, and optionally: `writes`, if more than one; `in_parts`, if
 -- they commit separately; `never_twice`, even with `idempotent`; `may_repeat`, even without it;
--- and `before(pool, key)`, which runs without faults.
+-- `before(pool, key)`, which runs without faults; and `reacts`, if it needs a reaction.
 local CALLS = {}
 
 local function add(name, run, call)
@@ -95,6 +97,61 @@ add("lock:renew", function(_, _, _, held) return held:renew() end,
 add("lock:transaction", function(_, key, opts, held) return held:transaction(writer(key), opts) end,
   { before = lock, writes = 2 })
 
+-- ---- functions that react to results ----
+
+-- Without a fault, each writes once and returns nothing.
+local REACTIONS = {
+  function(conn, key) conn:execute(WRITE, conn:fetchone("SELECT ? AS key", key).key) end,
+  function(conn, key)
+    if not conn:fetchone "SELECT 1 AS one" then return nil, "no such row" end
+    conn:execute(WRITE, key)
+  end,
+  function(conn, key)
+    local done, err = conn:execute(WRITE, key)
+    if not done then error("cannot log: " .. err) end
+  end,
+  function(conn, key)
+    local done, err = conn:execute(WRITE, key)
+    if not done then return nil, "cannot log: " .. err end
+  end,
+  function(conn, key)
+    if not conn:atomic { { WRITE, key } } then return false, { status = 500 } end
+  end,
+  function(conn, key)
+    if not pcall(function() live.count(conn:rows "SELECT 1") end) then error { status = 500 } end
+    conn:execute(WRITE, key)
+  end,
+  function(conn, key)
+    local ok, done = pcall(conn.transaction, conn, writer(key))
+    if not (ok and done) then return nil, "the nested transaction failed" end
+  end,
+}
+
+local function forget_migrations(pool)
+  return pool:script "DELETE FROM dqlite_migrations; PRAGMA user_version = 0"
+end
+
+local function add_reacting(name, run, call)
+  call.reacts = true
+  add(name .. " that reacts", function(pool, key, _, held, reaction, is_strict)
+    local function fn(conn) return reaction(conn, key) end
+    local function wrap(object) return is_strict and strict.new(object) or object end
+    local ok, done, err = pcall(run, wrap(pool), fn, key, wrap(held))
+    if ok then return done, err end
+    return nil, is_strict and dqlite.error_behind(done) or "raised " .. tostring(done)
+  end, call)
+end
+
+add_reacting("a transaction", function(db, fn) return db:transaction(fn) end, {})
+add_reacting("a transaction with on_error", function(db, fn)
+  return db:transaction(fn, { on_error = "commit" })
+end, {})
+add_reacting("once", function(db, fn, key) return db:once(key, fn) end, {})
+add_reacting("lock:transaction", function(_, fn, _, held) return held:transaction(fn) end,
+  { before = lock, writes = 2 })
+add_reacting("a migration", function(db, fn) return dqlite.migrate(db, { fn }) end,
+  { before = forget_migrations })
+
 -- ---- the faults ----
 
 -- Each runs just before a request is sent, and returns true to end the connection instead.
@@ -164,6 +221,7 @@ local function violation(call, opts, applied, done, err)
   local may_repeat = call.may_repeat or opts.idempotent and not call.never_twice
   if applied > writes and not may_repeat then return "applied twice" end
   if done then return applied < writes and "succeeded without being applied" end
+  if call.reacts and getmetatable(err) ~= "dqlite.error" then return "the function's reaction" end
   err = type(err) == "table" and err or {}
   if err.retryable and (applied > 0 or err.ambiguous) then return "wrongly retryable" end
   local is_partial = call.in_parts and applied < writes and (err.index or err.partial)
@@ -175,6 +233,7 @@ live.each("after two faults, the error tells what was applied", function(server)
 
   before_each(function()
     local pool = assert(dqlite.create_pool(server.address, server:options()))
+    assert(dqlite.migrate(pool, { "SELECT 1" }))
     assert(set(pool, "first") and pool:script(SCHEMA) and pool:once("first", list_of "first"))
     pool:close()
     observer = server:connect { busy_timeout = 0 }
@@ -187,7 +246,7 @@ live.each("after two faults, the error tells what was applied", function(server)
   end
 
   -- Returns the violation, if any, and the number of round trips since the last fault.
-  local function run(call, opts, faults, is_batched)
+  local function run(call, opts, faults, is_batched, ...)
     last_key = last_key + 1
     local case, key = { observer = observer, faults = {}, trips = 0, refusals = 0 }, "k" .. last_key
     case.pool = assert(dqlite.create_pool({ server.address },
@@ -197,7 +256,7 @@ live.each("after two faults, the error tells what was applied", function(server)
     end))
     take_count(key)
     case.faults, case.trips, case.pool.writes.active_until = faults, 0, is_batched and math.huge
-    local done, err = call.run(case.pool, key, opts, state)
+    local done, err = call.run(case.pool, key, opts, state, ...)
     case.pool:close(0)
     eventually("the pool's sender has ended", function() return case.pool:stats().size == 0 end)
     unlock(case)
@@ -205,27 +264,33 @@ live.each("after two faults, the error tells what was applied", function(server)
     return wrong and ("%s (%s)"):format(wrong, tostring(err)), case.trips
   end
 
-  local function run_pairs(call, opts, seed, violations)
-    local generator, wrong, trips = random(seed + #call.name), run(call, opts, {}, false)
+  local function run_pairs(call, opts, seed, violations, ...)
+    local generator, wrong, trips = random(seed + #call.name), run(call, opts, {}, false, ...)
     assert(not wrong and trips > 0, wrong)
     local function place(fault) -- the last round trip commits, so it matters most
       return { inject = fault[2], at = generator:chance(0.5) and trips or generator:upto(trips) }
     end
     for _, first in ipairs(FAULTS) do
       for _, second in ipairs(FAULTS) do
-        wrong = run(call, opts, { place(first), place(second) }, generator:chance(0.5))
+        wrong = run(call, opts, { place(first), place(second) }, generator:chance(0.5), ...)
         violations[#violations + 1] = wrong and ("SEED=%d, %s, then %s%s: %s")
           :format(seed, first[1], second[1], opts.idempotent and ", idempotent" or "", wrong) or nil
       end
     end
   end
 
-  for _, call in ipairs(CALLS) do
+  for index, call in ipairs(CALLS) do
     it(call.name, function()
       local violations = {}
       for seed = SEED, SEED + SEEDS - 1 do
-        run_pairs(call, {}, seed, violations)
-        run_pairs(call, { idempotent = true }, seed, violations)
+        if call.reacts then
+          for i = 1 + (seed + index) % 2, #REACTIONS, 2 do -- the next call or seed has the others
+            run_pairs(call, {}, seed, violations, REACTIONS[i], (seed + index + i) % 8 > 4)
+          end
+        else
+          run_pairs(call, {}, seed, violations)
+          run_pairs(call, { idempotent = true }, seed, violations)
+        end
       end
       assert.equal("", table.concat(violations, "\n"))
     end)
