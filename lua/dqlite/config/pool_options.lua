@@ -141,14 +141,14 @@ end
 -- @tparam number timeout the pool's default
 -- @tparam number retries the pool's default
 -- @treturn table the options for dqlite.config.options.transaction
--- @treturn table `timeout`, `retries`, `mode`, and `once_more`, which is the option `idempotent`
+-- @treturn table `timeout`, `retries`, `mode` and `idempotent`
 function pool_options.transaction(given, timeout, retries)
   given = check.options(given, POOL_TRANSACTION)
   return { mode = given.mode, on_error = given.on_error }, {
     timeout = given.timeout or timeout,
     retries = given.retries or retries,
     mode = given.mode,
-    once_more = given.idempotent,
+    idempotent = given.idempotent,
   }
 end
 

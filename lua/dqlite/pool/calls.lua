@@ -426,8 +426,9 @@ function pool_calls.transaction(pool, fn, opts)
     errors.misuse("a transaction requires a function, not a " .. type(fn))
   end
   local conn_opts, plan = options.transaction(opts, pool.settings.timeout, pool.options.retries)
+  local call = { once_more = plan.idempotent }
   local function should_retry(problem, is_rejected)
-    return not is_rejected and (retry.is_undone(problem) or use_once_more(plan, problem))
+    return not is_rejected and (retry.is_undone(problem) or use_once_more(call, problem))
   end
   local function apply(conn) return conn:transaction(fn, conn_opts) end
   return pool_calls.transact(pool, apply, plan, should_retry)

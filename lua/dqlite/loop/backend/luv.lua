@@ -117,13 +117,6 @@ end
 
 on_idle = callback(function() scheduler:run_idle() end)
 
-local function arm(deadline)
-  if deadline >= timer_due then return end
-  timer_due = deadline
-  timer:start(math.max(0, math.ceil(math.min(deadline - core.now(), MAX_WAIT_SECONDS) * 1000)), 0,
-    on_timer)
-end
-
 -- ---- recovering after the program has closed our handles ----
 -- A program that ends by closing every handle with uv.walk must be able to exit. So nothing happens
 -- until it starts a task, connects or waits again, or `run` finds its task unfinished.
@@ -138,17 +131,16 @@ local function fail_later(wait)
   end)
 end
 
--- Replaces closed handles, and ends the waits that relied on them. Returns true if there were any.
-local function recover()
-  if not (timer and handles.were_closed(timer, idle)) then return false end
-  close(timer)
+--- Replaces the handles once the timer is closed, and ends the waits that relied on them.
+function scheduler:recover()
+  if handles.is_state_closing() then return end
   close(idle)
-  timer, scheduler.is_scheduled = nil, false
-  scheduler:schedule_queue()
-  if scheduler.refs > 0 then timer:ref() end
-  arm(scheduler.timers:first())
-  for _, wait in pairs(scheduler.timers:list()) do
-    if scheduler:is_parked(wait) then fail_later(wait) end
+  timer, self.is_scheduled = nil, false
+  self:schedule_queue()
+  if self.refs > 0 then timer:ref() end
+  self:arm(self.timers:first())
+  for _, wait in pairs(self.timers:list()) do
+    if self:is_parked(wait) then fail_later(wait) end
   end
   for stream in pairs(open_streams) do
     if stream.watched then stream:watch(stream.watched) end
@@ -158,7 +150,6 @@ local function recover()
     close(handle)
     woken:signal()
   end
-  return true
 end
 
 -- ---- tasks and deadlines ----
@@ -166,7 +157,7 @@ end
 local start = scheduler.start
 
 function scheduler:start(fn)
-  recover()
+  if timer and timer:is_closing() then self:recover() end
   start(self, function()
     tasks[running()] = true
     fn()
@@ -184,9 +175,12 @@ function scheduler:unref() -- luacheck: ignore self
   close_unused_handles()
 end
 
-function scheduler:arm(deadline) -- luacheck: ignore self
-  recover()
-  arm(deadline)
+function scheduler:arm(deadline)
+  if timer:is_closing() then self:recover() end
+  if deadline >= timer_due then return end
+  timer_due = deadline
+  timer:start(math.max(0, math.ceil(math.min(deadline - core.now(), MAX_WAIT_SECONDS) * 1000)), 0,
+    on_timer)
 end
 
 -- The timer is rearmed for at least 1 ms. With 0 ms, libuv's uv__run_timers would call it again
@@ -195,7 +189,8 @@ on_timer = callback(function()
   timer_due, users = 0, users + 1
   call(scheduler.run_deadlines, scheduler)
   timer_due, users = math.huge, users - 1
-  arm(math.max(scheduler.timers:first(), core.now() + 0.001))
+  if timer:is_closing() then return end
+  scheduler:arm(math.max(scheduler.timers:first(), core.now() + 0.001))
   close_unused_handles()
 end)
 
@@ -226,18 +221,13 @@ local function on_poll_error(stream)
   scheduler:on_ready(stream.wait)
 end
 
-local function new_poll(sock)
-  local poll, reason = handles.new(uv.new_poll, sock:fd())
-  if poll then poll:unref() end
-  return poll, reason
-end
-
 -- Creates a stream with a poll handle. The handle's callback references the stream, so if the
 -- application drops a connection, its stream survives garbage collection until the loop closes it.
 function Stream:new(_, sock)
-  local poll, reason = new_poll(sock)
+  local poll, reason = handles.new(uv.new_poll, sock:fd())
   if not poll then return nil, reason end
-  recover()
+  poll:unref()
+  if timer and timer:is_closing() then scheduler:recover() end
   open_handles()
   users = users + 1
   local stream = new_stream(self, scheduler, sock)
@@ -262,8 +252,9 @@ function Stream:watch(events)
   -- which the child shares with its parent.
   if scheduler:is_inherited() then return nil, "misuse", scheduler:refusal() end
   if self.poll:is_closing() then
-    self.poll = new_poll(self.sock) or self.poll
+    self.poll = handles.new(uv.new_poll, self.sock:fd()) or self.poll
     if self.poll:is_closing() then return nil, "closed", "the event loop is shutting down" end
+    self.poll:unref()
   end
   local started, reason = self.poll:start(events, self.on_event)
   if not started then return nil, "closed", reason end
@@ -326,7 +317,11 @@ end
 function luv.run(is_done)
   in_run = true
   repeat
-    local more = uv.run() or not is_done() and recover()
+    local more = uv.run()
+    if not (more or is_done()) and timer and timer:is_closing() then
+      scheduler:recover()
+      more = not timer:is_closing()
+    end
   until is_done() and background_count == 0 or not more
   in_run = false
 end

@@ -50,9 +50,9 @@ function handles.new(create, ...)
   return handle
 end
 
---- Returns true if the program has closed either of two handles, but is not closing the Lua state.
-function handles.were_closed(first, second)
-  return (first:is_closing() or second:is_closing()) and not is_state_closing
+--- Returns true during lua_close, when no handle can be used any more.
+function handles.is_state_closing()
+  return is_state_closing
 end
 
 --- Stops and closes a handle, unless the program has already closed it.
