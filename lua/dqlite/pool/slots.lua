@@ -217,12 +217,12 @@ function Slots:new_lease(slot, conn, pool, on_leak)
     is_scoped = false, -- it ends when the function of `with` or `transaction` returns
     is_leaked = false,
   }
+  slot.lease = lease
   conn:set_lease(lease, cleanup.on_collect(function()
     if not slots.of(lease) then return end
     lease.is_leaked, self.has_leak = true, true
     on_leak(pool, slot)
   end))
-  slot.lease = lease
 end
 
 --- Checks out the connection of a reserved slot, and returns it.
