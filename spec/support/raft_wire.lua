@@ -1,4 +1,6 @@
 --- Forges Raft messages (src/node/raft/message.c).
+local ask = require "spec.support.ask"
+local eventually = require "spec.support.eventually"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 local wire = require "dqlite.wire"
@@ -18,6 +20,19 @@ function raft_wire.words(...)
     end
   end
   return table.concat(parts)
+end
+
+--- Adds an invented spare to a cluster, since nodes hear only members. Returns its id and address.
+-- @tparam table leader
+-- @tparam[opt] table follower a node that has to know the spare
+function raft_wire.add_spare(leader, follower, address)
+  local spare = { id = "7", address = address or "127.0.0.7:7" }
+  eventually("the spare is added", function() return ask(leader.address, "ADD", spare) end)
+  eventually("the follower lists it", function()
+    local servers = assert(ask((follower or leader).address, "CLUSTER", { format = 1 })).servers
+    return servers[#servers].id == spare.id
+  end)
+  return spare
 end
 
 --- Sends messages in the name of a node, and gives the other half a second to read them. Each is a

@@ -116,13 +116,16 @@ function files.remove(path)
   if errno ~= ENOENT then expect(removed, message) end
 end
 
---- Removes what a node has stored about its cluster if it has no Raft log, and so is starting
+--- Resets what a node has stored about its cluster if it has no Raft log, and so is starting
 -- afresh. Former members could otherwise mistake a new cluster for theirs.
 -- @tparam string dir
-function files.drop_stale_identity(dir)
+-- @tparam[opt] string|true cluster_id the id of its cluster, or true if it bootstraps a new one
+function files.reset_identity(dir, cluster_id)
   if files.has_log(dir) then return end
   files.remove(dir .. "/" .. files.IDENTITY)
   files.remove(dir .. "/" .. files.SUPERSEDED)
+  if not cluster_id then return end
+  expect(storage.write_cluster_id(dir, cluster_id ~= true and cluster_id or nil))
 end
 
 --- Returns false if all non-empty files have an unknown format, as from a newer libdqlite.
@@ -204,7 +207,7 @@ end
 
 --- Returns the members in an encoded Raft configuration.
 -- @tparam string bytes the configuration, whose checksum has been verified
--- @treturn table a list of `address` and `is_voter`
+-- @treturn table a list of `id`, `address` and `is_voter`
 function files.members(bytes)
   return storage.parse_configuration(bytes)
 end

@@ -182,8 +182,9 @@ describe("a leader whose follower has voted for another node", function()
 
   it("does not take its answer for a confirmation", function()
     local nodes = cluster.start { nodes = 2, latency = 1 } -- the next heartbeat would depose it
-    local raw, follower = open(nodes:leader()), nodes.nodes[2]
-    local rival = { id = "7", address = "127.0.0.7:7" }
+    local follower = nodes.nodes[2]
+    local rival = raft_wire.add_spare(nodes:leader(), follower)
+    local raw = open(nodes:leader())
     raft_wire.send(rival, follower, vote_request(rival))
     await_vote(follower)
     send(raw, NO_OP)

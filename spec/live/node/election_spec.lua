@@ -81,6 +81,21 @@ describe("a leader that hands over", function()
   end)
 end)
 
+describe("a node", function()
+  it("does not hear a sender that it does not list under that id and address", function()
+    local leader, follower = start { nodes = 2, latency = 1 }
+    local request = { raft_wire.REQUEST_VOTE, 40, 100, 7, 100, 1, 1 }
+    local spare = raft_wire.add_spare(leader, follower)
+    for _, sender in ipairs { { id = spare.id, address = leader.address },
+      { id = "8", address = spare.address }, { id = follower.id, address = follower.address } } do
+      raft_wire.send(sender, follower, request)
+    end
+    assert.is_true(damage.vote(follower.dir) < 100)
+    raft_wire.send(spare, follower, request)
+    eventually("it has heard the spare", function() return damage.vote(follower.dir) >= 100 end)
+  end)
+end)
+
 describe("a standby", function()
   for _, is_restarted in ipairs { true, false } do
     it("votes before it knows of its promotion" .. (is_restarted and ", after a restart" or ""),
@@ -101,7 +116,7 @@ describe("a standby", function()
 
   it("supports an ordinary candidate only after its leader has fallen silent", function()
     local leader, standby = start { nodes = 2, roles = { [2] = "standby" }, latency = 0.2 }
-    local candidate = { id = "7", address = "127.0.0.7:7" }
+    local candidate = raft_wire.add_spare(leader, standby)
     request_vote(candidate, standby, 0)
     assert.same({ 1, "0" }, { damage.vote(standby.dir) })
     leader:freeze()

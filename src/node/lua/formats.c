@@ -2,6 +2,7 @@
  * node's files. They do no I/O, and run in the Lua thread. */
 #include "node/lua/formats.h"
 
+#include "node/lua/values.h"
 #include "node/storage/configuration.h"
 #include "node/storage/metadata.h"
 #include "node/storage/segment.h"
@@ -59,7 +60,7 @@ static int storage_encode_segment_header(lua_State *L)
   return 1;
 }
 
-/* parse_configuration(bytes) -> a list of members, each with address and
+/* parse_configuration(bytes) -> a list of members, each with id, address and
  * is_voter */
 static int storage_parse_configuration(lua_State *L)
 {
@@ -68,7 +69,9 @@ static int storage_parse_configuration(lua_State *L)
   struct dqn_configuration_member member;
   lua_newtable(L);
   for (int i = 1; dqn_next_member(&configuration, &member); i++) {
-    lua_createtable(L, 0, 2);
+    lua_createtable(L, 0, 3);
+    dqn_push_word(L, member.id);
+    lua_setfield(L, -2, "id");
     push_bytes(L, member.address);
     lua_setfield(L, -2, "address");
     lua_pushboolean(L, member.is_voter);

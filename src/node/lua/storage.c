@@ -19,9 +19,11 @@
 
 #include "node/lua/formats.h"
 #include "node/lua/module.h"
+#include "node/lua/options.h"
 #include "node/lua/values.h"
 #include "node/os/net.h"
 #include "node/os/thread.h"
+#include "node/raft/identity.h"
 #include "node/storage/compression.h"
 #include "node/storage/segment.h"
 
@@ -421,12 +423,32 @@ static int storage_check_aio(lua_State *L)
   return 1;
 }
 
+/* read_cluster_id(dir) -> a decimal string, or nothing */
+static int storage_read_cluster_id(lua_State *L)
+{
+  uint64_t value = dqn_identity_read(luaL_checkstring(L, 1));
+  return value ? dqn_push_word(L, value) : 0;
+}
+
+/* write_cluster_id(dir, id) -> true. Without an id, draws a new one. */
+static int storage_write_cluster_id(lua_State *L)
+{
+  const char *dir = luaL_checkstring(L, 1);
+  int error = dqn_identity_write(
+      dir, lua_isnoneornil(L, 2) ? 0 : dqn_check_word(L, 2, UINT64_MAX));
+  if (error) return failed(L, dir, error);
+  lua_pushboolean(L, 1);
+  return 1;
+}
+
 void dqn_open_storage(lua_State *L)
 {
   static const luaL_Reg metamethods[] = {{"__gc", resources_gc}, {NULL, NULL}};
   static const luaL_Reg methods[] = {{"close", resources_gc}, {NULL, NULL}};
   static const luaL_Reg functions[] = {
       {"list", storage_list},
+      {"read_cluster_id", storage_read_cluster_id},
+      {"write_cluster_id", storage_write_cluster_id},
       {"size", storage_size},
       {"read", storage_read},
       {"scan_segment", storage_scan_segment},

@@ -3,7 +3,9 @@
 
 #include "node/lua/values.h"
 
+#include <inttypes.h>
 #include <limits.h>
+#include <stdio.h>
 #include <string.h>
 
 int dqn_push_os_error(lua_State *L, const char *what, int error)
@@ -35,4 +37,12 @@ int dqn_milliseconds(double seconds)
 {
   if (!(seconds > 0)) return 0;
   return seconds < INT_MAX / 1000 ? (int)(seconds * 1000 + 0.999) : INT_MAX;
+}
+
+int dqn_push_word(lua_State *L, uint64_t word)
+{
+  char digits[24];
+  snprintf(digits, sizeof digits, "%" PRIu64, word);
+  lua_pushstring(L, digits);
+  return 1;
 }

@@ -15,6 +15,9 @@ int dqn_push_os_error(lua_State *L, const char *what, int error);
  * alive. Raises an error for anything else. */
 const char *dqn_list_text(lua_State *L, int list, size_t i);
 
+/* Pushes a 64-bit number as a decimal string. Returns 1. */
+int dqn_push_word(lua_State *L, uint64_t word);
+
 /* Returns the endpoint for TLS at this index, or NULL for nil. */
 struct dqt_endpoint *dqn_opt_endpoint(lua_State *L, int index);
 

@@ -57,7 +57,9 @@ static enum verdict check_leader(const struct dqn_campaign *campaign,
   close(fd);
   if (!dqn_query_status(campaign->node, leader->address, &status))
     return UNKNOWN;
-  return status.leader == leader->id ? LEADER_IS_UP : LEADER_IS_DOWN;
+  int is_up = dqn_may_be_member(campaign->node, leader->id, &status) &&
+              status.leader == leader->id;
+  return is_up ? LEADER_IS_UP : LEADER_IS_DOWN;
 }
 
 static enum verdict await_verdict(const struct dqn_campaign *campaign,

@@ -23,20 +23,6 @@ static struct dqc_bytes bytes_of(const char *text)
   return (struct dqc_bytes){(const uint8_t *)text, strlen(text)};
 }
 
-/* True if one member's host name resolved to a different member. libdqlite
- * would keep that connection, and the intended node would never hear from this
- * one again. */
-static int is_wrong_member(const char *address,
-                           const struct dqn_node_status *other,
-                           const struct dqn_members *own)
-{
-  if (other->hash == dqn_node_hash(bytes_of(address))) return 0;
-  for (size_t i = 0; i < own->n; i++) {
-    if (other->hash == dqn_node_hash(own->list[i].address)) return 1;
-  }
-  return 0;
-}
-
 static int is_same(const struct dqc_server *member, uint64_t id,
                    struct dqc_bytes address)
 {
@@ -44,11 +30,11 @@ static int is_same(const struct dqc_server *member, uint64_t id,
          memcmp(member->address.ptr, address.ptr, address.len) == 0;
 }
 
-static int contains(const struct dqn_members *members,
-                    const struct dqc_server *member)
+static int lists(const struct dqn_members *members, uint64_t id,
+                 struct dqc_bytes address)
 {
   for (size_t i = 0; i < members->n; i++) {
-    if (is_same(&members->list[i], member->id, member->address)) return 1;
+    if (is_same(&members->list[i], id, address)) return 1;
   }
   return 0;
 }
@@ -71,43 +57,10 @@ static int shares_member(const struct dqn_node *node,
     const struct dqc_server *member = &other->list[i];
     if (!dqn_is_bootstrap_id(member->id) &&
         (is_same(member, node->id, bytes_of(node->address)) ||
-         contains(own, member)))
+         lists(own, member->id, member->address)))
       return 1;
   }
   return 0;
-}
-
-/* A copy of a cluster has the same identity, but other addresses. */
-static int overlaps(const struct dqn_members *own,
-                    const struct dqn_members *other)
-{
-  size_t i = 0;
-  while (i < other->n && !contains(own, &other->list[i])) i++;
-  return i < other->n;
-}
-
-static int has_voter_besides_first(const struct dqn_members *members)
-{
-  for (size_t i = 0; i < members->n; i++) {
-    const struct dqc_server *member = &members->list[i];
-    if (member->role == DQN_VOTER && !dqn_is_bootstrap_id(member->id))
-      return 1;
-  }
-  return 0;
-}
-
-/* Recognizes the first node after all members that it knew have been replaced.
- * If it is the only voter that it knows, as after the restore of an early
- * backup, it commits writes alone, and so has become a separate cluster. */
-static int shares_identity(const struct dqn_node *node,
-                           const struct dqn_node_status *other,
-                           const struct dqn_members *own)
-{
-  uint64_t identity = dqn_identity_get(node->identity);
-  return identity != 0 && other->cluster == identity &&
-         has_voter_besides_first(
-             dqn_is_bootstrap_id(node->id) ? own : &other->members) &&
-         overlaps(own, &other->members);
 }
 
 /* While a machine joins, it may know nobody but the first member. */
@@ -118,6 +71,51 @@ static int is_joining(const struct dqn_node_status *other)
          dqn_is_bootstrap_id(other->members.list[i].id))
     i++;
   return i == other->members.n && other->leader == 0;
+}
+
+/* The rule in dial.h. A shared member stands in for a cluster id that either
+ * node lacks. A follower's list may be out of date, so between two followers
+ * either list will do. */
+static int belongs(const struct dqn_node *node, const char *address,
+                   const struct dqn_node_status *own,
+                   const struct dqn_node_status *other)
+{
+  int is_related = shares_member(node, &other->members, &own->members);
+  int lists_us = lists(&other->members, node->id, bytes_of(node->address));
+  if (is_related && lists_us)
+    dqn_identity_adopt(node->identity, other->cluster);
+  int has_ids = other->cluster && dqn_identity_get(node->identity);
+  if (!dqn_may_be_member(node, other->id, other) ||
+      !(has_ids || is_related || is_joining(other)))
+    return 0;
+  if (!other->id) return 1;
+  if (other->leader == other->id) return lists_us;
+  return lists(&own->members, other->id, bytes_of(address)) ||
+         (own->leader != node->id && lists_us &&
+          lists(&other->members, other->id, bytes_of(address)));
+}
+
+static void log_refusal(const char *address)
+{
+  dqn_log(DQN_WARNING("refused", .address = address),
+          "the node at this address belongs to another cluster, or the leader "
+          "does not list it under its own ID and address");
+}
+
+/* A listed sender is not asked: campaign.c connects in a dead leader's name. */
+int dqn_may_accept(const struct dqn_node *node, uint64_t id,
+                   const char *address)
+{
+  struct dqn_node_status other, own;
+  dqn_note_work(DQN_WORK_DIALS);
+  if (!dqn_query_own_status(node, &own)) return 0;
+  if (lists(&own.members, id, bytes_of(address))) return id != node->id;
+  if (!dqn_query_status(node, address, &other)) return 0;
+  if (!other.id) other.id = id;
+  if (other.id == id && id != node->id && belongs(node, address, &own, &other))
+    return 1;
+  log_refusal(address);
+  return 0;
 }
 
 /* ---- where descriptors lead ---- */
@@ -169,19 +167,19 @@ int dqn_dial_member(void *data, const char *address, int *fd)
   struct dqn_node_status other, own;
   dqn_note_work(DQN_WORK_DIALS);
   if (!dqn_query_status(node, address, &other) ||
-      !dqn_query_own_status(node, &own) ||
-      is_wrong_member(address, &other, &own.members))
+      !dqn_query_own_status(node, &own))
     return 1;
-  int is_related = shares_member(node, &other.members, &own.members);
-  if (is_related) dqn_identity_adopt(node->identity, other.cluster);
+  /* A host name may lead to another member. libdqlite would keep that
+   * connection, and the intended node would never hear from this one again. */
+  int is_member =
+      (!other.hash || other.hash == dqn_node_hash(bytes_of(address))) &&
+      belongs(node, address, &own, &other);
   /* Raft keeps dialing members that were removed. */
   if (has_address(&own.members, address))
     dqn_check_superseded(node, address, &other);
   if (dqn_has_failed(node)) return 1;
-  if (!is_related && !shares_identity(node, &other, &own.members) &&
-      !is_joining(&other)) {
-    dqn_log(DQN_WARNING("refused", .address = address),
-            "the node at a member's address belongs to another cluster");
+  if (!is_member) {
+    log_refusal(address);
     return 1;
   }
   if (node->dial(node->dial_data, address, fd)) return 1;

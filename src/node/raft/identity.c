@@ -1,9 +1,10 @@
-/* Stores the identity of the cluster (identity.h). Runs in the Lua thread when
- * a node is created, and later in the threads that dial. */
+/* Stores the identity of the cluster (identity.h). Runs in the Lua thread before
+ * a node starts, and later in the threads that check peers. */
 #define _GNU_SOURCE
 
 #include "node/raft/identity.h"
 
+#include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
 #include <stdio.h>
@@ -24,45 +25,85 @@ int dqn_is_bootstrap_id(uint64_t id)
   return id == 1 || id == UINT64_C(3297041220608546238);
 }
 
+int dqn_is_identity(uint64_t value)
+{
+  return (value & MARK) != 0;
+}
+
 uint64_t dqn_identity_get(const struct dqn_identity *identity)
 {
   return __atomic_load_n(&identity->value, __ATOMIC_RELAXED);
 }
 
-/* A file that is lost or damaged does no harm: the node is then recognized by
- * the members that it knows (dial.c). */
+/* The file has the identity twice, so that damage does not pass for another
+ * cluster. 2.1.0 wrote it once, and reads only the first. */
+#define FILE_BYTES (2 * DQC_WORD)
+
+static void format_path(char path[DQN_IDENTITY_PATH_SIZE], const char *dir)
+{
+  snprintf(path, DQN_IDENTITY_PATH_SIZE, "%s/%s", dir, FILE_NAME);
+}
+
+/* Returns 0 or an errno. */
 static int store(const char *path, uint64_t value)
 {
-  uint8_t bytes[DQC_WORD];
+  uint8_t bytes[FILE_BYTES];
   dqc_store64(bytes, value);
-  int fd = open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
-  if (fd < 0) return 0;
-  int is_stored =
-      write(fd, bytes, sizeof bytes) == sizeof bytes && fsync(fd) == 0;
+  dqc_store64(bytes + DQC_WORD, value);
+  int fd = open(path, O_WRONLY | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+  if (fd < 0) return errno;
+  errno = ENOSPC; /* for a short write */
+  int error = write(fd, bytes, sizeof bytes) == sizeof bytes && fsync(fd) == 0
+                  ? 0
+                  : errno;
   close(fd);
-  return is_stored;
+  return error;
+}
+
+static uint64_t load(const char *path, ssize_t *size)
+{
+  uint8_t bytes[FILE_BYTES];
+  int fd = open(path, O_RDONLY | O_CLOEXEC);
+  *size = fd < 0 ? 0 : read(fd, bytes, sizeof bytes);
+  if (fd >= 0) close(fd);
+  int is_intact =
+      *size == DQC_WORD || (*size == FILE_BYTES &&
+                            dqc_load64(bytes) == dqc_load64(bytes + DQC_WORD));
+  return is_intact && dqn_is_identity(dqc_load64(bytes)) ? dqc_load64(bytes)
+                                                         : 0;
+}
+
+uint64_t dqn_identity_read(const char *dir)
+{
+  char path[DQN_IDENTITY_PATH_SIZE];
+  ssize_t size;
+  format_path(path, dir);
+  return load(path, &size);
+}
+
+int dqn_identity_write(const char *dir, uint64_t value)
+{
+  char path[DQN_IDENTITY_PATH_SIZE];
+  if (!value && getrandom(&value, sizeof value, 0) != sizeof value)
+    return errno;
+  format_path(path, dir);
+  return store(path, value | MARK);
 }
 
 void dqn_identity_adopt(struct dqn_identity *identity, uint64_t value)
 {
-  if (!(value & MARK) || dqn_identity_get(identity)) return;
+  if (!value || dqn_identity_get(identity)) return;
   pthread_mutex_lock(&storing);
-  if (!dqn_identity_get(identity) && store(identity->path, value))
+  if (!dqn_identity_get(identity) && store(identity->path, value) == 0)
     __atomic_store_n(&identity->value, value, __ATOMIC_RELAXED);
   pthread_mutex_unlock(&storing);
 }
 
-void dqn_identity_load(struct dqn_identity *identity, const char *dir,
-                       int is_first)
+void dqn_identity_load(struct dqn_identity *identity, const char *dir)
 {
-  uint8_t bytes[DQC_WORD];
-  snprintf(identity->path, sizeof identity->path, "%s/%s", dir, FILE_NAME);
-  identity->value = 0;
-  int fd = open(identity->path, O_RDONLY | O_CLOEXEC);
-  if (fd >= 0 && read(fd, bytes, sizeof bytes) == sizeof bytes &&
-      dqc_load64(bytes) & MARK)
-    identity->value = dqc_load64(bytes);
-  if (fd >= 0) close(fd);
-  if (is_first && getrandom(bytes, sizeof bytes, 0) == sizeof bytes)
-    dqn_identity_adopt(identity, dqc_load64(bytes) | MARK);
+  ssize_t size;
+  format_path(identity->path, dir);
+  identity->value = load(identity->path, &size);
+  if (identity->value && size != FILE_BYTES)
+    store(identity->path, identity->value);
 }

@@ -4,11 +4,14 @@
 
 #include "node/raft/peer.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "core/le.h"
+#include "node/io/work.h"
 #include "node/os/log.h"
+#include "node/raft/dial.h"
 #include "node/raft/failover.h"
 #include "node/raft/generation.h"
 #include "node/raft/large_messages.h"
@@ -18,10 +21,15 @@
 /* Longer than the lease, in case the leader's clock is slower than this one */
 #define GRANT_MS (DQN_LEASE_MS * 11 / 10)
 
+enum peer_state { PEER_CHECKING, PEER_ACCEPTED, PEER_REFUSED };
+
 struct dqn_peer {
   struct dqn_peer *next;
   struct dqn_node *node;
-  struct dqn_stream *stream;
+  struct dqn_stream *stream; /* NULL if it has closed during the check */
+  enum peer_state state;
+  uv_work_t check; /* owns the peer while that is PEER_CHECKING */
+  int has_passed_check; /* written by the worker thread */
   uint64_t id;
   char address[DQN_ADDRESS_SIZE];
   /* parsing failed, so the rest goes to libdqlite uninspected */
@@ -36,19 +44,39 @@ struct dqn_peer {
   int has_shown_term; /* and thus its generation */
 };
 
+static void check(uv_work_t *work)
+{
+  struct dqn_peer *peer = work->data;
+  peer->has_passed_check = dqn_may_accept(peer->node, peer->id, peer->address);
+}
+
+static void after_check(uv_work_t *work, int status)
+{
+  struct dqn_peer *peer = work->data;
+  (void)status;
+  peer->state = peer->has_passed_check ? PEER_ACCEPTED : PEER_REFUSED;
+  if (peer->stream)
+    dqn_stream_unpause(peer->stream);
+  else
+    free(peer);
+}
+
 struct dqn_peer *dqn_peer_open(struct dqn_node *node,
                                struct dqn_stream *stream,
                                const uint8_t *connect)
 {
   uint64_t id = dqc_load64(connect);
   const char *address = (const char *)connect + DQC_WORD;
-  if (!node->dial || id == node->id || strlen(address) >= DQN_ADDRESS_SIZE)
-    return NULL;
+  if (!node->dial) return NULL;
   struct dqn_peer *peer = malloc(sizeof *peer);
   if (!peer) return NULL;
   *peer = (struct dqn_peer){
       .next = node->peers, .node = node, .stream = stream, .id = id};
-  strcpy(peer->address, address);
+  snprintf(peer->address, sizeof peer->address, "%s", address);
+  peer->check.data = peer;
+  int error = dqn_queue_in_thread(
+      node, dqn_work_new(&peer->check, check, after_check));
+  peer->state = error ? PEER_REFUSED : PEER_CHECKING;
   return node->peers = peer;
 }
 
@@ -88,7 +116,7 @@ static void on_ping(struct dqn_peer *peer, uint8_t *bytes)
 
 int dqn_peer_is_held(const struct dqn_peer *peer)
 {
-  return peer->is_held;
+  return peer->is_held || peer->state == PEER_CHECKING;
 }
 
 /* ---- truncation ---- */
@@ -227,6 +255,10 @@ static size_t feed_header(struct dqn_peer *peer)
 size_t dqn_peer_feed(struct dqn_peer *peer)
 {
   size_t size = peer->stream->input.size;
+  if (peer->state != PEER_ACCEPTED) {
+    if (peer->state == PEER_REFUSED) dqn_stream_abort(peer->stream);
+    return 0;
+  }
   if (peer->is_garbled) return size;
   if (peer->size_placeholder && !restore_snapshot_size(peer)) {
     dqn_stream_fail(peer->stream, UV_EMSGSIZE);
@@ -248,9 +280,10 @@ void dqn_peer_close(struct dqn_peer *peer)
   struct dqn_peer **link = &peer->node->peers;
   while (*link != peer) link = &(*link)->next;
   *link = peer->next;
-  dqn_lease_revoke(peer->node);
+  if (peer->state == PEER_ACCEPTED) dqn_lease_revoke(peer->node);
   dqn_failover_on_close(peer->node, peer->stream);
-  free(peer);
+  peer->stream = NULL;
+  if (peer->state != PEER_CHECKING) free(peer);
 }
 
 /* ---- outgoing messages ---- */

@@ -18,8 +18,8 @@ struct dqn_peer *dqn_peer_open(struct dqn_node *node,
 /* Inspects the stream's input, and returns like a dqn_frame_cb. */
 size_t dqn_peer_feed(struct dqn_peer *peer);
 
-/* True if its next message waits for a leader's lease to end, or for a
- * snapshot. The stream must then be resumed every few milliseconds. */
+/* True if its next message waits for the check of the sender (dial.h), for a
+ * leader's lease to end, or for a snapshot. The stream must then be resumed every few milliseconds. */
 int dqn_peer_is_held(const struct dqn_peer *peer);
 
 /* The peer may be NULL. */

@@ -9,6 +9,7 @@
 #include <sys/time.h>
 
 #include "core/le.h"
+#include "node/raft/identity.h"
 
 #define RESPONSE_TIMEOUT_S 2
 #define PROTOCOL_VERSION 1
@@ -92,9 +93,10 @@ static int read_word(int fd, uint8_t type, uint8_t *body, uint64_t *word)
 static int query(dqn_dial *dial, void *data, const char *address,
                  struct dqn_node_status *status)
 {
-  uint8_t requests[DQC_WORD + 6 * REQUEST_BYTES] = {PROTOCOL_VERSION};
+  uint8_t requests[DQC_WORD + 7 * REQUEST_BYTES] = {PROTOCOL_VERSION};
   uint8_t *next = requests + DQC_WORD, *body = status->response;
   next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_HASH);
+  next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_ID);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_DISK);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_CLUSTER);
   next = encode_request(next, DQC_REQUEST_CLIENT, 0);
@@ -104,6 +106,7 @@ static int query(dqn_dial *dial, void *data, const char *address,
   uint64_t heartbeat = 0;
   int has_responded =
       fd >= 0 && read_word(fd, DQC_RESPONSE_WELCOME, body, &status->hash) &&
+      read_word(fd, DQC_RESPONSE_WELCOME, body, &status->id) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->disk) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->cluster) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &heartbeat) &&
@@ -111,9 +114,13 @@ static int query(dqn_dial *dial, void *data, const char *address,
       dqn_parse_members(read_response(fd, DQC_RESPONSE_SERVERS, body),
                         &status->members);
   dqn_close(&fd);
+  if (!has_responded) return 0;
+  if (status->hash == heartbeat) status->hash = 0;
+  if (status->id == heartbeat) status->id = 0;
+  if (!dqn_is_identity(status->cluster)) status->cluster = 0;
   status->generation =
       heartbeat > DQN_HEARTBEAT_MS ? heartbeat - DQN_HEARTBEAT_MS : 0;
-  return has_responded;
+  return 1;
 }
 
 int dqn_query_status(const struct dqn_node *node, const char *address,
@@ -126,6 +133,14 @@ int dqn_query_own_status(const struct dqn_node *node,
                          struct dqn_node_status *status)
 {
   return query(dqn_dial_plain, NULL, node->local_address, status);
+}
+
+int dqn_may_be_member(const struct dqn_node *node, uint64_t id,
+                      const struct dqn_node_status *status)
+{
+  uint64_t cluster = dqn_identity_get(node->identity);
+  return (!cluster || !status->cluster || status->cluster == cluster) &&
+         (!status->id || status->id == id);
 }
 
 void dqn_request_transfer(const struct dqn_node *node, uint64_t id)

@@ -13,6 +13,7 @@
 struct voter {
   struct dqn_poll *poll;
   pthread_t thread;
+  uint64_t id;
   char address[DQN_ADDRESS_SIZE];
 };
 
@@ -31,6 +32,7 @@ static void *ask_voter(void *data)
   struct dqn_node_status status;
   for (unsigned us = FIRST_PAUSE_US; !dqn_is_set(&poll->is_over);) {
     if (dqn_query_status(poll->node, voter->address, &status) &&
+        dqn_may_be_member(poll->node, voter->id, &status) &&
         status.leader == 0) {
       __atomic_add_fetch(&poll->n_agreeing, 1, __ATOMIC_RELAXED);
       break;
@@ -57,6 +59,7 @@ struct dqn_poll *dqn_poll_start(const struct dqn_node *node,
       continue;
     struct voter *voter = &poll->asked[poll->n_asked];
     voter->poll = poll;
+    voter->id = member->id;
     dqn_copy_address(member, voter->address);
     poll->n_voters++;
     poll->n_asked += dqn_start_thread(&voter->thread, ask_voter, voter) == 0;

@@ -39,6 +39,7 @@ static int can_lead(const struct dqn_node *node,
   if (member->role != DQN_VOTER || member->id == node->id) return 0;
   dqn_copy_address(member, address);
   return dqn_query_status(node, address, &status) &&
+         dqn_may_be_member(node, member->id, &status) &&
          status.leader == node->id &&
          has_same_members(members, &status.members) &&
          (status.disk == DQN_DISK_OK || status.disk > DQN_DISK_FAILED);
