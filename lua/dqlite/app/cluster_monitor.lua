@@ -82,7 +82,8 @@ local function find_member_problems(self, problems, nodes, followers)
       or 1)
     if node.id and not node.answers then
       problems["down " .. node.id] = { name = "member",
-        message = ("the %s %s is not responding"):format(node.role, node.address),
+        message = ("the %s %s is not responding%s"):format(node.role, node.address,
+          node.membership and ": " .. node.error.message or ""),
         resolved = node.address .. " is responding again", member = node.id }
     elseif lag and node.role ~= "spare" and lag.lag_seconds > max_lag then
       problems["lag " .. node.id] = { name = "lag",

@@ -7,9 +7,10 @@
 -- @module dqlite.app.replacement
 
 local addresses = require "dqlite.util.address"
+local find = require "dqlite.util.node_list".find_address
 local node_core = require "dqlite.node_core"
 
-local ipairs, math = ipairs, math
+local math = math
 
 local replacement = {}
 
@@ -19,12 +20,6 @@ local function placeholder_address(address)
   local hash = node_core.storage.checksum(addresses.canonical(address))
   local function byte(n) return math.floor(hash / 256 ^ n) % 256 end
   return ("127.%d.%d.%d:1"):format(byte(2), byte(1), byte(0))
-end
-
-local function find(nodes, address)
-  for _, node in ipairs(nodes) do
-    if addresses.same(node.address, address) then return node end
-  end
 end
 
 local function add_spare(cluster, id, address)

@@ -6,6 +6,7 @@
 local checks = require "dqlite.cluster.admin_checks"
 local errors = require "dqlite.error"
 local health = require "dqlite.cluster.health"
+local identity = require "dqlite.leader.identity"
 local loops = require "dqlite.loop"
 local members = require "dqlite.util.node_list"
 local probe = require "dqlite.cluster.probe"
@@ -14,6 +15,7 @@ local routes = require "dqlite.protocol.routes"
 local views = require "dqlite.cluster.node"
 
 local math, ipairs = math, ipairs
+local find = members.find_id
 
 local admin = {}
 
@@ -86,12 +88,6 @@ end
 
 -- ---- membership changes ----
 
-local function find(nodes, id)
-  for _, node in ipairs(nodes) do
-    if node.id == id then return node end
-  end
-end
-
 local function refuse(kind, node, message, ...)
   return nil, errors.new {
     kind = kind,
@@ -159,11 +155,10 @@ end
 
 -- Checks that the other voters have a quorum without this member.
 local function check_quorum(self, member)
-  local settings, loop = self.cluster.settings, self.cluster.loop
-  local report = health(settings, loop, (loop.now() + self.deadline) / 2, self.nodes)
+  local report = health(self.cluster, (self.cluster.loop.now() + self.deadline) / 2, self.nodes)
   local voters, answering = report.voters - 1, report.answering
   for _, node in ipairs(report.nodes) do
-    local is_counted = node.answers and not node.waits
+    local is_counted = node.answers and node.membership == "member"
     if node.id == member.id and is_counted then answering = answering - 1 end
   end
   if answering > voters / 2 then return true end
@@ -176,7 +171,7 @@ end
 local function may_leave(self, member)
   if not self.nodes[2] then
     return refuse("value", member, "node %s is the only node in its cluster and cannot be removed:"
-      .. " to start over, stop the node and empty its directory", member.id)
+      .. " to start over, stop the node and move its directory aside", member.id)
   end
   if member.address == self.channel.leader_name then
     return refuse("value", member, "node %s is the leader: transfer leadership to another voter"
@@ -211,52 +206,34 @@ local function find_alias(self, channel, node)
   end
 end
 
--- True if the node's member list names another member of this cluster. The node is then a former
--- member, and may rejoin.
-local function was_member(self, node, known)
-  for _, each in ipairs(known) do
-    local member = each.id ~= node.id and find(self.nodes, each.id)
-    if member and member.address == each.address then return true end
-  end
-  return false
-end
-
-local function has_other_voter(known, id)
-  for _, each in ipairs(known) do
-    if each.role == "voter" and each.id ~= id then return true end
-  end
-  return false
-end
-
--- Recognizes a former member after all others that it knew have been replaced, as the nodes do
--- (src/node/raft/dial.c). A sole voter commits writes alone, so it has become a separate cluster.
-local function shares_identity(self, node, known)
-  local itself = find(known, node.id)
-  if not (itself and itself.address == node.address and has_other_voter(known, node.id)) then
-    return false
-  end
-  local identity = ask_node(self, node, requests.identity)
-  return identity and identity == requests.identity(self.channel, self.deadline)
-end
-
 -- Checks that a node can join, by querying it. It must not belong to another cluster: it would
 -- crash, never replicate, or mix the data of both. Nor may it be an existing member under a new id,
 -- since it replicates only under its original one.
 local function is_free(self, node)
-  local alias
-  local known, err = ask_node(self, node, function(channel, deadline)
+  local alias, leads
+  local theirs, err = ask_node(self, node, function(channel, deadline)
     alias = find_alias(self, channel, node)
-    return requests.nodes(channel, deadline)
+    local told, failed = requests.identity(channel, deadline)
+    leads = told and told.leader and routes.is_self(channel, self.cluster.settings, told.leader)
+    return told, failed
   end)
-  if not known then return nil, err end
+  if not theirs then return nil, err end
   if alias then
     return refuse("value", node, "the address belongs to node %s (%s): if that node was replaced,"
       .. " remove it first", alias.id, errors.visible(alias.address))
   end
-  if not members.is_cluster(known) or was_member(self, node, known) then return true end
-  if shares_identity(self, node, known) then return true end
-  return refuse("value", node, "the node belongs to another cluster, which includes %s: start it"
-    .. " with an empty directory and an id other than 1", errors.visible(known[1].address))
+  local cluster_id = requests.cluster_id(self.channel, self.deadline)
+  local ours = { members = self.nodes, cluster_id = cluster_id }
+  local has_data = members.is_cluster(theirs.members)
+  if has_data and (leads or not identity.agree(ours, theirs, node.id))
+    or cluster_id and theirs.cluster_id and identity.differ(ours, theirs) then
+    return refuse("value", node, "the node belongs to another cluster%s. To add that machine, move"
+      .. " its directory aside, and start it with an id other than 1",
+      has_data and ", which includes " .. errors.visible(theirs.members[1].address) or "")
+  elseif theirs.id and theirs.id ~= node.id then
+    return refuse("value", node, "the node at this address has the id %s", theirs.id)
+  end
+  return true
 end
 
 -- Like `is_free`, but accepts a node that does not respond: it may not have been started yet.

@@ -337,7 +337,10 @@ end
 --- The health of a node.
 -- @table NodeHealth
 -- @extends Member
--- @tfield bool answers
+-- @tfield bool answers false also if the node is foreign, former or mismatched; see `error`
+-- @tfield[opt] "member"|"foreign"|"former"|"mismatched"|"superseded" membership who has responded:
+-- a member, a node of another cluster, one that was removed or replaced, one whose id is not the
+-- listed one, or one from before a recovery
 -- @tfield bool waits the node has no data yet and is waiting to join the other nodes
 -- @tfield[opt] string leader the leader's address according to this node
 -- @tfield[opt] int generation the number of recoveries that its cluster has been through; 0 if the
@@ -366,7 +369,7 @@ function clusters.health(cluster, ask)
   local deadline = cluster.loop.now() + cluster.settings.timeout
   local list, err = state.members(cluster)
   if not list then return nil, err end
-  return health(cluster.settings, cluster.loop, deadline, list, ask)
+  return health(cluster, deadline, list, ask)
 end
 
 --- Closes the cluster: later calls raise an error. Its connections stay open.

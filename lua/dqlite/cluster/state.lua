@@ -3,6 +3,7 @@
 -- public ones.
 -- @module dqlite.cluster.state
 
+local addresses = require "dqlite.util.address"
 local connector = require "dqlite.leader.connector"
 local endpoints = require "dqlite.leader.endpoints"
 local errors = require "dqlite.error"
@@ -49,10 +50,9 @@ function state.new(where, settings, home)
     listed = listed, -- nodes from the user or the store
     members = nil, -- nodes as reported by the cluster
     known = listed or {}, -- `listed` and `members`, merged
-    is_named = identity.has_name(listed or {}), -- some address is a host name
-    trusted = nil, -- the last leader's member list, to detect a node of another cluster
-    recovery = nil, -- the `generation`, `identity` and `members` of a recovered cluster
-    is_identified = false, -- `trusted`, or else `members`, has ids that identify the cluster
+    trusted = nil, -- the identity of the last leader (dqlite.leader.identity)
+    own = nil, -- the identity in a local node's directory; no other cluster is ever used then
+    recovery = nil, -- the `generation`, `cluster_id` and `members` of a recovered cluster
     members_read_at = -math.huge,
     unsaved = false, -- `members` must be written to the store
     refresh_error = nil, -- the error of the last write to the store
@@ -87,7 +87,6 @@ local function read_store(self, settings)
   local list, err = endpoints.read_store(self.store, self.loop, settings.connect_timeout)
   if not list then return err end
   self.listed, self.known = list, merge(list, self.members)
-  self.is_named = identity.has_name(self.known)
 end
 
 --- Returns the known nodes, after rereading the store if there is one.
@@ -120,14 +119,40 @@ end
 -- @treturn boolean
 -- @local
 function Cluster:wants_members()
-  if self.is_named or self.is_identified or self.recovery then return true end
+  if self.known[2] or self.own or self.recovery or self.leaders then return true end
   if not self.failover and not self.settings.refresh then return false end
   return self.loop.now() - self.members_read_at > MEMBERS_TTL_SECONDS
 end
 
--- Returns the member list that identifies this cluster, if there is one.
-local function trusted_members(self)
-  return self.trusted or self.is_named and self.listed or self.members
+--- Returns the identity of the cluster that this client knows, or nil. The ids in a store count if
+-- it has host names, which can come to lead elsewhere while the cluster is unchanged.
+-- @local
+function Cluster:known_identity()
+  if self.own or self.trusted then return self.trusted or self.own end
+  for _, each in ipairs(self.listed or {}) do
+    if each.id and addresses.is_name(each.address) then return { members = self.listed } end
+  end
+end
+
+--- True if a node of another cluster would be recognized.
+-- @local
+function Cluster:is_identified()
+  return identity.is_known(self:known_identity())
+end
+
+--- True if a node with this identity is known to belong to another cluster.
+-- @local
+function Cluster:is_foreign(theirs)
+  local known = self:known_identity()
+  return known ~= nil and identity.differ(known, theirs)
+end
+
+--- Commits the client to the cluster that a node's directory belongs to.
+-- @tparam table own `members`, and the `cluster_id` if the directory has one
+-- @local
+function Cluster:commit_to(own)
+  if self.trusted and identity.differ(self.trusted, own) then self.trusted = nil end
+  self.own = identity.is_known(own) and own or nil
 end
 
 --- Records that these members belong to a generation, unless a later one is known.
@@ -139,14 +164,19 @@ function Cluster:note_generation(generation, members)
   self.recovery = { generation = generation, members = members }
 end
 
--- Returns the error if a leader's member list is that of another cluster.
-local function check_members(self, channel, members)
-  local trusted, is_known = trusted_members(self), identity.is_known(members)
-  local is_new = identity.differ(trusted, members)
-    or self.is_named and is_known and not identity.is_known(trusted)
-  local err = is_new and identity.refusal(self, channel, members)
+-- Returns the error if a leader belongs to another cluster.
+local function check_identity(self, channel, members, deadline)
+  local before, theirs = self.trusted,
+    { members = members, cluster_id = channel.cluster_id, leader = channel.leader_name }
+  local err = identity.refusal(self, channel, theirs, deadline)
   if err then return err end
-  if is_known or is_new then self.trusted, self.is_identified = members, is_known end
+  if self.trusted ~= before then return check_identity(self, channel, members, deadline) end
+  local known = self:known_identity()
+  if known and not identity.differ(known, theirs) then
+    if not identity.is_known(theirs) and identity.is_known(known) then return nil end
+    theirs.cluster_id = theirs.cluster_id or known.cluster_id
+  end
+  self.trusted = theirs
 end
 
 --- Accepts a new channel to a leader, or closes it if that node belongs to another cluster, or to
@@ -161,14 +191,15 @@ function Cluster:admit(channel, members, deadline)
   if channel.generation == 0 and not (members or self.recovery) then return channel end
   local generation, result = identity.check_generation(self, channel, deadline)
   local before = self.recovery
-  local err = not generation and result or members and check_members(self, channel, members)
+  local err = not generation and result
+    or members and check_identity(self, channel, members, deadline)
   -- Another coroutine may have seen a later generation meanwhile.
   if not err and self.recovery ~= before then return self:admit(channel, members, deadline) end
   if err then
     channel:close()
     return nil, err
   end
-  self.recovery = generation > 0 and { generation = generation, identity = result,
+  self.recovery = generation > 0 and { generation = generation, cluster_id = result,
     members = members or { { address = channel.name } } } or nil
   return channel, members
 end
@@ -179,13 +210,20 @@ end
 -- @local
 function Cluster:learn(members)
   if not lists.is_cluster(members) then return end
-  if identity.differ(trusted_members(self), members) then return end
   self.members_read_at = self.loop.now()
   if lists.equal(self.members, members) then return end
   self.members, self.known = members, merge(self.listed, members)
-  self.is_named = identity.has_name(self.known)
-  self.is_identified = identity.is_known(self.trusted or members)
   self.unsaved = self.store and self.settings.refresh or false
+end
+
+--- Records the member list of a node that may not be the leader, unless it may be from before a
+-- recovery, or from a cluster that the client is not going to choose.
+-- @tparam table theirs the identity of the node
+-- @local
+function Cluster:learn_from(theirs)
+  local is_ours = self:is_identified() or not (self.listed and self.listed[2])
+    or identity.lists_given(self, theirs)
+  if is_ours and not self.recovery then self:learn(theirs.members) end
 end
 
 -- Sets the known leader, and reports a change.

@@ -52,7 +52,9 @@ local function probe_node(cluster, name, address, settings, deadline)
   local probe = probes.new(settings, name, address, loop)
   local named, is_self = cleanup.on_close(probe.close, probe.ask, probe,
     math.min(deadline, loop.now() + settings.connect_timeout), cluster:wants_members())
-  if named and is_self then return cluster:admit(probe:take(), probe.members, deadline) end
+  if named and is_self then
+    return cluster:admit(probe:take(), probe.identity and probe.identity.members, deadline)
+  end
   probe:close()
   if not named then return nil, is_self end
   return nil, errors.new { kind = "not_leader", message = "the node is not the leader" }, named

@@ -41,7 +41,7 @@ local MAX_NODES = 10 -- polled in one round
 local MIN_SILENCE_SECONDS = 0.5
 
 --- Creates the failover detector of a cluster.
--- @tparam table cluster with `known` and `found(name)`
+-- @tparam table cluster a dqlite.cluster
 -- @tparam table loop
 -- @tparam table settings
 -- @treturn table
@@ -174,8 +174,12 @@ local function probe_once(self, round, probe)
     self.silent_since = now - self.OVERDUE_SECONDS
   end
   self.probed_until = now + PROBE_SECONDS
-  local leader, is_self = probe:ask(now + PROBE_SECONDS)
+  local leader, is_self = probe:ask(now + PROBE_SECONDS, self.cluster:is_identified())
   if round.over then return end
+  if leader and probe.identity and self.cluster:is_foreign(probe.identity) then
+    round.named[probe.name] = nil
+    return give_up_silent(self, round, probe.name)
+  end
   round.named[probe.name] = leader
   if not leader or leader == "" then return end
   if not is_self then return add_node(self, round, leader) end

@@ -31,6 +31,7 @@ local function reasons(search, now)
       break
     end
     local status = node.status
+    if node.is_foreign and node.named then status = "it belongs to another cluster" end
     if node.in_flight and not (status and now - node.sent_at < SILENT_SECONDS) then
       status = ("no response for %s s"):format(numbers.format("%.1f", now - node.sent_at))
     end
@@ -51,7 +52,9 @@ local function count_voters(search, now)
       -- A node that has no data and is waiting to join lists only itself. It does not count as a
       -- vote.
       local waits = node.members and node.members[1] and not lists.is_cluster(node.members)
-      if node.responds and not silent and not waits then answering = answering + 1 end
+      if node.responds and not (silent or waits or node.is_foreign) then
+        answering = answering + 1
+      end
       if not node.status and not silent then undecided = undecided + 1 end
     end
   end

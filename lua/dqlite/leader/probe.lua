@@ -3,6 +3,7 @@
 -- @module dqlite.leader.probe
 
 local channels = require "dqlite.protocol.channel"
+local lists = require "dqlite.util.node_list"
 local requests = require "dqlite.protocol.requests"
 local routes = require "dqlite.protocol.routes"
 
@@ -26,7 +27,7 @@ function probes.new(settings, name, address, loop)
     address = address,
     loop = loop,
     channel = nil, -- the connection, while there is one
-    members = nil, -- the member list, once the node has reported it
+    identity = nil, -- of the node on that connection (dqlite.leader.identity), once it has told
     closed = false,
   }, Probe)
 end
@@ -34,7 +35,7 @@ end
 local function dial(self, deadline)
   local channel, err = channels.new(self.loop, self.address, self.settings, self.name)
   if not channel then return nil, err end
-  self.channel = channel
+  self.channel, self.identity = channel, nil
   local dialled, failed = channel:dial(deadline)
   if self.closed and dialled then -- not every loop can interrupt a connect
     channel:close()
@@ -45,12 +46,14 @@ end
 
 local function queue(self, wants_members)
   requests.send(self.channel, "LEADER", {})
-  if wants_members then requests.send(self.channel, "CLUSTER", { format = 1 }) end
+  if not wants_members then return end
+  requests.send(self.channel, "CLUSTER", { format = 1 })
+  requests.ask_cluster_id(self.channel)
 end
 
 --- Requests the leader's address from the node.
 -- @tparam number deadline on the loop's clock
--- @tparam[opt] boolean wants_members also request the member list
+-- @tparam[opt] boolean wants_members also request its identity, unless it has told its members
 -- @treturn string|nil the address of the leader that the node names; "" if it knows none
 -- @treturn table|boolean true if the node itself is the leader; after nil, the error
 function Probe:ask(deadline, wants_members)
@@ -58,6 +61,7 @@ function Probe:ask(deadline, wants_members)
     local dialled, failed = dial(self, deadline)
     if not dialled then return nil, failed end
   end
+  wants_members = wants_members and not (self.identity and lists.is_cluster(self.identity.members))
   queue(self, wants_members)
   local leader, err = requests.read_leader(self.channel, deadline)
   if not leader then return nil, err end
@@ -66,7 +70,9 @@ function Probe:ask(deadline, wants_members)
   if wants_members then
     local members, failed = requests.read_nodes(self.channel, deadline)
     if not members then return nil, failed end
-    self.members = members
+    local cluster_id, lost = requests.read_cluster_id(self.channel, deadline)
+    if cluster_id == nil then return nil, lost end
+    self.identity = { members = members, cluster_id = cluster_id, leader = leader ~= "" and leader }
   end
   return leader, is_self
 end

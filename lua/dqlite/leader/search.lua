@@ -108,6 +108,7 @@ local function node_of(self, name, role)
     status = refusal and refusal.message, -- the last outcome, for the error message
     local_error = false, -- the error, if this process had no socket for the last request
     members = nil, -- the member list that it reported
+    is_foreign = false, -- it belongs to another cluster
   }
   self.nodes[#self.nodes + 1], self.by_name[name] = node, node
   return node
@@ -148,22 +149,23 @@ local function open(self, node)
 end
 
 local function probe(self, node)
-  local lacks_members = not (node.members and lists.is_cluster(node.members))
   node.probe = node.probe or probes.new(self.settings, node.name, node.address, self.loop)
-  local prober = node.probe
+  local prober, before = node.probe, node.probe.identity
   local deadline = math.min(self.deadline, node.sent_at + self.connect_timeout)
-  local named, is_self = prober:ask(deadline, lacks_members)
+  local named, is_self = prober:ask(deadline, true)
   if not named then
     disconnect(node)
     return nil, is_self
   end
-  node.members = prober.members
-  if lacks_members and lists.is_cluster(node.members) and not self.is_over then
-    if not self.cluster.recovery then self.cluster:learn(node.members) end -- they may be old ones
+  local theirs = prober.identity
+  node.members, node.is_foreign = theirs.members, self.cluster:is_foreign(theirs)
+  local is_news = theirs ~= before and lists.is_cluster(node.members) and not node.is_foreign
+  if is_news and not self.is_over then
+    self.cluster:learn_from(theirs)
     add_all(self, node.members)
   end
   if is_self and not self.opens then
-    return self.cluster:admit(prober:take(), node.members, deadline)
+    return self.cluster:admit(prober:take(), node.members, self.deadline)
   end
   return nil, nil, is_self and node.name or named
 end

@@ -70,6 +70,7 @@ function channels.new(loop, address, settings, name)
     observer = false, -- notified when the channel closes (dqlite.config.events)
     leader_name = nil, -- the address that the node reported for itself as leader
     generation = nil, -- of the node's cluster, once the node has been asked
+    cluster_id = nil, -- likewise; false if the node does not tell
     new_leader = nil, -- the address of the new leader, if `failover` has found one
     core = core.session(settings.max_message_size),
     stream = false, -- the socket stream; false before `dial` and after `close`
@@ -353,6 +354,11 @@ end
 --- Records the generation that the node has reported.
 function Channel:set_generation(generation)
   self.generation = generation
+end
+
+--- Records the cluster id that the node has reported.
+function Channel:set_cluster_id(cluster_id)
+  self.cluster_id = cluster_id
 end
 
 --- Raises if the process was forked after the channel was made.

@@ -1,6 +1,6 @@
 --- The handshake that opens a database on a node. The protocol version, LEADER, CLIENT and OPEN are
--- sent in one write, so it takes one round trip. CLUSTER may be added, to learn the addresses of
--- the other nodes.
+-- sent in one write, so it takes one round trip. CLUSTER and the question for the cluster id may
+-- be added, to learn the addresses of the other nodes and to recognize another cluster.
 -- @module dqlite.protocol.handshake
 
 local channels = require "dqlite.protocol.channel"
@@ -82,6 +82,8 @@ local function read_responses(channel, settings, connect_deadline, deadline, wan
   if wants_members then
     members, failed = requests.read_nodes(channel, deadline)
     if not members and failed.fatal then return nil, failed end -- the list is optional
+    ok, failed = requests.read_cluster_id(channel, deadline)
+    if ok == nil then return nil, failed end
   end
   if not settings.create then
     ok, failed = find_tables(channel, settings, deadline)
@@ -108,6 +110,7 @@ function handshake.open(channel, settings, deadline, wants_members, connect_time
   if not queued then
     return nil, errors.new { kind = "value", message = errors.visible(reason) }
   end
+  if wants_members then requests.ask_cluster_id(channel) end
   if not settings.create then requests.send(channel, "QUERY_SQL", TABLES) end
   local ok, err_or_members = channel:dial(connect_deadline)
   local leader

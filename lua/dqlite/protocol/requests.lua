@@ -2,6 +2,7 @@
 -- a channel, but no open database.
 -- @module dqlite.protocol.requests
 
+local addresses = require "dqlite.util.address"
 local core = require "dqlite.core"
 local database_files = require "dqlite.util.database_files"
 local errors = require "dqlite.error"
@@ -91,21 +92,34 @@ function requests.read_nodes(channel, deadline)
   return list
 end
 
---- The CLIENT request for the identity of a node's cluster (src/node/raft/identity.h).
-requests.ASK_IDENTITY = { id = "4571828122562161763" }
+-- The CLIENT requests that ask a guarded node for an id (src/node/raft/status.h). Other nodes
+-- respond with their heartbeat interval.
+local ASK_CLUSTER_ID, ASK_NODE_ID = { id = "4571828122562161763" }, { id = "4154473" }
+local HEARTBEAT_MS, MIN_CLUSTER_ID = 15000, 2 ^ 62
 
-local HEARTBEAT_MS, MIN_IDENTITY = 15000, 2 ^ 62
-
---- Reads the response to ASK_IDENTITY. Returns false if the node has none, and nil after an error.
-function requests.read_identity(channel, deadline)
-  local welcome = requests.message(channel, deadline)
-  return welcome and tonumber(welcome.heartbeat) >= MIN_IDENTITY and welcome.heartbeat
+--- Queues the request for the id of the node's cluster.
+function requests.ask_cluster_id(channel)
+  requests.send(channel, "CLIENT", ASK_CLUSTER_ID)
 end
 
---- Like `read_identity`, but also sends the request.
-function requests.identity(channel, deadline)
-  requests.send(channel, "CLIENT", requests.ASK_IDENTITY)
-  return requests.read_identity(channel, deadline)
+--- Reads the response to `ask_cluster_id`.
+-- @treturn string|false|nil the id; false if the node does not tell, and nil after an error
+-- @treturn table|nil the error
+function requests.read_cluster_id(channel, deadline)
+  local welcome, err = requests.message(channel, deadline)
+  if not welcome and err.fatal then return nil, err end
+  local answer = welcome and welcome.heartbeat or 0
+  channel:set_cluster_id(tonumber(answer) >= MIN_CLUSTER_ID and addresses.id(answer) or false)
+  return channel.cluster_id
+end
+
+--- Like `read_cluster_id`, on a channel that has had a response. Asks only if necessary.
+function requests.cluster_id(channel, deadline)
+  if channel.cluster_id ~= nil or not channel.core:node_features() then
+    return channel.cluster_id or false
+  end
+  requests.ask_cluster_id(channel)
+  return requests.read_cluster_id(channel, deadline)
 end
 
 --- Reads the response to CLIENT, and returns the node's generation: the number of recoveries that
@@ -125,6 +139,39 @@ function requests.generation(channel, deadline)
   if channel.generation or not channel.core:node_features() then return channel.generation or 0 end
   requests.send(channel, "CLIENT", { id = "0" })
   return requests.read_generation(channel, deadline)
+end
+
+--- Asks a node who it is, in one round trip.
+-- @treturn table|nil its identity (dqlite.leader.identity)
+-- @treturn table|nil the error
+function requests.identity(channel, deadline)
+  requests.ask_identity(channel)
+  return requests.read_identity(channel, deadline)
+end
+
+--- Queues the requests of `identity`.
+function requests.ask_identity(channel)
+  requests.send(channel, "LEADER", {})
+  requests.send(channel, "CLUSTER", { format = 1 })
+  requests.ask_cluster_id(channel)
+  requests.send(channel, "CLIENT", ASK_NODE_ID)
+  requests.send(channel, "CLIENT", { id = "0" })
+end
+
+--- Reads the responses to `ask_identity`. A machine that runs no node yet refuses CLIENT.
+function requests.read_identity(channel, deadline)
+  local leader, err = requests.read_leader(channel, deadline)
+  if not leader then return nil, err end
+  local members, failed = requests.read_nodes(channel, deadline)
+  if not members then return nil, failed end
+  local cluster_id = requests.read_cluster_id(channel, deadline)
+  local welcome = requests.message(channel, deadline)
+  local generation, lost = requests.read_generation(channel, deadline)
+  if lost and lost.fatal then return nil, lost end
+  local has_id = welcome and generation and channel.core:node_features()
+    and tonumber(welcome.heartbeat) ~= HEARTBEAT_MS + generation
+  return { members = members, cluster_id = cluster_id, generation = generation,
+    id = has_id and addresses.id(welcome.heartbeat), leader = leader ~= "" and leader }
 end
 
 -- ---- leader, membership and node metadata ----

@@ -82,12 +82,24 @@ function node_list.is_cluster(list)
   return list[1] ~= nil and not (list[2] and list[2].id == "0")
 end
 
---- Returns true if a list has a node with this address.
-function node_list.has_address(list, address)
+--- Returns true for the ids that the first node of every cluster has: 1 with dqlite.node, and the
+-- other with go-dqlite and dqlite.app.
+function node_list.is_bootstrap_id(id)
+  return id == "1" or id == "3297041220608546238"
+end
+
+--- Returns the node with this id, or nil.
+function node_list.find_id(list, id)
   for _, each in ipairs(list) do
-    if addresses.same(each.address, address) then return true end
+    if each.id == id then return each end
   end
-  return false
+end
+
+--- Returns the node with this address, or nil.
+function node_list.find_address(list, address)
+  for _, each in ipairs(list) do
+    if addresses.same(each.address, address) then return each end
+  end
 end
 
 --- Returns true if two lists have the same nodes in the same order.

@@ -3,6 +3,7 @@ local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local patient = require "spec.support.patient"
 local plain = require "spec.faults.harmful.plain"
+local raft_wire = require "spec.support.raft_wire"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 local wire = require "dqlite.wire"
@@ -32,7 +33,7 @@ describe("a guarded node", function()
     local pack, megabyte = string.pack, ("\0"):rep(1 << 20) -- luacheck: ignore
     local members = pack("<B I8 I8 z B xx", 1, 1, 5, "127.0.0.1:1", 1)
     local header = pack("<I8 I8 I8 I8 s8 I8", 0, 9, 1, 1, members, 510 * #megabyte)
-    local pieces = { wire.HANDSHAKE .. wire.encode("CONNECT", { id = "5", address = "127.0.0.1:1" })
+    local pieces = { wire.HANDSHAKE .. wire.encode("CONNECT", raft_wire.add_spare(server))
       .. pack("<I8 s8", 5, header) }
     for _ = 1, 510 do pieces[#pieces + 1] = megabyte end
     plain.talk(server, pieces)

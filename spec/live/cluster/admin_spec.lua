@@ -67,6 +67,7 @@ local function stands_in(address, ...)
   return assert(node_core.bootstrap_server(address, {
     [wire.messages.requests.CLUSTER.number] = wire.encode("SERVERS", { servers = servers }),
     [wire.messages.requests.LEADER.number] = wire.encode("SERVER", { id = "0", address = "" }),
+    [wire.messages.requests.CLIENT.number] = wire.encode("WELCOME", { heartbeat = 15000 }),
     default = servers[1].role == 0 and described
       or wire.encode("FAILURE", { code = 1, message = "no node runs here" }),
   }))
@@ -184,7 +185,7 @@ local function bytes_of_answers(leader, nodes)
     servers[i] = { id = node.id, address = node.address, role = 0 }
   end
   return #encode("SERVER", { id = leader.id, address = leader.address })
-    + 2 * #encode("SERVERS", { servers = servers }) + #encode("WELCOME", { heartbeat = 15000 })
+    + 2 * #encode("SERVERS", { servers = servers }) + 2 * #encode("WELCOME", { heartbeat = 15000 })
 end
 
 describe("three voters", function()
@@ -623,6 +624,15 @@ describe("three voters", function()
 
     it("was started with a different id", function()
       local node = outsider(three, "5")
+      if not node.guarded then return pending "the node does not tell its id" end
+      local err = refused("value", node, object:add { id = "4", address = node.address })
+      assert.matches("has the id 5", err.message)
+    end)
+
+    it("was started with a different id, and does not tell it", function()
+      three.guarded = false
+      local node = outsider(three, "5")
+      three.guarded = three.nodes[1].guarded
       local function times_out(check)
         attempts.with_growing_timeout(1, function(timeout)
           remove_others()
@@ -781,7 +791,7 @@ describe("three voters", function()
     it("is refused while another one is under way, with an error that says so", function()
       local one = cluster.start { nodes = 1 }
       local first, node = one.nodes[1], outsider(one, "5")
-      assert.is_true(through(first):add { id = "4", address = node.address })
+      assert(ask(first.address, "ADD", { id = "4", address = node.address }))
       local promotion = first:send("ASSIGN", { id = "4", role = "voter" })
       attempts.with_growing_timeout(1, function(timeout)
         local added = { id = "9", address = NOWHERE }

@@ -563,7 +563,7 @@ END
       .. ("luadqlite node --dir $HOME/moved --address %s\n"):format(new)
       .. ("luadqlite recover --dir $HOME/moved --address %s --yes\n"):format(new)
       .. start:format(new, new, "SELECT a FROM t"))
-    assert.matches("belongs to the node at N1.+at N2 is now a single%-node.+\na\n7\n$", output)
+    assert.matches("data of the node at N1.+at N2 is now a single%-node.+\na\n7\n$", output)
   end)
 
   -- A node behind a proxy that demands the certificate that the command has made.

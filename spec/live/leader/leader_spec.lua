@@ -181,7 +181,7 @@ describe("the leader of a healthy cluster", function()
     it_counts("in spite of a node that accepts connections and says nothing", function()
       local silent = followers[2].proxy
       silent:black_hole()
-      connects { silent.address, followers[1].address }
+      leads(proxied { followers[2].address, followers[1].address }:connect())
       silent:pass()
       assert.equal(1, silent:count())
     end)
@@ -457,7 +457,9 @@ describe("the leader of a healthy cluster", function()
         at_once(MANY, function()
           return dqlite.connect { followers[1].proxy.address, followers[2].proxy.address }
         end)
-        asked_at_most(1, 0) -- without `translate`, they dial the leader directly
+        -- Without `translate`, they dial the leader directly. It lists neither address, so the
+        -- client asks them once more which cluster they lead to.
+        asked_at_most(2, 0)
       end)
 
       it_counts("with the same address", function()

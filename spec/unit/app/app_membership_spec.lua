@@ -31,7 +31,8 @@ local function begin_too_early(env)
   while not id do
     local answers, cluster = 1, nil
     for _, address in ipairs(env.members or {}) do
-      local nodes = address ~= env.address and env.list_members(address)
+      local theirs = address ~= env.address and env.identify(address)
+      local nodes = theirs and theirs.members
       if nodes then answers = answers + 1 end
       if nodes and nodes[1] and nodes[1].id ~= "0" then cluster = { address } end
     end
@@ -73,7 +74,10 @@ local function run(address, list_members, state)
     address = address,
     members = { A, B, C },
     id = "11",
-    list_members = list_members,
+    identify = function(asked)
+      local nodes, reason = list_members(asked)
+      return nodes and { members = nodes }, reason
+    end,
     load = function() return state end,
     save = function() end,
     advertise = function() end,

@@ -133,12 +133,12 @@ function calls.advertise(_, machine, nodes)
   machine.answer = nodes
 end
 
-function calls.list_members(schedule, machine, address)
+function calls.identify(schedule, machine, address)
   local other = schedule.at[address]
   if not other or not are_connected(machine, other) or schedule:loses() then return nil end
   local nodes = other.answer or other.node and (other.disk.log and other.disk.known or {})
   step()
-  return nodes and not schedule:loses() and copy(nodes) or nil
+  return nodes and not schedule:loses() and { members = copy(nodes) } or nil
 end
 
 function calls.join(schedule, machine, id, addresses)

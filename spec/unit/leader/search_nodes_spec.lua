@@ -8,6 +8,7 @@ local it = search.it
 describe("the search for the leader", function()
   search.each_way("nodes that do not answer delay nobody, and are disconnected", function(make)
     local first, second, leader = search.silent(), search.silent(), search.node()
+    search.join(first, second, leader)
     local connect = make { first.address, second.address, leader.address }
     local seconds, conn = search.timed(connect)
     assert.equal(leader.address, conn.address)

@@ -94,7 +94,7 @@ describe("the search for the leader, on a simulated clock,", function()
   end)
 
   scripted_ways("sends the whole opening in its first write", function(server, connect)
-    assert(connect(LIST, { database = "shop" }))
+    assert(connect(LIST[1], { database = "shop" }))
     assert.equal(1, #server.writes)
     local list = {}
     for i, request in ipairs(server.sent) do list[i] = request.name end

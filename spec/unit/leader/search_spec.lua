@@ -14,6 +14,7 @@ describe("a search", function()
   it("asks voters first, then nodes with unknown roles, standbys and spares", function()
     local spare, standby, unknown = search.silent(), search.silent(), search.silent()
     local voter = search.node()
+    search.join(voter, spare, standby, unknown)
     local cluster = search.cluster(stored {
       { address = spare.address, role = "spare" },
       { address = standby.address, role = "standby" },
