@@ -153,13 +153,50 @@ describe("after a recovery", function()
       node.process:stop "TERM"
       if state == "damaged" then damage.flip(damage.find(node.dir .. "/data", "last")) end
       scratch.run(node.dir, "rm *.lock data/*lock; chown -R 65534:65534 .")
-      run("recover", "--dir", node.dir, "--address", node.address, "--yes")
+      run("recover", "--dir", node.dir, "--address", "127.0.0.1:1", "--copy", "--yes")
       assert.equal("", scratch.run(node.dir, "find . ! -uid 65534 -o ! -gid 65534"))
     end)
   end
 end)
 
+describe("a directory of 2.1.0", function()
+  it("keeps its cluster id, and a damaged one is learned again", function()
+    start(3)
+    local function path_of(service) return service.dir .. "/data/lua-dqlite.cluster" end
+    local id = scratch.read(path_of(cluster[1])):sub(1, 8)
+    local flipped = string.char((id:byte() + 1) % 256) .. id:sub(2)
+    for i, bytes in ipairs { id, flipped .. id } do
+      cluster[i].process:stop "TERM"
+      scratch.write(path_of(cluster[i]), bytes)
+      cluster[i]:start()
+      eventually("it has the id", function()
+        return scratch.read(path_of(cluster[i])) == id .. id
+      end)
+      cluster[i]:await("/readyz", 200)
+    end
+  end)
+end)
+
 describe("luadqlite recover", function()
+  it("makes a copy only under a new address, and its programs never reach the original", function()
+    start(3)
+    local original, copy = cluster[3], cluster.place:fresh "copy"
+    original:crash()
+    scratch.run(cluster.place.path, ("cp -a %s %s"):format(original.dir, copy))
+    assert.matches("requires a new %-%-address", (cluster:run("recover", "--dir", copy, "--copy")))
+    assert.matches("address of a member",
+      (cluster:run("recover", "--dir", copy, "--copy", "--address", cluster[1].address)))
+    local address = "127.0.0.1:" .. ports.free()
+    run("recover", "--dir", copy, "--copy", "--address", address, "--yes")
+    local app = assert(require "dqlite.app".new { dir = copy, address = address,
+      members = { address, cluster[1].address, cluster[2].address } })
+    finally(function() app:close(0) end)
+    assert(app:ready(patient().timeout))
+    local conn = assert(app:cluster():connect(patient { database = "shop" }))
+    assert.equal(address, conn.address)
+    conn:close()
+  end)
+
   it("does not take voters for lost because it lacks the TLS options", function()
     local place = scratch.new()
     cluster = services.start(3, authority.new(place:fresh "keys"):variables "cluster")
