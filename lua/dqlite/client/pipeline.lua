@@ -32,7 +32,7 @@ local params_of = entries.params_of
 -- even if only one of its statements has them.
 local TRAITS = {
   "writes", "fails", "makes_fail", "returning", "rollback", "temporary",
-  "disables_foreign_keys", "drops_table", "suspected", "is_read", "limits_pages",
+  "disables_foreign_keys", "suspected", "is_read", "limits_pages",
 }
 
 -- Adds a statement that is new to the batch. Records `i` as the first entry with each of its TRAITS
@@ -95,7 +95,9 @@ end
 
 -- Returns how many statements may be in flight: nil for the default, or 1 if a failing write could
 -- roll back the open transaction, since statements already sent would then run in autocommit mode.
+-- An inspector, too, needs the earlier statements to have finished.
 local function window_size(conn, batch)
+  if conn.level and conn.level.inspect then return 1 end
   local first = batch.first
   local _, surely_open = conn.core:transaction()
   if not surely_open or not first.writes then return nil end
@@ -120,16 +122,23 @@ local function call_name(self, info)
   return info.yields_rows and self.fetch_call or "execute"
 end
 
+function Run:enqueue(i, info)
+  local conn = self.conn
+  if conn.level and conn.level.inspect then
+    request.end_pipeline(conn)
+    local is_approved, err = conn.level.inspect(conn, info)
+    conn.core:set_pipelined(true)
+    if not is_approved then return nil, err end
+  end
+  if info.params == 0 then return request.enqueue(conn, call_name(self, info), info.text) end
+  return request.enqueue(conn, call_name(self, info), info.text,
+    params_of(info, self.entries[i], self.counts[i]))
+end
+
 function Run:send(i)
   local info = self.infos[i]
   if not info or self.stopped or self.conn.fatal_error then return false end
-  local n, doubt, err = self.counts[i]
-  if info.params == 0 then
-    doubt, err = request.enqueue(self.conn, call_name(self, info), info.text)
-  else
-    doubt, err = request.enqueue(self.conn, call_name(self, info), info.text,
-      params_of(info, self.entries[i], n))
-  end
+  local doubt, err = self:enqueue(i, info)
   if err then
     self:fail(i, err)
     self.refused[i] = true
@@ -227,14 +236,13 @@ local CHECKS = {
   makes_fail = preflight.check_fail,
   temporary = preflight.check_temporary,
   disables_foreign_keys = preflight.check_foreign_keys,
-  drops_table = preflight.check_foreign_keys,
-  limits_pages = preflight.check,
+  limits_pages = preflight.check_ahead,
   suspected = typed_columns.check,
   is_read = preflight.ensure_consistency,
 }
 
 local function check_and_run(conn, batch)
-  local ready, err = preflight.check(conn, batch.widest)
+  local ready, err = preflight.check_ahead(conn, batch.widest)
   for trait, check in pairs(CHECKS) do
     local i = batch.first[trait]
     if ready and i then

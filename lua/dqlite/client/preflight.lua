@@ -110,17 +110,15 @@ function preflight.check_temporary(conn, info)
 end
 
 --- Rejects turning foreign keys off inside a transaction. SQLite would silently ignore the PRAGMA,
--- and a DROP TABLE would then cascade to other tables. Either one also sets `needs_no_keys`,
--- which tells dqlite.shared.migrate to rerun the migration with foreign keys off.
+-- and a DROP TABLE would then cascade to other tables. A migration's inspector deals with that
+-- itself.
 -- @tparam table conn a connection with a call in progress
 -- @tparam table info from dqlite.client.statement_info
 -- @treturn true|nil
 -- @treturn table|nil the error
 function preflight.check_foreign_keys(conn, info)
-  if not (info.disables_foreign_keys or info.drops_table) then return true end
-  if not conn.core:transaction() then return true end
-  conn.detected.needs_no_keys = true
-  if info.drops_table then return true end
+  if not (info.disables_foreign_keys and conn.core:transaction()) then return true end
+  if conn.level and conn.level.inspect then return true end
   local value, err = request.run_internal(conn, "fetchval", "PRAGMA foreign_keys")
   if err then return nil, err end
   if tonumber(value) == 0 then return true end
@@ -195,13 +193,13 @@ end
 
 -- ---- entry points ----
 
---- Runs every preflight step that the statement needs, except `ensure_consistency`.
+--- Runs the steps that need not wait for the earlier statements of a pipeline.
 -- @tparam table conn a connection with a call in progress
 -- @tparam table info from dqlite.client.statement_info
 -- @param ... its parameters; none if it is only being prepared
 -- @treturn true|nil
 -- @treturn table|nil the error
-function preflight.check(conn, info, ...)
+function preflight.check_ahead(conn, info, ...)
   conn.core:skip_preflight()
   if info.limits_pages then conn.detected.limits_pages = true end -- for window.is_safe
   local ready, err = true, nil
@@ -218,8 +216,17 @@ function preflight.check(conn, info, ...)
   return ready, err
 end
 
+--- Runs every preflight step that the statement needs, except `ensure_consistency`. The arguments
+-- and results are those of `check_ahead`.
+function preflight.check(conn, info, ...)
+  local ready, err = preflight.check_ahead(conn, info, ...)
+  local inspect = ready and conn.level and conn.level.inspect
+  if inspect then return inspect(conn, info) end
+  return ready, err
+end
+
 --- Runs every preflight step for a statement that is about to run. The arguments and results are
--- those of `check`.
+-- those of `check_ahead`.
 function preflight.send(conn, info, ...)
   local ready, err = preflight.check(conn, info, ...)
   if not ready then return nil, err end

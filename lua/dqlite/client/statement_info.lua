@@ -131,7 +131,7 @@ local ENDS = { commit = true, rollback = true }
 -- Transaction control never is, so that Lua sees each transaction begin and end.
 local function is_plain(info)
   return not (info.returning or info.fails or info.makes_fail or info.temporary or info.releases
-    or info.disables_foreign_keys or info.drops_table or info.suspected or info.control
+    or info.disables_foreign_keys or info.suspected or info.control
     or info.limits_pages or info.params > statement_info.MAX_PORTABLE_PARAMS)
 end
 

@@ -76,6 +76,15 @@ function Level:mark_unknown(err)
   self.state, self.error = "unknown", err
 end
 
+--- Has a function approve each later statement of this level and of those inside it.
+-- @tparam function|false inspect called with the connection and the statement's info, within the
+-- call; returns true, or nil and the statement's error
+-- @local
+function Level:set_inspector(inspect)
+  self.inspect = inspect
+  if self.conn.level == self then self.conn:set_level(self) end
+end
+
 --- Ends the level and, if it is the current one, returns to the enclosing level.
 -- @local
 function Level:finish()
@@ -103,6 +112,7 @@ local function new_level(conn, mode, scoped)
     scoped = scoped, -- true for transaction(fn), false for begin()
     owner = loops.running(), -- the coroutine that opened the level
     read_only = mode == "read" or parent and parent.read_only or false,
+    inspect = parent and parent.inspect, -- see set_inspector
     failed = nil, -- the first error at this level
     unexpected = nil, -- the first one that is neither a constraint violation nor `error`
   }, Level)

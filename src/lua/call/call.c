@@ -172,6 +172,7 @@ static int needs_preflight(const struct dql_session *s, uint32_t flags)
   if (!(flags & DQL_PLAIN) || may_need_barrier(s, flags)) return 1;
   if (s->transaction.scope == DQL_SCOPE_NONE) return 0;
   return s->transaction.state != DQL_TX_OPEN || flags & DQL_CONTROLS ||
+         s->transaction.is_inspected ||
          (s->transaction.is_read_only && flags & DQL_WRITES);
 }
 

@@ -366,7 +366,7 @@ static int session_set_internal(lua_State *L)
   return 0;
 }
 
-/* set_scope(kind, is_read_only): records which API opened the current
+/* set_scope(kind, is_read_only, is_inspected): records which API opened the current
  * transaction. `kind` is "handle" for a transaction object, "function" for
  * transaction(fn), or nil for neither. With "function", only the calling
  * coroutine may use the connection. */
@@ -379,6 +379,7 @@ static int session_set_scope(lua_State *L)
   if (kind[0] == 'f') s->transaction.scope = DQL_SCOPE_FUNCTION;
   s->transaction.owner = L; /* compared, but never dereferenced */
   s->transaction.is_read_only = (uint8_t)lua_toboolean(L, 3);
+  s->transaction.is_inspected = (uint8_t)lua_toboolean(L, 4);
   return 0;
 }
 

@@ -82,6 +82,7 @@ struct dql_transaction {
   uint8_t state; /* enum dql_transaction_state */
   uint8_t scope; /* enum dql_scope */
   uint8_t is_read_only;
+  uint8_t is_inspected; /* every statement needs the preflight checks */
   const void *owner; /* for DQL_SCOPE_FUNCTION, the coroutine that runs fn */
   const void *began_in; /* the coroutine that sent BEGIN (call/lock_wait.c) */
   /* The coroutine that took the write lock or last wrote; NULL if none has.
