@@ -90,15 +90,16 @@ dqlite.create_pool = accept_strings(clusters.create_pool)
 dqlite.temporary = clusters.temporary
 
 --- One migration: a string of SQL statements, or a function that applies the change and reports
--- failure by returning `nil, err` or `false, err`.
+-- failure by returning `nil, err` or `false, err`. Write `{ name = "add_admin", fn }` to name
+-- it; only then can a function be told from another.
 -- @table Migration
--- @is string|fun(conn:dqlite.connection):...
+-- @is string|{name:string,[1]:string|fun(conn:dqlite.connection):...}|fun(conn:dqlite.connection):...
 
 --- Applies a database's pending migrations, each in its own transaction, and records them in the
--- table `dqlite_migrations`. If an applied migration was edited, renumbered or removed, it changes
--- nothing and returns an error of the kind "value". Any number of programs may do this
--- concurrently: each migration is applied once. If the leader is lost, the migration is retried,
--- which repeats any side effects of a function.
+-- table `dqlite_migrations`. If an applied migration was edited, renumbered or removed, or if the
+-- database has tables but no history, it changes nothing and returns an error of the kind "value".
+-- Any number of programs may do this concurrently: each migration is applied once. If the leader is
+-- lost, the migration is retried, which repeats any side effects of a function.
 -- @function migrate
 -- @tparam dqlite.pool|Strict pool if it is strict, failures are raised, and functions get a strict
 -- connection
@@ -106,12 +107,15 @@ dqlite.temporary = clusters.temporary
 -- @tparam[opt] MigrateOptions opts
 -- @tparam[opt] number opts.timeout seconds for all migrations together; default: the pool's timeout
 -- @tparam[opt] string opts.dir instead of the list: a directory of numbered files, such as
--- 001_notes.sql, 20260105090000_notes.sql or V1__notes.sql. Other SQL files cause a warning
+-- 001_notes.sql, 20260105090000_notes.sql, V1__notes.sql or 001_notes/up.sql. Other SQL files cause
+-- a warning, and a numbered file in another language blocks the migrations after it
 -- @tparam[opt=false] bool opts.allow_newer succeed although the database has migrations that this
 -- program does not know, provided that none is pending
 -- @tparam[opt] int|string opts.baseline run nothing, but record the migrations up to this version
--- as applied: to adopt an existing database, or to accept an edit
--- @treturn int|nil the number of applied migrations, which is also `PRAGMA user_version`
+-- as applied: to adopt an existing database, or to accept an edit. "2..12" also covers pending
+-- ones once there is a history. "none" says that a database without a history has had none
+-- applied, and runs them as usual
+-- @treturn int|nil the number of applied migrations
 -- @treturn dqlite.error|nil the error; migrations before the failed one stay applied
 dqlite.migrate = migrations.run
 

@@ -14,7 +14,8 @@ function migrate.define(command)
   command:argument("dir", "A directory with files such as 001_notes.sql, 002_tags.sql.")
   command:mutex(
     command:flag("--status", "List the applied, pending and changed migrations; change nothing."),
-    command:option("--baseline", "Run nothing; record the migrations up to VERSION as applied.")
+    command:option("--baseline", "Run nothing; record the migrations up to VERSION as applied. With"
+      .. " `none`, apply them all although the database has tables.")
       :argname "VERSION")
   command:flag("--allow-newer", "Accept applied migrations that have no file, if none is pending.")
   command:epilog [[
@@ -51,7 +52,7 @@ function migrate.run(args, context)
   if not pool then return nil, err end
   context:progress(args.status and "reading the history" or "migrating")
   local history, failed = (args.status and migrations.inspect or migrations.update)(pool, list,
-    { baseline = args.baseline, allow_newer = args.allow_newer })
+    { baseline = args.baseline, allow_newer = args.allow_newer }, warn)
   pool:close()
   if not history then return nil, failed end
   context:progress()

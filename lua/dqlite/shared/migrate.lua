@@ -2,6 +2,7 @@
 -- whole history, so that concurrent callers and retries never apply one twice.
 -- @module dqlite.shared.migrate
 
+local checks = require "dqlite.shared.migration_checks"
 local classes = require "dqlite.util.class"
 local errors = require "dqlite.error"
 local exactly_once = require "dqlite.shared.exactly_once"
@@ -10,10 +11,11 @@ local migration_list = require "dqlite.shared.migration_list"
 local migration_text = require "dqlite.shared.migration_text"
 local options = require "dqlite.config.pool_options"
 local report = require "dqlite.loop.suspend".report
+local request = require "dqlite.client.request"
 local strict = require "dqlite.client.strict"
 
 local error, getmetatable, ipairs, pcall = error, getmetatable, ipairs, pcall
-local pairs, setmetatable, type = pairs, setmetatable, type
+local setmetatable, type = setmetatable, type
 
 local migrations = {}
 
@@ -22,48 +24,6 @@ local refuse = errors.refuse
 -- The table `dqlite_restoring` marks an unfinished restore; see dqlite.cluster.restore.
 local IS_UNFINISHED = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'dqlite_restoring'"
 local BRIEFLY = require "dqlite.config.options".new { busy_timeout = 0.2 }
-
--- ---- foreign keys ----
-
--- DROP TABLE first deletes the rows, which cascades to the tables that refer to them. A migration
--- that drops a table is therefore restarted with foreign keys off, and they are checked before
--- COMMIT (https://sqlite.org/lang_altertable.html#otheralter).
-local NEEDS_NO_KEYS = errors.new {
-  kind = "value",
-  message = "the migration drops a table, so it restarts with foreign keys off",
-  retryable = true,
-}
-
-local TURN_OFF = "PRAGMA foreign_keys = OFF"
--- The prefix "temp." keeps a table of the same name from hiding the function.
-local ORPHANS = [[SELECT printf('rows of %s would refer to missing rows of %s', "table", parent)]]
-  .. " AS what, count(*) AS count, ifnull(', the first with rowid ' || min(rowid), '') AS first"
-  .. " FROM temp.pragma_foreign_key_check GROUP BY 1"
-
--- Turns foreign keys off, which must happen before the transaction. Returns the counts of existing
--- violations. The pool closes the altered connection when it comes back.
-local function turn_keys_off(conn)
-  local done, err = conn:execute(TURN_OFF)
-  if not done then return nil, err end
-  local rows, failed = conn:fetch(ORPHANS)
-  -- Tolerate foreign keys that cannot be checked because their parent key is missing: the migration
-  -- may fix that.
-  if not rows and failed.kind ~= "sql" then return nil, failed end
-  local counts = {}
-  for _, row in ipairs(rows or {}) do counts[row.what] = row.count end
-  return counts
-end
-
-local function check_keys(conn, before)
-  local rows, err = conn:fetch(ORPHANS)
-  if not rows then return nil, err end
-  for _, row in ipairs(rows) do
-    if row.count > (before[row.what] or 0) then
-      return refuse("%s (%d%s)", row.what, row.count, row.first)
-    end
-  end
-  return true
-end
 
 -- ---- one transaction ----
 
@@ -74,11 +34,17 @@ local UNFINISHED = errors.new {
   retryable = true,
 }
 
+local NEEDS_NO_KEYS = errors.new {
+  kind = "value",
+  message = "the migration needs foreign keys off, so it starts over",
+  retryable = true,
+}
+
 local Step = {}
 Step.__index = Step
 
 -- A step is one transaction, with its retries. `job` has the `pool`, the `list` of migrations, the
--- `deadline`, and `allows_newer`.
+-- `deadline`, `allows_newer`, and the function `warn`.
 local function new_step(job)
   return setmetatable({
     job = job,
@@ -86,64 +52,121 @@ local function new_step(job)
     is_applying = false, -- the last attempt ended inside the migration
     is_unfinished = false, -- the last attempt found a restore in progress
     needs_no_keys = false, -- the migration needs foreign keys off
-    orphans = nil, -- once foreign keys are off: the counts of violations that already existed
+    orphans = nil, -- once foreign keys are off: the violations that already existed
+    line = nil, -- where the last attempt failed
+    warning = nil, -- to report once the migration is committed
   }, Step)
 end
 
-local function name_in(err, migration)
+local function name_in(err, migration, line)
   if not errors.is_error(err) then return err end
-  return errors.with(err, { message = ("%s: %s"):format(migration.name, err.message) })
+  local place = line and ("%s, line %d"):format(migration.name, line) or migration.name
+  return errors.with(err, { message = ("%s: %s"):format(place, err.message) })
 end
 
 -- Runs before each attempt's transaction: turns foreign keys off if an earlier attempt found that
--- the migration needs that. SQLite ignores the PRAGMA inside a transaction.
+-- the migration needs that. SQLite ignores the PRAGMA inside a transaction. The pool closes the
+-- altered connection when it comes back.
 function Step:prepare(conn)
-  self.is_applying = false
+  self.is_applying, self.line = false, nil
   if not self.needs_no_keys then return true end
-  local err
-  self.orphans, err = turn_keys_off(conn)
+  local done, err = conn:execute "PRAGMA foreign_keys = OFF"
+  if not done then return nil, err end
+  self.orphans, err = checks.count_orphans(conn)
+  -- Tolerate foreign keys that cannot be checked because their parent key is missing: the migration
+  -- may fix that.
+  if err and err.kind == "sql" then self.orphans = checks.NO_VIOLATIONS end
   return self.orphans, err
 end
 
-function Step:run_text(conn, text)
-  local statements, second = migration_text.read(text)
-  if not statements then return nil, second end
-  self.needs_no_keys = second
-  if second and not self.orphans then return nil, NEEDS_NO_KEYS end
-  if statements == "" then return true end
-  return conn:script(statements)
+-- Fails if foreign keys are on, and the statement needs them off.
+function Step:require_keys(info, fetchval)
+  if self.orphans then return true end
+  local is_needed, err = checks.needs_no_keys(info, fetchval)
+  if is_needed then self.needs_no_keys, err = true, NEEDS_NO_KEYS end
+  return not err or nil, err
 end
 
--- Runs a migration function. If the connection detects a statement that needs foreign keys off,
--- such as DROP TABLE, while they are on, the attempt fails and is retried with them off.
-function Step:run_function(conn, fn)
-  local found = classes.state_of(conn).detected
-  found.needs_no_keys = false
-  local ok, done, err = pcall(fn, conn)
-  self.needs_no_keys = found.needs_no_keys
+-- Returns the function that approves each statement of the migration just before it runs.
+function Step:new_inspector(statements)
+  return function(conn, info)
+    local done, err = self:require_keys(info, function(...)
+      return request.run_internal(conn, "fetchval", ...)
+    end)
+    if not done or statements and statements.allows_strings then return done, err end
+    return checks.check_names(conn, info, statements ~= nil)
+  end
+end
+
+-- A text shows in advance which tables it drops, so a large table is usually copied only once.
+function Step:run_text(conn, statements)
+  local function fetchval(...) return conn:fetchval(...) end
+  for _, info in ipairs(statements.infos) do
+    local done, err = self:require_keys(info, fetchval)
+    if not done then return nil, err end
+  end
+  if not statements.infos[1] then return true end
+  local done, err = conn:script(statements.script)
+  self.line = err and statements.lines[err.index]
+  return done, err
+end
+
+function Step:run_body(conn, body)
+  local statements, unreadable
+  if type(body) == "string" then statements, unreadable, self.line = migration_text.read(body) end
+  if unreadable then return nil, unreadable end
+  local level = classes.state_of(conn).level
+  level:set_inspector(self:new_inspector(statements))
+  local ok, done, err = pcall(function()
+    if statements then return self:run_text(conn, statements) end
+    return body(conn)
+  end)
+  level:set_inspector(false)
   if self.needs_no_keys and not self.orphans then return nil, NEEDS_NO_KEYS end
   if not ok then error(done, 0) end
   if errors.is_failure(done, err) then return nil, err end
   return true
 end
 
+-- With foreign keys off, nothing has enforced them so far. A reference to a missing table is an
+-- error only at the end of the run, since a later migration may create that table.
+function Step:check_keys(conn, dangling_before, is_last)
+  if self.orphans then
+    local orphans, err = checks.count_orphans(conn)
+    if not orphans then return nil, err end
+    local violation = checks.find_new(self.orphans, orphans)
+    if violation then return refuse("%s", violation) end
+  end
+  local dangling, err = checks.count_dangling(conn)
+  if not dangling then return nil, err end
+  local violation = checks.find_new(is_last and self.job.dangling or dangling_before, dangling)
+  if violation and is_last then
+    return refuse("%s. Create that table, or remove the reference. To replace a table, rename the"
+      .. " new one: references follow the old one if it is renamed", violation)
+  end
+  self.warning = violation and ("%s: %s, unless a later migration repairs that")
+    :format(self.migration.name, violation)
+  return true
+end
+
 -- Applies the next pending migration.
 function Step:apply(conn, history)
-  local is_sound, conflict = history:check(self.job.allows_newer)
-  if not is_sound then return nil, conflict end
-  local pending = history:pending()[1]
-  self.migration = self.migration or pending
+  local job, pending = self.job, history:pending()
+  local done, err = history:check(job.allows_newer)
+  if not done then return nil, err end
+  self.migration = self.migration or pending[1]
   -- An earlier attempt or another program may have applied it.
-  if not pending or pending ~= self.migration then return history end
-  local body = pending.body
-  local run = type(body) == "string" and self.run_text or self.run_function
+  if not pending[1] or pending[1] ~= self.migration then return history end
+  local dangling, failed = checks.count_dangling(conn)
+  if not dangling then return nil, failed end
+  job.dangling = job.dangling or dangling
   self.is_applying = true
-  local done, err = run(self, conn, body)
+  done, err = self:run_body(conn, self.migration.body)
   if not done then return nil, err end
   self.is_applying = false
-  if self.orphans then done, err = check_keys(conn, self.orphans) end
+  done, err = self:check_keys(conn, dangling, not pending[2])
   if not done then return nil, err end
-  return history:save(conn, self.migration)
+  return history:save(conn, { self.migration })
 end
 
 function Step:read_history(conn)
@@ -170,7 +193,7 @@ function Step:run(action)
   local history, err = exactly_once.until_known(pool, try, plan, is_repeatable,
     function(conn) return self:prepare(conn) end)
   if self.is_unfinished and errors.is_error(err) and err.kind == "timeout" then err = UNFINISHED end
-  return history, self.migration and name_in(err, self.migration) or err
+  return history, self.migration and name_in(err, self.migration, self.line) or err
 end
 
 -- ---- the whole run ----
@@ -182,53 +205,53 @@ function migrations.check(history, allows_newer)
   if not is_sound then return nil, conflict end
   for _, migration in ipairs(history:pending()) do
     if type(migration.body) == "string" then
-      local statements, err = migration_text.read(migration.body)
-      if not statements then return nil, name_in(err, migration) end
+      local statements, err, line = migration_text.read(migration.body)
+      if not statements then return nil, name_in(err, migration, line) end
     end
   end
   return true
 end
 
--- Reconciles the table and the count. Nothing is pending, so a caller that may not write, or would
--- have to wait for the write lock, leaves this to a later run. BEGIN raises an error if the caller
--- itself holds the lock.
-local function try_to_save(conn, job)
+-- Records the names that applied functions have been given. Nothing is pending, so a caller that
+-- may not write, or would have to wait for the write lock, leaves this to a later run. BEGIN raises
+-- an error if the caller itself holds the lock.
+local function try_to_save_names(conn, job)
   local ok, has_begun = pcall(conn.execute, conn, "BEGIN IMMEDIATE", BRIEFLY)
   if not (ok and has_begun) then return end
   local history = new_step(job):read_history(conn)
-  local is_saved = history and history:check(job.allows_newer) and history:save(conn)
+  local is_saved = history and history:check(job.allows_newer)
+    and history:save(conn, history:newly_named())
   conn:execute(is_saved and "COMMIT" or "ROLLBACK")
 end
 
-local function apply_pending(job)
+local function begin_history(_, conn, history)
+  return history:save(conn, {})
+end
+
+local function apply_pending(job, is_baseline_none)
   local history, err = new_step(job):run()
+  if history and history.needs_baseline and is_baseline_none then
+    history, err = new_step(job):run(begin_history)
+  end
   if not history then return nil, err end
   local is_sound, conflict = migrations.check(history, job.allows_newer)
   if not is_sound then return nil, conflict end
   while history:pending()[1] do
-    history, err = new_step(job):run(Step.apply)
+    local step = new_step(job)
+    history, err = step:run(Step.apply)
     if not history then return nil, err end
+    if step.warning then job.warn(step.warning) end
   end
-  if history:needs_saving() then job.pool:with(function(conn) try_to_save(conn, job) end) end
+  if history:newly_named()[1] then
+    job.pool:with(function(conn) try_to_save_names(conn, job) end)
+  end
   return history
 end
 
-local function set_baseline(job, given)
-  local version = migration_list.parse_version(given) or errors.visible(given)
-  return new_step(job):run(function(_, conn, history)
-    local done, err = history:set_baseline(version)
-    if not done then return nil, err end
-    if history.count < history.stored_count then
-      report(("the baseline lowers PRAGMA user_version from %d to %d: all later migrations will"
-        .. " run"):format(history.stored_count, history.count))
-    end
-    return history:save(conn)
-  end)
-end
-
-local function new_job(pool, list, settings)
+local function new_job(pool, list, settings, warn)
   pool:bind()
-  return { pool = pool, list = list, allows_newer = settings.allow_newer,
+  return { pool = pool, list = list, allows_newer = settings.allow_newer, warn = warn,
+    dangling = nil, -- the references to missing tables before the first migration
     deadline = pool.loop.now() + (settings.timeout or pool.settings.timeout) }
 end
 
@@ -243,13 +266,16 @@ end
 -- @tparam table pool
 -- @tparam table list from dqlite.shared.migration_list
 -- @tparam table settings the options of dqlite.migrate
-function migrations.update(pool, list, settings)
-  local job = new_job(pool, list, settings)
-  if settings.baseline then return set_baseline(job, settings.baseline) end
-  return apply_pending(job)
+-- @tparam function warn called with each warning
+function migrations.update(pool, list, settings, warn)
+  local job, baseline = new_job(pool, list, settings, warn), settings.baseline
+  if not baseline or baseline == "none" then return apply_pending(job, baseline ~= nil) end
+  return new_step(job):run(function(_, conn, history)
+    return history:set_baseline(conn, baseline)
+  end)
 end
 
-local function run(pool, given, opts)
+local function run(pool, given, opts, wrap)
   if getmetatable(pool) ~= "dqlite.pool" then
     errors.misuse "migrate takes a pool: see dqlite.create_pool"
   end
@@ -259,18 +285,16 @@ local function run(pool, given, opts)
   if settings.dir then
     list, err = migration_list.read(settings.dir, report)
   else
-    list = migration_list.convert(given)
+    list = migration_list.convert(given, wrap)
   end
-  if list then history, err = migrations.update(pool, list, settings) end
-  if history then return history.count end
+  if list then history, err = migrations.update(pool, list, settings, report) end
+  if history then return #history.records end
   return nil, err
 end
 
 -- With a strict pool, functions receive a strict connection, and every failure is raised.
 local function run_strict(pool, list, opts)
-  local wrapped = type(list) == "table" and {}
-  for i, each in pairs(wrapped and list or {}) do wrapped[i] = strict.callback(each) end
-  local version, err = run(pool, wrapped or list, opts)
+  local version, err = run(pool, list, opts, strict.callback)
   if version then return version end
   if errors.is_error(err) then errors.raise(err) end
   error(err, 0)

@@ -1,8 +1,6 @@
 --- Compares a program's migrations (dqlite.shared.migration_list) with those that a database has
--- recorded in the table `dqlite_migrations`.
---
--- `PRAGMA user_version` counts the applied migrations. Version 2.0.0 maintains only that count, so
--- it can be ahead of the table. It is behind after an import from `sqlite3 .dump`, which omits it.
+-- recorded in the table `dqlite_migrations`. That table is the only history: `PRAGMA user_version`
+-- is set to the number of its rows, but never read.
 -- @module dqlite.shared.migration_history
 
 local core = require "dqlite.core"
@@ -10,7 +8,7 @@ local errors = require "dqlite.error"
 local migration_list = require "dqlite.shared.migration_list"
 local options = require "dqlite.config.options"
 
-local math, ipairs, setmetatable, sort = math, ipairs, setmetatable, table.sort
+local ipairs, setmetatable, sort, type = ipairs, setmetatable, table.sort, type
 local is_before, refuse = migration_list.is_before, errors.refuse
 
 local history = {}
@@ -25,14 +23,16 @@ CREATE TABLE IF NOT EXISTS main.dqlite_migrations (
   checksum TEXT, -- NULL for a Lua function
   applied_at TEXT NOT NULL -- UTC
 )]]
-local EXISTS = "SELECT count(*) FROM sqlite_schema WHERE name = 'dqlite_migrations'"
+local TABLES = [[SELECT count(*) FILTER (WHERE name = 'dqlite_migrations') AS histories,
+  min(name) FILTER (WHERE lower(substr(name, 1, 7)) NOT IN ('dqlite_', 'sqlite_')) AS own
+FROM main.sqlite_schema WHERE type = 'table']]
 local READ = [[SELECT version, name, checksum, applied_at FROM main.dqlite_migrations
 ORDER BY length(version), version]]
 local RECORD = [[INSERT INTO main.dqlite_migrations VALUES (?1, ?2, ?3, datetime('now'))
 ON CONFLICT DO UPDATE SET name = ?2, checksum = ?3]]
 -- The pool's own options must not limit or change the result.
 local READ_OPTIONS = options.new { null = core.null, max_rows = 1e9, max_result_bytes = 2 ^ 28 }
-local EMPTY = core.sql_checksum ""
+history.READ_OPTIONS = READ_OPTIONS
 
 -- ---- reading ----
 
@@ -42,64 +42,33 @@ local function by_version(list)
   return found
 end
 
--- Returns the entries that 2.0.0 has applied if it counts `count`, or nil if that is uncertain. It
--- ignores files such as V2__name.sql, and requires the others to be numbered 1, 2, 3 and so on.
-local function match_count(list, count)
-  local found = {}
-  for _, each in ipairs(list) do
-    if #found < count and not each.name:find "^V" then
-      found[#found + 1] = each
-      if each.version ~= ("%d"):format(#found) then return nil end
-    end
-  end
-  return (#found == count or #found == #list) and found or nil
-end
-
-local function add(self, migration)
-  if not self.applied[migration.version] then self.records[#self.records + 1] = migration end
-  self.applied[migration.version], self.unsaved[#self.unsaved + 1] = migration, migration
-  self.count = math.max(self.count, #self.records)
-end
-
 local function read_records(conn)
-  local exists, err = conn:fetchval(EXISTS)
-  if exists ~= 1 then return exists and {}, err end
-  local records, failed = conn:fetch(READ, {}, READ_OPTIONS)
-  if not records then return nil, failed end
-  for _, record in ipairs(records) do
+  local records, err = conn:fetch(READ, {}, READ_OPTIONS)
+  for _, record in ipairs(records or {}) do
     if record.checksum == core.null then record.checksum = nil end
   end
-  return records
+  return records, err
 end
 
---- Reads the history of a database, and adds what 2.0.0 has applied since.
+--- Reads the history of a database.
 -- @tparam table conn must be in a transaction
 -- @tparam table list the program's migrations
--- @treturn table|nil its field `count` is the number of applied migrations, and `stored_count` is
--- `PRAGMA user_version`
+-- @treturn table|nil its field `records` has the applied migrations. `needs_baseline` is the name
+-- of a table if the database has some, but no history
 -- @treturn dqlite.error|nil
 function history.read(conn, list)
-  local records, err = read_records(conn)
+  local tables, err = conn:fetchone(TABLES, {}, READ_OPTIONS)
+  if not tables then return nil, err end
+  local records, exists = {}, tables.histories > 0
+  if exists then records, err = read_records(conn) end
   if not records then return nil, err end
-  local stored, failed = conn:fetchval "PRAGMA user_version"
-  if not stored then return nil, failed end
-  local self = setmetatable({
+  return setmetatable({
     list = list,
     known = by_version(list),
     records = records,
     applied = by_version(records),
-    unsaved = {}, -- the applied migrations whose rows are missing or outdated
-    has_rows = records[1] ~= nil,
-    stored_count = stored,
-    count = stored > #records and stored or #records,
-    is_uncertain = false, -- the count includes migrations that cannot be identified
+    needs_baseline = not exists and tables.own ~= core.null and tables.own,
   }, History)
-  if stored > #records or stored < 0 and not records[1] then
-    local counted = match_count(records, stored) and match_count(list, stored)
-    self.is_uncertain = not counted
-    for i = #records + 1, counted and #counted or 0 do add(self, counted[i]) end
-  end
-  return self
 end
 
 -- ---- comparing ----
@@ -111,7 +80,9 @@ end
 
 local function is_intact(self, version)
   local record, migration = self.applied[version], self.known[version]
-  return record and migration and record.checksum == migration.checksum
+  if not (record and migration and record.checksum == migration.checksum) then return false end
+  local name = description_of(record) -- all that identifies a function
+  return record.checksum ~= nil or not name or name == description_of(migration)
 end
 
 -- Returns what became of an applied migration: "applied", "renumbered", "edited", "replaced" or
@@ -120,7 +91,7 @@ local function fate_of(self, record)
   if is_intact(self, record.version) then return "applied" end
   local current, description = self.known[record.version], description_of(record)
   local keeps_name = current and description_of(current) == description
-  local has_text = record.checksum and record.checksum ~= EMPTY
+  local has_text = record.checksum and record.checksum ~= migration_list.EMPTY
   for _, other in ipairs(self.list) do
     local has_same_text = has_text and other.checksum == record.checksum
     local has_taken_name = description and not keeps_name and description_of(other) == description
@@ -132,8 +103,6 @@ local function fate_of(self, record)
 end
 
 local BASELINE = "a baseline (--baseline, or the option `baseline`)"
-
-local IF_NONE = ". If none has been applied, set PRAGMA user_version = 0"
 
 local CONFLICTS = {
   edited = "$current has changed since it was applied. Undo the edit, and put the change in a new"
@@ -168,6 +137,23 @@ function History:pending()
   return pending
 end
 
+local function check_unsupported(self)
+  local pending = self:pending()
+  local last = pending[#pending]
+  for _, each in ipairs(last and self.list.unsupported or {}) do
+    if not is_before(last, each) then
+      local own = self.known[each.version]
+      return refuse("%s looks like a migration, but cannot be run, and %s is pending. %s",
+        errors.visible(each.name), errors.visible(last.name), own
+          and ("If %s replaces it, move it out of the directory; otherwise, give it an unused"
+            .. " version"):format(errors.visible(own.name))
+          or "Replace it with an .sql file. Or apply the earlier migrations, make its changes"
+            .. " yourself, and add an empty .sql file with the same version")
+    end
+  end
+  return true
+end
+
 --- Returns true if the pending migrations may be applied; otherwise, nil and the error.
 -- @tparam boolean allows_newer tolerate unknown migrations, provided that none is pending
 function History:check(allows_newer)
@@ -178,22 +164,16 @@ function History:check(allows_newer)
       return refuse_conflict(self, record, fate, current)
     end
   end
-  if self.is_uncertain then
-    return refuse("PRAGMA user_version is %d, but %d migrations are recorded, and the others cannot"
-      .. " be matched to the files. Find out which have been applied, and record them with %s%s",
-      self.stored_count, #self.records, BASELINE, self.has_rows and "" or IF_NONE)
-  elseif self.count > #self.records and not allows_newer then
-    return refuse("the database is at version %d, but this program knows only %d migrations: use a"
-      .. " newer version of the program%s%s", self.count, #self.list, option_advice(self),
-      self.has_rows and "" or ". If another tool has set PRAGMA user_version, record the applied"
-      .. " migrations with " .. BASELINE .. IF_NONE)
+  if self.needs_baseline then
+    return refuse("the database has tables, such as %s, but no history of migrations. Find the last"
+      .. " migration whose changes it already has, and set %s at that version. If it has none of"
+      .. " them, set the baseline `none`", errors.visible(self.needs_baseline), BASELINE)
   end
-  return true
+  return check_unsupported(self)
 end
 
 --- Returns the highest version that has been applied.
 function History:latest()
-  if self.count > #self.records then return ("%d"):format(self.count) end
   local latest = { version = "0" }
   for _, record in ipairs(self.records) do
     if is_before(latest, record) then latest = record end
@@ -212,43 +192,49 @@ function History:describe()
   end
   for _, migration in ipairs(self:pending()) do
     rows[#rows + 1] = { version = migration.version, name = migration.name,
-      state = self.is_uncertain and "unknown" or "pending" }
+      state = self.needs_baseline and "unknown" or "pending" }
   end
-  sort(rows, is_before)
+  for _, each in ipairs(self.list.unsupported) do
+    rows[#rows + 1] = { version = each.version, name = each.name, state = "unsupported" }
+  end
+  sort(rows, function(a, b) return is_before(a, b) or not is_before(b, a) and a.name < b.name end)
   return rows
 end
 
 -- ---- writing ----
 
--- True if there is only a count, which the migrations do not explain. It may be another tool's.
-local function has_foreign_count(self)
-  return not self.has_rows and self.count > #self.records
-end
-
---- True if the table or the count is known to be outdated.
-function History:needs_saving()
-  return (self.unsaved[1] ~= nil or self.count ~= self.stored_count) and not has_foreign_count(self)
-end
-
---- Writes the history, in the transaction that has read it. Returns itself, or nil and the error.
--- @tparam table conn
--- @tparam[opt] table migration one that this transaction has applied
-function History:save(conn, migration)
-  if migration then add(self, migration) end
-  local done, err = conn:execute(CREATE)
-  for _, each in ipairs(self.unsaved) do
-    if done then
-      done, err = conn:execute(RECORD, each.version, each.name, each.checksum or core.null)
+--- Returns the applied functions that have been given a name since.
+function History:newly_named()
+  local found = {}
+  for _, record in ipairs(self.records) do
+    local current = is_intact(self, record.version) and self.known[record.version]
+    if current and not record.checksum and description_of(current) ~= description_of(record) then
+      found[#found + 1] = current
     end
   end
-  if done then done, err = conn:execute(("PRAGMA user_version = %d"):format(self.count)) end
-  if not done then return nil, err end
-  self.unsaved, self.stored_count = {}, self.count
-  return self
+  return found
 end
 
--- A baseline never forgets that a migration was applied, since it could then run again.
-local function check_baseline(self, last)
+--- Records migrations as applied, in the transaction that has read the history. Returns the
+-- history, or nil and the error.
+-- @tparam table conn
+-- @tparam {table,...} migrations
+function History:save(conn, migrations)
+  local done, err = conn:execute(CREATE)
+  for _, each in ipairs(migrations) do
+    if not done then return nil, err end
+    done, err = conn:execute(RECORD, each.version, each.name, each.checksum or core.null)
+    if not self.applied[each.version] then self.records[#self.records + 1] = each end
+    self.applied[each.version] = each
+  end
+  if done then done, err = conn:execute(("PRAGMA user_version = %d"):format(#self.records)) end
+  self.needs_baseline = false
+  return done and self, err
+end
+
+-- A baseline never forgets that a migration was applied, since it could then run again. Once there
+-- is a history, it covers no pending migration before `first`.
+local function check_baseline(self, first, last)
   for _, record in ipairs(self.records) do
     local fate, current = fate_of(self, record)
     local is_accepted = fate == "applied" or fate == "edited"
@@ -257,30 +243,32 @@ local function check_baseline(self, last)
       return refuse_conflict(self, record, fate, current)
     end
   end
-  local first = self.records[1] and self:pending()[1]
-  if not (first and is_before(first, last)) then return true end
+  local pending = (self.records[1] or first ~= last) and self:pending()[1]
+  if not (pending and is_before(pending, first)) then return true end
   return refuse("%s is pending, so a baseline at version %s would skip it. Apply it first, with"
-    .. " any edits undone. If the database already has its changes, first set the baseline at"
-    .. " version %s", errors.visible(first.name), last.version, first.version)
+    .. " any edits undone. If the database already has the changes of all migrations up to that"
+    .. " version, record them in dqlite_migrations with the baseline %s..%s",
+    errors.visible(pending.name), last.version, pending.version, last.version)
 end
 
---- Counts the migrations up to a version as applied, in their present form.
--- @tparam string version
--- @treturn true|nil
--- @treturn dqlite.error|nil
-function History:set_baseline(version)
-  local last = self.known[version]
-  if not last then return refuse("there is no migration with the version %s", version) end
-  if has_foreign_count(self) then
-    self.records, self.applied, self.unsaved, self.count = {}, {}, {}, 0
+--- Records the migrations up to a version as applied, in their present form, as `save` does.
+-- @tparam table conn
+-- @tparam string|number given a version, or FIRST..LAST to include the pending ones in that range
+function History:set_baseline(conn, given)
+  local bounds = type(given) == "string" and { given:match "^(.-)%.%.(.+)$" } or {}
+  for i = 1, 2 do
+    local version = migration_list.parse_version(bounds[i] or given) or errors.visible(given)
+    bounds[i] = self.known[version]
+    if not bounds[i] then return refuse("there is no migration with the version %s", version) end
   end
-  local is_safe, err = check_baseline(self, last)
+  local first, last, covered = bounds[1], bounds[2], {}
+  if is_before(last, first) then return refuse("the baseline %s is an empty range", given) end
+  local is_safe, err = check_baseline(self, first, last)
   if not is_safe then return nil, err end
-  if self.is_uncertain then self.count, self.is_uncertain = #self.records, false end
   for _, migration in ipairs(self.list) do
-    if not is_before(last, migration) then add(self, migration) end
+    if not is_before(last, migration) then covered[#covered + 1] = migration end
   end
-  return true
+  return self:save(conn, covered)
 end
 
 return history

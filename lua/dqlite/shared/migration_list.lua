@@ -1,5 +1,7 @@
 --- Reads a program's migrations from a directory or a list. The result is in order of version, and
 -- each entry has a `version`, a `name`, a `body` (SQL or a function) and, for SQL, a `checksum`.
+-- Its field `unsupported` lists the `version` and `name` of what looks like a migration, but cannot
+-- be run.
 --
 -- A version is a string, since timestamps can exceed 2^64: numbers without leading zeros, separated
 -- by dots.
@@ -39,7 +41,8 @@ function migration_list.split_name(name)
   if not version then version, rest = split_date(name) end
   if not version then version, rest = name:match "^(%d+)(.*)$" end
   if not version then return nil end
-  return normalize(version), (rest:lower():gsub("%.sql$", ""):gsub("%.up$", ""):gsub("^%p+", ""))
+  rest = rest:lower():gsub("/[^/]*%.sql$", ""):gsub("%.sql$", ""):gsub("%.up$", "")
+  return normalize(version), (rest:gsub("^%p+", ""))
 end
 
 --- Converts a version as a user gives it: a number, "007", "V1.2" or a file name. nil if invalid.
@@ -58,6 +61,9 @@ function migration_list.is_before(a, b)
   end
 end
 
+--- The checksum of a migration without statements.
+migration_list.EMPTY = core.sql_checksum ""
+
 local function new_migration(version, name, body)
   return { version = version, name = name, body = body,
     checksum = type(body) == "string" and migration_text.checksum(body) or nil }
@@ -65,8 +71,15 @@ end
 
 -- ---- directories ----
 
-local NAMING = "migrations are directly in the directory, and named like 001_notes.sql,"
-  .. " 20260105090000_notes.sql or V1__notes.sql"
+local NAMING = "migrations are named like 001_notes.sql, 20260105090000_notes.sql, V1__notes.sql or"
+  .. " 001_notes/up.sql"
+
+-- The extensions of backup files, documents and data.
+local IS_INERT = {}
+for extension in ([[bak backup old orig rej save swo swp tmp disabled pyc
+  md rst txt pdf png svg log csv tsv json toml db sqlite]]):gmatch "%S+" do
+  IS_INERT[extension] = true
+end
 
 -- Uses io.open rather than core.read_file, because directories in containers often consist of
 -- symbolic links.
@@ -78,73 +91,152 @@ local function read_file(path)
   return text, fault and ("%s: %s"):format(path, fault)
 end
 
--- Includes the files in direct subdirectories, so that they can be reported.
-local function list_sql_files(dir)
-  local files, _, reason = core.list_files(dir)
-  if not files then return refuse("%s: %s", dir, reason) end
+-- Returns "sql", "other" for what may be a program, or nil for a file that is never a migration.
+local function kind_of(name)
+  local lower = name:lower()
+  local is_down = ("." .. lower):find "%.down%.%w+$"
+  if is_down or lower:find "[~#]$" or IS_INERT[lower:match "%.(%w+)$"] then return nil end
+  return lower:find "%.sql$" and "sql" or not lower:find "^%." and "other" or nil
+end
+
+-- Returns the names in a directory that have a kind, in order.
+local function list_files(dir)
+  local all, _, reason = core.list_files(dir)
+  if not all then return refuse("%s: %s", dir, reason) end
   local names = {}
-  for i = 1, #files do
-    local inner = not files[i]:find "^%." and core.list_files(dir .. "/" .. files[i])
-    for _, name in ipairs(inner or {}) do files[#files + 1] = files[i] .. "/" .. name end
-  end
-  for _, name in ipairs(files) do
-    local lower = name:lower()
-    if lower:find "%.sql$" and not lower:find "%.down%.sql$" then names[#names + 1] = name end
-  end
+  for _, name in ipairs(all) do names[#names + 1] = kind_of(name) and name end
   sort(names)
   return names
 end
 
---- Reads the migrations in a directory.
--- @tparam string dir
--- @tparam function warn called with a message for each SQL file that is not a migration
--- @treturn table|nil
--- @treturn dqlite.error|nil
-function migration_list.read(dir, warn)
-  local names, err = list_sql_files(dir)
-  if not names then return nil, err end
-  local list, taken = {}, {}
-  for _, name in ipairs(names) do
-    local is_other = name:find "/" or name:lower():find "%.rollback%.sql$" -- as in yoyo
-    local version = not is_other and migration_list.split_name(name)
-    if not version then
-      warn(("%s/%s is ignored: %s"):format(dir, errors.visible(name), NAMING))
-    elseif taken[version] then
-      return refuse("%s: %s and %s have the same number. Renumber the one that no database has"
-        .. " applied or, if it undoes the other, end its name with .down.sql", dir, taken[version],
-        name)
-    else
-      local text, reason = read_file(dir .. "/" .. name)
-      if not text then return refuse("%s", reason) end
-      list[#list + 1], taken[version] = new_migration(version, name, text), name
+local IS_MAIN_FILE = { ["migration.sql"] = true, ["up.sql"] = true } -- Prisma and Drizzle; Diesel
+
+-- Sorts one entry of a directory into `found`, which has the lists `files`, `nested` (the main
+-- files of subdirectories), `unsupported` and `ignored`.
+local function classify(found, dir, name)
+  local function add(list, path) found[list][#found[list] + 1] = path end
+  local is_numbered = migration_list.split_name(name)
+  if kind_of(name) == "sql" then
+    local is_rollback = name:lower():find "%.rollback%.sql$" -- as in yoyo
+    return add(is_numbered and not is_rollback and "files" or "ignored", name)
+  end
+  local inner = list_files(dir .. "/" .. name)
+  if not inner then return is_numbered and add("unsupported", name) end
+  local has_main = false
+  for _, each in ipairs(inner) do has_main = has_main or IS_MAIN_FILE[each:lower()] end
+  for _, each in ipairs(inner) do
+    if is_numbered and IS_MAIN_FILE[each:lower()] then
+      add("nested", name .. "/" .. each)
+    elseif is_numbered or kind_of(each) == "sql" then
+      add(is_numbered and not has_main and "unsupported" or "ignored", name .. "/" .. each)
     end
   end
-  if not list[1] then
-    return refuse("%s has no migrations%s: %s", dir,
-      names[1] and ", only files such as " .. errors.visible(names[1]) or "", NAMING)
+end
+
+-- Adds the migration in a file to the list, and to `taken` under its version.
+local function add_file(list, taken, dir, name)
+  local version = migration_list.split_name(name)
+  if taken[version] then
+    return refuse("%s: %s and %s have the same number. Renumber the one that no database has"
+      .. " applied or, if it undoes the other, end its name with .down.sql", dir,
+      taken[version].name, name)
+  end
+  local text, reason = read_file(dir .. "/" .. name)
+  if not text then return refuse("%s", reason) end
+  taken[version] = new_migration(version, name, text)
+  list[#list + 1] = taken[version]
+  return true
+end
+
+local function read_files(dir, found)
+  local list, taken = { unsupported = {} }, {}
+  for _, name in ipairs(found.files) do
+    local done, err = add_file(list, taken, dir, name)
+    if not done then return nil, err end
+  end
+  for _, name in ipairs(found.nested) do
+    local other = taken[migration_list.split_name(name)]
+    if other and not other.name:find "/" then -- 2.1.0 may have applied the file, and not this one
+      found.unsupported[#found.unsupported + 1] = name
+    else
+      local done, err = add_file(list, taken, dir, name)
+      if not done then return nil, err end
+    end
+  end
+  for _, name in ipairs(found.unsupported) do
+    local version = migration_list.split_name(name)
+    if not (taken[version] and taken[version].checksum == migration_list.EMPTY) then
+      list.unsupported[#list.unsupported + 1] = { version = version, name = name }
+    end
   end
   sort(list, migration_list.is_before)
   return list
 end
 
+--- Reads the migrations in a directory.
+-- @tparam string dir
+-- @tparam function warn called with a message for each SQL or numbered file that will not run
+-- @treturn table|nil
+-- @treturn dqlite.error|nil
+function migration_list.read(dir, warn)
+  local names, err = list_files(dir)
+  if not names then return nil, err end
+  local found = { files = {}, nested = {}, unsupported = {}, ignored = {} }
+  for _, name in ipairs(names) do classify(found, dir, name) end
+  local list, failed = read_files(dir, found)
+  if not list then return nil, failed end
+  for _, name in ipairs(found.ignored) do
+    warn(("%s/%s is ignored: %s"):format(dir, errors.visible(name), NAMING))
+  end
+  for _, each in ipairs(list.unsupported) do
+    warn(("%s/%s cannot be run: %s"):format(dir, errors.visible(each.name), NAMING))
+  end
+  if list[1] then return list end
+  local example = found.ignored[1] or found.unsupported[1]
+  return refuse("%s has no migrations%s: %s", dir,
+    example and ", only files such as " .. errors.visible(example) or "", NAMING)
+end
+
 -- ---- lists ----
 
---- Converts a list of SQL strings and functions, whose positions are their versions. Raises an
--- error if it is invalid.
-function migration_list.convert(list)
+-- Returns the body of an entry, and its name if it has one.
+local function read_entry(i, entry)
+  local body, name = entry, nil
+  if type(entry) == "table" then
+    body, name = entry[1], entry.name
+    if type(name) ~= "string" or not name:find "^%w" or entry[2] ~= nil then
+      errors.misuse(('migration %d must be written { name = "add_users", SQL or a function }')
+        :format(i))
+    end
+  end
+  if type(body) ~= "string" and type(body) ~= "function" then
+    errors.misuse(("migration %d must be an SQL string or a function, not a %s"):format(i,
+      type(body)))
+  end
+  return body, name
+end
+
+--- Converts a list of migrations, whose positions are their versions. Raises an error if it is
+-- invalid.
+-- @tparam table list
+-- @tparam[opt] function wrap returns the body to use in place of a given one
+function migration_list.convert(list, wrap)
   if type(list) ~= "table" then
     errors.misuse("migrations must be a list of SQL strings and functions, not a " .. type(list))
   end
-  local copy = {}
-  for i, each in pairs(list) do
+  local copy, is_taken = { unsupported = {} }, {}
+  for i, entry in pairs(list) do
     if type(i) ~= "number" or i ~= 1 and list[i - 1] == nil then
       errors.misuse("migrations must be a list without gaps or named fields; for a directory,"
         .. " write migrate(pool, nil, { dir = path })")
-    elseif type(each) ~= "string" and type(each) ~= "function" then
-      errors.misuse(("migration %d must be an SQL string or a function, not a %s"):format(i,
-        type(each)))
     end
-    copy[i] = new_migration(("%d"):format(i), ("migration %d"):format(i), each)
+    local body, name = read_entry(i, entry)
+    if name then
+      if is_taken[name:lower()] then errors.misuse("two migrations have the name " .. name) end
+      is_taken[name:lower()] = true
+    end
+    copy[i] = new_migration(("%d"):format(i), (name and "%d_%s" or "migration %d"):format(i, name),
+      wrap and wrap(body) or body)
   end
   return copy
 end

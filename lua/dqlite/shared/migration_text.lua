@@ -9,11 +9,9 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local sql = require "dqlite.client.statement_info"
 
-local table, ipairs, next = table, ipairs, next
+local table, ipairs, select = table, ipairs, select
 
 local migration_text = {}
-
-local refuse = errors.refuse
 
 -- ---- removing the "down" (undo) sections of a migration file ----
 
@@ -29,110 +27,156 @@ local MARKERS = {
   "^(%a+)$", -- node-sqlite
 }
 
-local UNDO_WORDS = { down = true, downs = true, undo = true, rollback = true, revert = true }
-local NOUNS = { [""] = true, migration = true, script = true, section = true, sql = true }
-local TERN = "create above / drop below" -- the "down" marker of the migration tool tern
-
--- True if a comment may be the down marker of some other tool. To avoid matching prose, the word
--- may be followed only by one of NOUNS, unless the comment has the punctuation of a directive.
-local function resembles_down(comment)
-  if comment:find(TERN, 1, true) then return true end
-  local tool, word, rest = comment:lower():match "^%W*(%w*)%W*(%w*)(.*)$"
-  if UNDO_WORDS[tool] then word, rest = tool, word .. rest end
-  return UNDO_WORDS[word]
-    and (NOUNS[rest:match "^%W*(%a*)%W*$"] or comment:find "^[-/*]+%s*%a*[+:@!]%a")
-end
-
--- If a comment marks a section, returns "up" or "down", and the entry of MARKERS if it has one.
--- `is_open` is true after an up marker, where "Down: drop the table" is suspicious, too.
-local function read_marker(comment, is_open)
-  local words = comment:lower():gsub("[-/*=%s]+", " "):match "^ (.-) ?$"
+-- If a comment is one of the MARKERS, returns "up" or "down", and that entry.
+local function read_marker(comment)
+  local words = comment:match "[^\r]*":lower():gsub("[-/*=%s]+", " "):match "^ (.-) ?$"
   for _, style in ipairs(MARKERS) do
     local direction = words:match(style)
     if direction == "up" or direction == "down" then return direction, style end
   end
-  local is_variant = is_open and NOUNS[comment:lower():match "^%W*down ?(%a*) ?[:(]"
-    or comment:lower():match "^%W*down ?(%a*) %-"]
-  return (is_variant or resembles_down(comment)) and "down"
 end
 
 local DEPTHS = { ["("] = 1, [")"] = -1 }
 
--- True if the token from `first` to `last` is alone on one line. The one before ends at `previous`.
-local function is_whole_line(text, previous, first, last)
-  return text:sub(previous + 1, first - 1):find "\n" and not text:sub(first, last):find "\n"
-    and text:match("^[ \t\r]*([^\n]?)", last + 1) == ""
-end
-
--- Returns the comments that mark up and down sections, and the set of styles that have an "up"
--- marker. The text must begin with a line feed.
-local function find_markers(text)
-  local markers, has_up, previous, depth = {}, {}, 0, 0
-  for kind, value, begin, last in core.tokens(text, true) do
-    if kind == "comment" and depth == 0 and is_whole_line(text, previous, begin, last) then
-      local comment = value:match "[^\r]*"
-      local direction, style = read_marker(comment, next(has_up) ~= nil)
-      if direction then
-        markers[#markers + 1] = { at = begin, direction = direction, style = style, text = comment }
-      end
-      if direction == "up" then has_up[style] = true end
+-- Returns the comments outside parentheses, each with its `text`, its position `at`, `is_alone` if
+-- it has one line to itself, `is_between` if no statement has begun, and `is_followed` if one
+-- follows. The text must begin with a line feed.
+local function find_comments(text)
+  local comments, previous, depth, is_between, followed = {}, 0, 0, true, 0
+  for kind, value, first, last in core.tokens(text, true) do
+    if kind ~= "comment" then
+      is_between = kind == ";"
+      if not is_between then followed = #comments end
+    elseif depth == 0 then
+      local begins_line = text:sub(previous + 1, first - 1):find "\n"
+      comments[#comments + 1] = { text = value, at = first, is_between = is_between,
+        is_alone = begins_line and not value:find "\n"
+          and text:match("^[ \t\r]*([^\n]?)", last + 1) == "" }
     end
     depth, previous = depth + (DEPTHS[kind] or 0), last
   end
-  return markers, has_up
+  for i = 1, followed do comments[i].is_followed = true end
+  return comments
 end
 
--- Returns the text without its down sections. The second result is a comment that looks like a down
--- marker but divides nothing, if statements follow one.
+-- Returns the text without its down sections, after a line feed. The other lines keep their
+-- positions. Checksums depend on the result, so what counts as a down section must never change.
 local function remove_down_sections(text)
   text = "\n" .. text
-  local kept, from, doubtful = {}, 1, nil
+  local markers, has_up = {}, {}
+  for _, comment in ipairs(find_comments(text)) do
+    local direction, style
+    if comment.is_alone then direction, style = read_marker(comment.text) end
+    markers[#markers + 1] = style and { at = comment.at, direction = direction, style = style }
+    if direction == "up" then has_up[style] = true end
+  end
+  local kept, from = {}, 1
   local skipping = nil -- the style of the down section that is being skipped
-  local markers, has_up = find_markers(text)
   for _, marker in ipairs(markers) do
-    if skipping then
-      if marker.direction == "up" and marker.style == skipping then
-        from, skipping = marker.at, nil
-      end
-    elseif marker.direction == "down" and has_up[marker.style] then
-      kept[#kept + 1], skipping = text:sub(from, marker.at - 1), marker.style
-    elseif marker.direction == "down" and core.scan(text, marker.at).kind ~= "empty" then
-      doubtful = doubtful or marker.text
+    if skipping and marker.direction == "up" and marker.style == skipping then
+      kept[#kept + 1] = ";" .. text:sub(from, marker.at - 1):gsub("[^\n]+", "")
+      from, skipping = marker.at, nil
+    elseif not skipping and marker.direction == "down" and has_up[marker.style] then
+      kept[#kept + 1] = text:sub(from, marker.at - 1)
+      from, skipping = marker.at, marker.style
     end
   end
   if not skipping then kept[#kept + 1] = text:sub(from) end
-  return table.concat(kept, ";\n"), doubtful
+  return table.concat(kept)
+end
+
+-- ---- comments that may mark a down section in some other way ----
+
+local function set_of(words)
+  local set = {}
+  for word in words:gmatch "%S+" do set[word] = true end
+  return set
+end
+
+local UNDO_WORDS = set_of "down downs downgrade undo rollback revert"
+-- The words that a marker has around one of those.
+local MARKER_WORDS = set_of [[migrate migration migrations script section sql schema db goose
+  rambler begin start step name]]
+local TERN = "create above / drop below" -- the "down" marker of the migration tool tern
+
+-- True if a comment begins like a down marker: with one of UNDO_WORDS, perhaps after MARKER_WORDS.
+-- After any other word, the rest must not be prose, as it is in "slow down the rest".
+local function resembles_down(comment)
+  local text = comment:lower():gsub("roll[- ]back", "rollback")
+  if text:find(TERN, 1, true) then return true end
+  local is_directive, others = text:find "^[-/*]+%s*%a*[+:@!]%a", 0
+  for word, after in text:gmatch "(%a+)()" do
+    if UNDO_WORDS[word] then
+      local joined = text:match("^[-_](%a+)", after) -- as in down-payments, or undo_log
+      local last = text:match("^%W*(%a*)%W*$", after)
+      if others == 0 then return not joined or MARKER_WORDS[joined] end
+      return is_directive or last == "" or MARKER_WORDS[last]
+    end
+    if not MARKER_WORDS[word] then others = others + 1 end
+    if others > 1 then return false end
+  end
 end
 
 -- ---- the statements ----
+
+--- The comment with which a migration lets SQLite take an unknown "name" for a string.
+migration_text.ALLOW_STRINGS = "-- dqlite: allow double-quoted strings"
 
 --- Returns the checksum of a migration. It ignores comments, white space and down sections.
 -- @tparam string text
 -- @treturn string
 function migration_text.checksum(text)
-  return core.sql_checksum((remove_down_sections(text)))
+  return core.sql_checksum(remove_down_sections(text))
+end
+
+local function count_lines(text, first, last)
+  return select(2, text:sub(first, last):gsub("\n", ""))
+end
+
+local function refuse_at(line, ...)
+  return nil, select(2, errors.refuse(...)), line
+end
+
+-- Returns the line on which each statement begins.
+local function find_lines(text)
+  local lines, line, counted, after = {}, 0, 1, 1
+  for kind, _, first in core.tokens(text) do
+    if first >= after and kind ~= ";" then
+      line, counted = line + count_lines(text, counted, first - 1), first
+      lines[#lines + 1], after = line, core.scan(text, first).next
+    end
+  end
+  return lines
 end
 
 --- Returns the statements to run in a migration's transaction, without BEGIN and COMMIT.
 -- @tparam string text
--- @treturn string|nil the statements; empty if there are none
--- @treturn boolean|table whether foreign keys must be off; or the error
+-- @treturn table|nil their `infos` (dqlite.client.statement_info), their `lines`, all of them as
+-- one `script`, and `allows_strings` if the text has the comment ALLOW_STRINGS
+-- @treturn dqlite.error|nil
+-- @treturn int|nil the line of the error
 function migration_text.read(text)
-  local up, doubtful = remove_down_sections(text)
-  if doubtful then
-    return refuse("what follows the comment '%s' seems to undo the migration. If it does, remove"
-      .. " those statements; otherwise, reword the comment", errors.visible(doubtful))
-  end
-  local kept, needs_no_keys = {}, false
-  for _, info in ipairs(sql.split(up)) do
-    if info.kind == "rollback" or info.verb == "VACUUM" then
-      return refuse("%s cannot run in a migration, which is already a transaction: remove it",
-        info.verb)
+  local up, allows_strings = remove_down_sections(text), false
+  for _, comment in ipairs(find_comments(up)) do
+    local is_placed = comment.is_followed and (comment.is_alone or comment.is_between)
+    if is_placed and resembles_down(comment.text) then
+      return refuse_at(count_lines(up, 1, comment.at), "what follows the comment '%s' seems to undo"
+        .. " the migration. If it does, remove those statements; otherwise, reword the comment",
+        errors.visible((comment.text:gsub("%s*\n%s*", " "):match "[^\r]*")))
     end
-    if info.kind ~= "begin" and info.kind ~= "commit" then kept[#kept + 1] = info.text end
-    needs_no_keys = needs_no_keys or info.disables_foreign_keys or info.drops_table
+    allows_strings = allows_strings or comment.text:find(migration_text.ALLOW_STRINGS, 1, true) == 1
   end
-  return table.concat(kept, ";\n"), needs_no_keys
+  local all_lines, infos, lines, texts = find_lines(up), {}, {}, {}
+  for i, info in ipairs(sql.split(up)) do
+    if info.kind == "rollback" or info.verb == "VACUUM" then
+      return refuse_at(all_lines[i],
+        "%s cannot run in a migration, which is already a transaction: remove it", info.verb)
+    elseif info.kind ~= "begin" and info.kind ~= "commit" then
+      infos[#infos + 1], lines[#infos + 1], texts[#infos + 1] = info, all_lines[i], info.text
+    end
+  end
+  return { infos = infos, lines = lines, script = table.concat(texts, ";\n"),
+    allows_strings = allows_strings }
 end
 
 return migration_text

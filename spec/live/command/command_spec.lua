@@ -226,14 +226,15 @@ status 1
   { [[mkdir $HOME/m; echo "CREATE TABLE n (a)" >$HOME/m/1.sql
       luadqlite migrate notes $HOME/m; luadqlite migrate notes $HOME/m
       echo "CREATE" >$HOME/m/2.sql; luadqlite migrate notes $HOME/m]],
-    "notes: version 1\nnotes: version 1\nluadqlite: sql: 2.sql: incomplete input (SQLITE_ERROR, 1)"
-      .. " at N1\nstatus 1\n" },
+    "notes: version 1\nnotes: version 1\nluadqlite: sql: 2.sql, line 1: incomplete input"
+      .. " (SQLITE_ERROR, 1) at N1\nstatus 1\n" },
   { [[cd $HOME; : >m/2.sql; luadqlite migrate notes m; echo "SELECT 1" | tee m/2.sql >m/V7__x.sql
-      luadqlite migrate notes m --status 2>log | cut -c -27; cut -c -37 log
+      : >m/8.py; luadqlite migrate notes m --status 2>log | cut -c -27; cut -c -37 log; rm m/8.py
       luadqlite migrate notes m --baseline 2; luadqlite migrate notes m
       mv m/V7__x.sql m/U7__x.sql; luadqlite migrate notes m --allow-newer 2>&1 | cut -c -42]],
     "notes: version 2\nVERSION  NAME       STATE  \n1        1.sql      applied\n"
-      .. "2        2.sql      changed\n7        V7__x.sql  pending\n"
+      .. "2        2.sql      changed\n7        V7__x.sql  pending\n8        8.py       unsuppo\n"
+      .. "luadqlite: warning: m/8.py cannot be \n"
       .. "luadqlite: warning: 2.sql has changed\nnotes: version 2, 1 pending\nnotes: version 7\n"
       .. "luadqlite: warning: m/U7__x.sql is ignored\nnotes: version 7\n" },
 }

@@ -364,11 +364,9 @@ describe("certificates with rights", function()
     assert.equal(1, pool:watch "SELECT * FROM boxes"()[1].id)
     assert(connect("reader", "shop"):features())
     local migrations = { "CREATE TABLE one (a)" }
-    assert.equal(1, dqlite.migrate(writer, migrations))
+    assert.equal(1, dqlite.migrate(writer, migrations, { baseline = "none" }))
     assert.equal(1, dqlite.migrate(pool, migrations))
-    assert(writer:execute "DROP TABLE dqlite_migrations") -- as 2.0.0 has left it
-    assert.equal(1, dqlite.migrate(pool, migrations))
-    refused("lacks the right to write", dqlite.migrate(pool, { "", "CREATE TABLE two (a)" }))
+    refused("lacks the right to write", dqlite.migrate(pool, { migrations[1], "DROP TABLE one" }))
     assert.equal(1, pool:fetchval("SELECT 1", {}, { consistency = "linearizable" }))
     refused("lacks the right to write", pool:dict "d":set("key", 8))
     refused("lacks the right to write", pool:lock "a")

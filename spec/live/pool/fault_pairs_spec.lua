@@ -128,7 +128,7 @@ local REACTIONS = {
 }
 
 local function forget_migrations(pool)
-  return pool:script "DELETE FROM dqlite_migrations; PRAGMA user_version = 0"
+  return pool:execute "DELETE FROM dqlite_migrations"
 end
 
 local function add_reacting(name, run, call)
@@ -233,7 +233,7 @@ live.each("after two faults, the error tells what was applied", function(server)
 
   before_each(function()
     local pool = assert(dqlite.create_pool(server.address, server:options()))
-    assert(dqlite.migrate(pool, { "SELECT 1" }))
+    assert(dqlite.migrate(pool, { "SELECT 1" }, { baseline = "none" }))
     assert(set(pool, "first") and pool:script(SCHEMA) and pool:once("first", list_of "first"))
     pool:close()
     observer = server:connect { busy_timeout = 0 }

@@ -31,8 +31,9 @@ describe("dqlite.migrate", function()
       WHERE type = 'table' AND name <> 'dqlite_migrations' ORDER BY name]])
   end
 
-  local function forget_history()
-    assert(pool:script "DROP TABLE IF EXISTS dqlite_migrations; PRAGMA user_version = 0")
+  local function empty_database()
+    for _, name in ipairs(tables()) do assert(pool:execute("DROP TABLE " .. name)) end
+    assert(pool:script "DROP TABLE IF EXISTS dqlite_migrations; DROP VIEW IF EXISTS kinds")
   end
 
   it("applies what is missing, in order", function()
@@ -65,29 +66,41 @@ describe("dqlite.migrate", function()
     "ALTER TABLE new RENAME TO rooms",
   }
 
-  -- What a migration can be that replaces a table.
-  local ways = {
-    text = table.concat(REPLACE, ";"),
-    ["text of a tool"] = "PRAGMA foreign_keys = OFF; BEGIN;" .. table.concat(REPLACE, ";")
-      .. "; PRAGMA foreign_key_check; COMMIT; PRAGMA foreign_keys = ON",
-    calls = function(conn)
-      for _, each in ipairs(REPLACE) do assert(conn:execute(each)) end
-    end,
-    ["inner transaction"] = function(conn)
-      conn:transaction(function() return conn:script(table.concat(REPLACE, ";")) end)
-    end,
-    pipeline = function(conn)
-      local list = {}
-      for i, each in ipairs(REPLACE) do list[i] = { each } end
-      return conn:pipeline(list)
-    end,
-  }
+  -- Returns the migrations that run these statements, by the way in which they do it.
+  local function ways_of(statements)
+    local text, list = table.concat(statements, ";"), {}
+    for i, each in ipairs(statements) do list[i] = { each } end
+    return {
+      text = text,
+      calls = function(conn)
+        for _, each in ipairs(statements) do conn:query(each) end
+      end,
+      ["inner transaction"] = function(conn)
+        return conn:transaction(function() return conn:script(text) end)
+      end,
+      pipeline = function(conn) return conn:pipeline(list) end,
+      atomic = function(conn) return conn:atomic(list) end,
+    }
+  end
+
+  local ways = ways_of(REPLACE)
+  ways["text of a tool"] = "PRAGMA foreign_keys = OFF; BEGIN;" .. ways.text
+    .. "; PRAGMA foreign_key_check; COMMIT; PRAGMA foreign_keys = ON"
+  ways["pipeline of a tool"] = ways_of { "PRAGMA foreign_keys = OFF", "DELETE FROM rooms",
+    "INSERT INTO rooms VALUES (1)" }.pipeline
+
+  -- Applies `first`, and then the statements in each way. Calls `check` with the error, if any.
+  local function try_each_way(first, statements, check)
+    for name, way in pairs(ways_of(statements)) do
+      empty_database()
+      check((select(2, dqlite.migrate(pool, { first, way }))), name)
+    end
+  end
 
   it("keeps the rows that refer to a table that it replaces", function()
     for _, action in ipairs { "CASCADE", "SET NULL", "SET DEFAULT", "RESTRICT" } do
       for name, way in pairs(ways) do
-        assert(pool:script "DROP TABLE IF EXISTS bookings; DROP TABLE IF EXISTS rooms")
-        forget_history()
+        empty_database()
         local list = { BOOKINGS:format("ON DELETE " .. action), way }
         local version, err = dqlite.migrate(pool, list)
         assert.equal(2, version, name .. ": " .. tostring(err))
@@ -108,6 +121,42 @@ describe("dqlite.migrate", function()
     assert.same({}, pool:fetchcol "SELECT room FROM bookings")
   end)
 
+  it("respects them also if it drops a table that nothing refers to", function()
+    try_each_way(BOOKINGS:format "ON DELETE CASCADE", {
+      "CREATE TEMP TABLE rooms (id)", "DROP TABLE temp.rooms", "CREATE TABLE scratch (id)",
+      "DELETE FROM rooms", "INSERT INTO rooms VALUES (1)", "DROP TABLE scratch",
+    }, function(err, name)
+      assert.is_nil(err, name)
+      assert.same({}, pool:fetchcol "SELECT room FROM bookings", name)
+    end)
+  end)
+
+  local RENAME_FIRST = { "ALTER TABLE rooms RENAME TO old",
+    "CREATE TABLE rooms (id INTEGER PRIMARY KEY)", "DROP TABLE OLD" }
+
+  it("does not end with a new reference to a missing table", function()
+    local first = BOOKINGS:format "ON DELETE CASCADE"
+    try_each_way(first .. "; DELETE FROM bookings", RENAME_FIRST, function(err, name)
+      assert.matches("^migration 2: bookings would refer to the missing table old", err.message)
+      assert.truthy(pool:execute "INSERT INTO bookings VALUES (1)", name)
+    end)
+    try_each_way(first, RENAME_FIRST, function(err, name)
+      assert.matches("missing rows of old", err.message)
+      assert.equal(2, pool:fetchval "SELECT count(*) FROM bookings", name)
+    end)
+  end)
+
+  it("warns of such a reference earlier in the run, and tolerates an old one", function()
+    local output = subprocess.run [[local dqlite = require "dqlite"
+      local list = { "CREATE TABLE a (n REFERENCES b)", "SELECT 1" }
+      local db = dqlite.temporary()
+      print(select(2, dqlite.migrate(db, list)).message)
+      list[2] = "ALTER TABLE a RENAME TO c"
+      print(dqlite.migrate(db, list))]]
+    assert.matches("^dqlite: migration 1: a would refer to the missing table b, unless[^\n]*\n"
+      .. "migration 2: a would refer to the missing table b[^\n]*\n2\n$", output)
+  end)
+
   it("does not leave rows that refer to missing ones", function()
     local list = {
       BOOKINGS:format "",
@@ -126,11 +175,55 @@ describe("dqlite.migrate", function()
     assert.equal(2, dqlite.migrate(pool, list))
   end)
 
+  -- ---- double quotes ----
+
+  local USERS = [[CREATE TABLE users (mail, kind DEFAULT "new" CHECK (kind <> "bad"));
+    CREATE VIEW kinds AS SELECT "any" AS kind FROM users;
+    CREATE TRIGGER marks AFTER INSERT ON users BEGIN UPDATE users SET kind = "marked"; END;
+    INSERT INTO users (mail) VALUES ('a')]]
+
+  it("does not take a misspelled name for a string", function()
+    for _, statement in ipairs { 'UPDATE users SET mail = "Email"', 'SELECT "email" FROM users',
+      'DELETE FROM users WHERE "email" <> 1', 'CREATE TABLE copy AS SELECT "email" FROM users',
+      'WITH x AS (SELECT "email" FROM users) INSERT INTO users (mail) SELECT * FROM x' } do
+      try_each_way(USERS, { statement }, function(err, name)
+        assert.matches("no such column: [Ee]mail.*single quotes", err.message)
+        assert.same({ "a" }, pool:fetchcol "SELECT mail FROM users", name)
+      end)
+    end
+    for _, fn in ipairs {
+      function(conn) return conn:executemany('UPDATE users SET mail = "email" || ?', { { 1 } }) end,
+      function(conn) return conn:prepare 'UPDATE users SET mail = "email" || :n' end,
+      function(conn) return conn:fetch('SELECT "email" || ?', { 1 }, { timeout = 50 }) end,
+    } do
+      assert.matches("single quotes", select(2, dqlite.migrate(pool, { USERS, fn })).message)
+    end
+    assert.equal("email", pool:transaction(function(tx) return tx:fetchval 'SELECT "email"' end))
+  end)
+
+  it("leaves valid names, views and triggers alone", function()
+    try_each_way(USERS, { 'ALTER TABLE users ADD "a""`b"', 'UPDATE "users" SET mail = "a""`b"',
+      'INSERT INTO users ("mail") SELECT"kind"FROM kinds',
+      'CREATE TABLE copy AS SELECT "mail"||"kind" FROM users WHERE mail NOTNULL',
+    }, function(err, name)
+      assert.is_nil(err, name)
+      assert.same({ { ['"mail"||"kind"'] = "anymarked" } }, pool:fetch "SELECT * FROM copy", name)
+    end)
+  end)
+
+  it("takes such a name for a string after the comment that its error gives", function()
+    local list = { USERS, 'UPDATE users SET mail = "none"' }
+    local comment = select(2, dqlite.migrate(pool, list)).message:match "add the comment (.*)$"
+    assert.equal(2, dqlite.migrate(pool, { USERS, comment .. "\n" .. list[2] }))
+    assert.equal(2, dqlite.migrate(pool, list))
+    assert.same({ "none" }, pool:fetchcol "SELECT mail FROM users")
+  end)
+
   it("rolls back the migration that fails, and names it", function()
-    local list = { "CREATE TABLE a (n)", "CREATE TABLE b (n); INSERT INTO c VALUES (1)" }
+    local list = { "CREATE TABLE a (n)", "CREATE TABLE b (n);\nINSERT INTO c VALUES (1)" }
     local version, err = dqlite.migrate(pool, list)
     assert.is_nil(version)
-    assert.matches("^migration 2: no such table: c in database '.+'$", err.message)
+    assert.matches("^migration 2, line 2: no such table: c in database '.+'$", err.message)
     list[2] = function(conn)
       conn:execute "CREATE TABLE b (n)"
       return nil, "not today"
@@ -143,16 +236,6 @@ describe("dqlite.migrate", function()
     assert.has_error(function() dqlite.migrate(pool, list) end, "mine")
     assert.same({ "a" }, tables())
     assert.equal(1, pool:fetchval "PRAGMA user_version")
-  end)
-
-  it("refuses a database that is newer than the list", function()
-    assert(pool:execute "PRAGMA user_version = 3")
-    local version, err = dqlite.migrate(pool, { "CREATE TABLE a (n)" })
-    assert.is_nil(version)
-    assert.equal("value", err.kind)
-    assert.matches("is at version 3, but this program knows only 1 migrations", err.message, 1,
-      true)
-    assert.same({}, tables())
   end)
 
   it("waits until the database is restored", function()
@@ -186,9 +269,9 @@ describe("dqlite.migrate", function()
     local cases = {
       { { ["1.sql"] = "CREATE TABLE a (n)", ["002_more.sql"] = "INSERT INTO a VALUES (1)",
         ["README"] = "", ["3.sql~"] = "" }, 2 },
-      { { ["1_a.sql"] = "CREATE TABLE b (n)", ["2.sql"] = "x" }, "^2.sql: near \"x\"" },
+      { { ["1_a.sql"] = "CREATE TABLE b (n)", ["2.sql"] = "x" }, "^2.sql, line 1: near \"x\"" },
       { { ["1.up.sql"] = "-- only a comment", ["1.down.sql"] = "x", ["2.SQL"] = "" }, 2 },
-      { { ["1.sql"] = "ROLLBACK" }, "^1.sql: ROLLBACK cannot run" },
+      { { ["1.sql"] = "ROLLBACK" }, "^1.sql, line 1: ROLLBACK cannot run" },
       { { ["2.sql"] = "", ["02.sql"] = "" }, "have the same number" },
       { {}, "has no migrations" },
     }
@@ -196,7 +279,7 @@ describe("dqlite.migrate", function()
       local dir, wanted = place:fresh "migrations", case[2]
       subprocess.output_of("mkdir " .. subprocess.quote(dir))
       for name, text in pairs(case[1]) do scratch.write(dir .. "/" .. name, text) end
-      forget_history()
+      empty_database()
       local version, err = dqlite.migrate(pool, nil, { dir = dir })
       if type(wanted) == "number" then
         assert.equal(wanted, version, tostring(err))
@@ -219,6 +302,9 @@ describe("dqlite.migrate", function()
       raises("without gaps", function() dqlite.migrate(pool, list) end)
       raises("without gaps", function() dqlite.migrate(pool:strict(), list) end)
     end
+    raises("must be written", function() dqlite.migrate(pool, { { "name", print } }) end)
+    local named = { name = "a", print }
+    raises("two migrations have the name a", function() dqlite.migrate(pool, { named, named }) end)
     raises("not both", function() dqlite.migrate(pool, {}, { dir = "x" }) end)
     raises("unknown option", function() dqlite.migrate(pool, {}, { path = "x" }) end)
     local function commit(conn) return conn:execute "COMMIT" end

@@ -36,7 +36,9 @@ local CASES = {
   { "-- Up\nA;\n-- Down-payments too\nB;\n-- Download: new\nC", "A;\nB;\nC" },
   -- comments that are none of these
   { "A;\n-- no rollback", "A" },
-  { "A;\n/* down\nthe road */ B;\n/* down */ C", "A;\nB;\nC" },
+  { "-- Up\nA;\n-- Rollback is below\n-- Down\nB", "A" },
+  { "-- undo_log is new\nA;\n-- Step 2: count down the days\nB", "A;\nB" },
+  { "A a, -- down votes\nb; B", "A a, -- down votes\nb;\nB" },
   { "A 'it''s\n-- migrate:down\n'", "A 'it''s\n-- migrate:down\n'" },
   { 'A "\n-- down\n"', 'A "\n-- down\n"' },
   { "A [\n-- down\n]", "A [\n-- down\n]" },
@@ -55,7 +57,7 @@ describe("the text of a migration", function()
     for _, case in ipairs(CASES) do
       local text, wanted, reason = case[1], case[2], case[3]
       local statements, err = read(text)
-      assert.equal(wanted or nil, statements, text)
+      assert.equal(wanted or nil, statements and statements.script, text)
       if reason then assert.matches(reason, err.message, 1, true) end
     end
   end)
@@ -77,12 +79,28 @@ describe("the text of a migration", function()
     end
   end)
 
-  it("tells whether foreign keys must be off", function()
-    for text, wanted in pairs {
-      ["A; DROP TABLE a"] = true, ["PRAGMA foreign_keys = OFF; A"] = true,
-      ["DELETE FROM a"] = false, ["-- up\nA;\n-- down\nDROP TABLE a"] = false,
-    } do
-      assert.equal(wanted, select(2, read(text)), text)
+  it("never has a down section that runs, however its marker is written", function()
+    for _, marker in ipairs { "%s", "%s Migration", "Migration %s", "migrate:%s", "migrate %s",
+      "+goose %s", "goose %s", "@%s", "rambler %s", "!%s", "BEGIN %s", "Step 2: %s", "%s script",
+      "%s-migration", "[%s]", "=== %s" } do
+      for _, rest in ipairs { "", ": notes", " - notes", " (notes)", " the notes", " ==" } do
+        for _, form in ipairs { "\n-- %s\n", "\n--%s\r\n", " -- %s\n", "\n/* %s */ ",
+          "\n/*\n * %s\n */\n" } do
+          for _, word in ipairs { "Down", "DOWN", "Rollback", "Roll back", "Undo", "Downgrade" } do
+            local function comment(which) return form:format(marker:format(which) .. rest) end
+            local text = comment "Up" .. "A;" .. comment(word) .. "B;"
+            local statements, err = read(text)
+            assert(err or statements.script == "A", text)
+          end
+        end
+      end
     end
+  end)
+
+  it("tells the line of each statement, and of a refusal", function()
+    local text = "-- A;\r\nBEGIN;;\nA\n'\n'; B;\n-- migrate:down\nX;\n-- migrate:up\n/*\n*/ C"
+    assert.same({ 3, 5, 10 }, read(text).lines)
+    assert.equal(2, select(3, read "A;\nVACUUM"))
+    assert.equal(3, select(3, read "A;\n\n-- Down: all\nB"))
   end)
 end)

@@ -1,0 +1,125 @@
+--- Checks on what a migration does to a database: its use of double quotes, and its foreign keys.
+-- @module dqlite.shared.migration_checks
+
+local core = require "dqlite.core"
+local errors = require "dqlite.error"
+local migration_text = require "dqlite.shared.migration_text"
+local request = require "dqlite.client.request"
+local sql = require "dqlite.client.statement_info"
+
+local concat, ipairs, tonumber = table.concat, ipairs, tonumber
+local READ_OPTIONS = require "dqlite.shared.migration_history".READ_OPTIONS
+
+local checks = {}
+
+-- ---- double quotes ----
+
+-- True for a query or a data change, which includes CREATE TABLE ... AS SELECT.
+local function evaluates_names(info)
+  if info.kind ~= "define" then return info.preparable end
+  local words = ""
+  for kind, value in core.tokens(info.text) do
+    if kind == "(" then return false end
+    if kind == "word" and value == "as" then return words:find "^create %a* ?table " end
+    if kind == "word" then words = words .. value .. " " end
+  end
+end
+
+-- Returns the text with backticks in place of double quotes, and the set of those names.
+local function with_backticks(text)
+  local parts, names, from = {}, {}, 1
+  for kind, name, first, last in core.tokens(text) do
+    if kind == "name" and text:sub(first, first) == '"' then
+      local spelling = text:sub(first + 1, last - 1):gsub('""', '"'):gsub("`", "``")
+      parts[#parts + 1] = text:sub(from, first - 1) .. " `" .. spelling .. "` "
+      names[name], from = true, last + 1
+    end
+  end
+  return concat(parts) .. text:sub(from), names
+end
+
+--- Rejects a statement in which SQLite would take an unknown "name" for a string
+-- (https://sqlite.org/quirks.html#dblquote). It never does that with backticks, so a copy of the
+-- statement is prepared with those. Unlike SQLITE_DBCONFIG_DQS_DML, this works on every server and
+-- leaves views and triggers alone.
+-- @tparam table conn the state of a connection with a call in progress
+-- @tparam table info from dqlite.client.statement_info
+-- @tparam boolean can_opt_out whether the error mentions the comment that allows such strings
+-- @treturn true|nil
+-- @treturn dqlite.error|nil
+function checks.check_names(conn, info, can_opt_out)
+  if not (info.text:find('"', 1, true) and evaluates_names(info)) then return true end
+  local text, names = with_backticks(info.text)
+  local stmt = request.new_statement(conn, sql.split(text)[1])
+  local is_valid, err = request.run_internal(conn, "prepare", stmt)
+  request.close_statement(conn, stmt)
+  if is_valid then return true end
+  local name, message = (err.raw or ""):match "^no such column: (.*)$", err.message
+  if name and names[name:lower()] then
+    message = ("%s. Correct the name or, if it is a string, put it in single quotes%s"):format(
+      message, can_opt_out and ". For a file that other databases have applied, add the comment "
+        .. migration_text.ALLOW_STRINGS or "")
+  end
+  return nil, errors.with(err, { message = message, sql = info.text })
+end
+
+-- ---- foreign keys ----
+
+-- The prefix "temp." keeps a table of the same name from hiding a function.
+local KEYS = [[main.sqlite_schema AS child, temp.pragma_foreign_key_list(child.name, 'main') AS k
+  WHERE child.type = 'table']]
+local HAS_PARENT = [[EXISTS (SELECT 1 FROM main.sqlite_schema
+  WHERE type = 'table' AND name = k."table" COLLATE NOCASE)]]
+local IS_REFERENCED = ([[SELECT count(*) FROM %s AND k."table" = ? COLLATE NOCASE AND %s]])
+  :format(KEYS, HAS_PARENT)
+local DANGLING = ([[SELECT lower(k."table") AS id, count(DISTINCT child.name) AS count,
+  printf('%%s would refer to the missing table %%s', group_concat(DISTINCT child.name), k."table")
+  AS what FROM %s AND NOT %s GROUP BY 1]]):format(KEYS, HAS_PARENT)
+local ORPHANS = [[SELECT printf('%Q %Q', "table", parent) AS id, count(*) AS count,
+  printf('rows of %s would refer to missing rows of %s (%d%s)', "table", parent, count(*),
+    ', the first with rowid ' || min(rowid)) AS what
+  FROM temp.pragma_foreign_key_check GROUP BY 1]]
+
+--- True if a statement turns foreign keys off, or drops a table that one refers to. DROP TABLE
+-- first deletes the rows, which would cascade (https://sqlite.org/lang_altertable.html#otheralter).
+-- @tparam table info from dqlite.client.statement_info
+-- @tparam function fetchval runs a query with one parameter
+-- @treturn boolean|nil
+-- @treturn dqlite.error|nil
+function checks.needs_no_keys(info, fetchval)
+  local dropped = info.drops_table and core.scan(info.text)
+  if not (dropped and dropped.name) or dropped.schema == "temp" then
+    return info.disables_foreign_keys
+  end
+  local count, err = fetchval(IS_REFERENCED, dropped.name)
+  return count and tonumber(count) > 0, err
+end
+
+local function count_violations(conn, query)
+  local rows, err = conn:fetch(query, {}, READ_OPTIONS)
+  if not rows then return nil, err end
+  local counts = {}
+  for _, row in ipairs(rows) do counts[row.id] = row.count end
+  return { rows = rows, counts = counts }
+end
+
+--- Counts the rows that refer to missing rows, for `find_new`. Returns nil and an error on failure.
+function checks.count_orphans(conn)
+  return count_violations(conn, ORPHANS)
+end
+
+--- Counts the foreign keys that refer to missing tables, with the results of `count_orphans`.
+function checks.count_dangling(conn)
+  return count_violations(conn, DANGLING)
+end
+
+checks.NO_VIOLATIONS = { rows = {}, counts = {} }
+
+--- Returns the description of a kind of violation that has become more frequent, or nil.
+function checks.find_new(before, after)
+  for _, row in ipairs(after.rows) do
+    if row.count > (before.counts[row.id] or 0) then return errors.visible(row.what) end
+  end
+end
+
+return checks
