@@ -24,7 +24,7 @@ else
   files=$(own_git ls-files && echo MANIFEST)
   time=$(own_git log -1 --format=%ct)
 fi
-files=$(grep -v ^libdqlite/ <<<"$files" && tools/libdqlite.sh sources)
+files=$({ grep -v ^libdqlite/ <<<"$files" && tools/libdqlite.sh sources; } | sort -u)
 
 mkdir -p "$stage/$name" "${tarball%/*}"
 grep -vx MANIFEST <<<"$files" | xargs -d '\n' cp -P --parents -t "$stage/$name"

@@ -5,13 +5,15 @@
 #   fetch     downloads the source package into libdqlite/source, unless it is there. DEBIAN_MIRROR
 #             replaces apt's mirrors
 #   build     builds the copy, unless it is built; never uses the network
-#   sources   prints the files of the source package that are present
+#   sources   prints the files of the source package that are present, and the header that it is
+#             compiled with
 #   path      prints the directory of the copy, if it is built
 #   version   prints the version of the source package
 set -eu
 cd "$(dirname "$0")/.."
 umask 022
 readonly pins=$PWD/tools/libdqlite.sha256 suite=forky source_dir=libdqlite/source
+readonly exports=tools/libdqlite_exports.h
 files=$(awk '{ print $2 }' "$pins")
 version=$(sed -n 's/.* dqlite_\(.*\)\.dsc$/\1/p' "$pins")
 # A container may share this tree, and cannot use a library that was built for the host.
@@ -37,13 +39,18 @@ make_scratch() {
   chmod 755 "$scratch" # apt downloads as an unprivileged user
 }
 
-sources() {
+package_files() {
   local file
   for file in $files; do [ ! -e "$source_dir/$file" ] || echo "$source_dir/$file"; done
 }
 
+sources() {
+  package_files
+  echo $exports
+}
+
 has_sources() {
-  [ "$(sources | wc -l)" -eq "$(wc -l <"$pins")" ]
+  [ "$(package_files | wc -l)" -eq "$(wc -l <"$pins")" ]
 }
 
 matches_pins() ( # DIRECTORY
@@ -120,12 +127,14 @@ fetch() {
 # The caller's compiler flags and make variables are not meant for this package.
 compile() {
   dpkg-source --no-check --extract "$source_dir/dqlite_$version.dsc" "$scratch/dqlite" &&
+    cp $exports "$scratch" &&
     env -i -C "$scratch/dqlite" PATH="$PATH" DEB_BUILD_OPTIONS="nocheck parallel=$(nproc)" \
+      DEB_CPPFLAGS_APPEND="-include $scratch/${exports##*/}" \
       sh -c 'dpkg-checkbuilddeps && make -f debian/rules build'
 }
 
 build() {
-  [ -z "$(path)" ] || return 0
+  if [ -n "$(path)" ] && cmp -s $exports "$copy/${exports##*/}"; then return; fi
   has_sources || fail "the source package is not in $source_dir. \`make libdqlite\` downloads it."
   verify_sources
   need dpkg-source
@@ -135,10 +144,11 @@ build() {
   [ -x "$scratch/probe" ] || fail "programs cannot run in ${scratch%/*}. Set TMPDIR to another directory."
   compile >"$scratch/log" 2>&1 || fail 'the build failed:' "$(tail -n 30 "$scratch/log")"
   rm -rf "$copy" "$copy.new"
-  install -D -m 644 -t "$copy.new" "$scratch"/dqlite/{.libs/libdqlite.so.0,include/dqlite.h}
+  install -D -m 644 -t "$copy.new" "$scratch"/dqlite/{.libs/libdqlite.so.0,include/dqlite.h} $exports
   {
     echo "This library was built from Debian's source package dqlite $version, without changes."
-    printf '%s\n\n' "Each release of lua-dqlite that uses it includes that source, in $source_dir."
+    echo "It was compiled with lua-dqlite's ${exports##*/}, which adds no code, but exports one more function."
+    printf '%s\n\n' "Each release of lua-dqlite that uses it includes that source, in $source_dir, and that header."
     cat "$scratch/dqlite/debian/copyright"
   } >"$copy.new/copyright"
   mv "$copy.new" "$copy"

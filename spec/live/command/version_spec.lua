@@ -21,6 +21,18 @@ describe("the version of libdqlite", function()
     assert.matches(pinned, release.OUTDATED, 1, true)
   end)
 
+  -- Link-time optimization would bypass these hooks, and nodes would silently be slower.
+  local private_copy = scratch.read "/proc/self/maps":match "(/%S*/libdqlite/%S*libdqlite%.so%S*)"
+  if private_copy then
+    it("that is the private copy lets a node replace its checksum and its trace", function()
+      local relocations = subprocess.output_of("readelf -rW " .. subprocess.quote(private_copy))
+      for _, name in ipairs { "byteCrc32", "dqlite_crash_trace" } do
+        assert(relocations:find("SLOT +%x+ +" .. name .. " "),
+          name .. " is called directly: run `make libdqlite`, or correct its build options")
+      end
+    end)
+  end
+
   it("is shown by --version", function()
     assert.matches(("libdqlite %s)\n"):format(library.release),
       subprocess.output_of(subprocess.lua_command("bin/luadqlite", "--version")), 1, true)

@@ -23,6 +23,7 @@ version=${version#lua-dqlite-}
 step 'a commit' commit
 step 'make release' release
 step 'it includes the source of libdqlite' env -C "$dir/release" sha256sum -c "$PWD/tools/libdqlite.sha256"
+step 'and the header that it is compiled with' cmp {tools,"$dir/release"}/libdqlite_exports.h
 step 'so does its tarball' tar tf "$dir/release/${tarball##*/}" --wildcards '*/libdqlite/source/*.dsc'
 step 'it has made the tag' git rev-parse --verify "refs/tags/v$version"
 step 'another commit' git -c user.name=x -c user.email=x commit -q --allow-empty -m y

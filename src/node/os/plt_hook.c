@@ -112,9 +112,10 @@ static int open_library(const void *address, struct library *library)
 struct cursor {
   int list;
   size_t at;
+  int is_for_exports; /* finds the library's calls of its own functions */
 };
 
-/* Returns the next entry for an imported function and sets its name, or
+/* Returns the next entry for a function and sets its name, or
  * returns NULL at the end. */
 static void **next_entry(const struct library *library, struct cursor *cursor,
                          const char **name)
@@ -126,7 +127,11 @@ static void **next_entry(const struct library *library, struct cursor *cursor,
           (const void *)(library->relocations[cursor->list] + cursor->at);
       const ElfW(Sym) *symbol = &library->symbols[SYMBOL_OF(item->r_info)];
       cursor->at += library->item;
-      if (symbol->st_shndx != SHN_UNDEF || symbol->st_name == 0) continue;
+      int is_import = symbol->st_shndx == SHN_UNDEF;
+      int is_wanted = cursor->is_for_exports
+                          ? !is_import && cursor->list == CALLS
+                          : is_import;
+      if (!is_wanted || symbol->st_name == 0) continue;
       *name = library->names + symbol->st_name;
       return (void **)(library->base + item->r_offset);
     }
@@ -188,10 +193,10 @@ static int claim(const struct library *library, const char *name)
   return 0;
 }
 
-int dqn_install_hooks(const void *address, const struct dqn_hook *hooks)
+static int install(const void *address, const struct dqn_hook *hooks,
+                   struct cursor cursor)
 {
   struct library library;
-  struct cursor cursor = {0};
   const char *name;
   void **entry;
   if (!open_library(address, &library)) return ENOENT;
@@ -205,4 +210,14 @@ int dqn_install_hooks(const void *address, const struct dqn_hook *hooks)
     if (replacement) __atomic_store_n(entry, replacement, __ATOMIC_RELEASE);
   }
   return protect(&library, PROT_READ);
+}
+
+int dqn_install_hooks(const void *library, const struct dqn_hook *hooks)
+{
+  return install(library, hooks, (struct cursor){0});
+}
+
+int dqn_replace_exports(const void *library, const struct dqn_hook *hooks)
+{
+  return install(library, hooks, (struct cursor){.is_for_exports = 1});
 }

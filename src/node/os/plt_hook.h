@@ -23,6 +23,9 @@ void *dqn_find_import(const void *library, const char *name);
  * the first replacement would silently stop working. */
 int dqn_install_hooks(const void *library, const struct dqn_hook *hooks);
 
+/* The same for the library's calls of functions that it exports itself. */
+int dqn_replace_exports(const void *library, const struct dqn_hook *hooks);
+
 #pragma GCC visibility pop
 
 #endif
