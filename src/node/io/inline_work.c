@@ -12,6 +12,8 @@
 #include <sys/resource.h>
 #include <time.h>
 
+#include "node/io/output.h"
+
 #define TICK_NS 1000000 /* the watchdog's period */
 #define HANDOVER_CPU_NS 500000
 #define HANDOVER_TICKS 20 /* for a statement that waits instead of working */
@@ -152,6 +154,7 @@ static void run_statements(struct dqn_inline_work *self)
     struct dqn_work *work = self->first;
     self->first = work->next;
     is_done = work == last;
+    dqn_flush_overdue(self->node);
     run_statement(self, work);
   }
 }

@@ -5,8 +5,6 @@
 
 #include "node/server/connection.h"
 
-#include <sys/socket.h>
-
 #include "node/sql/authorizer.h"
 
 static const char ROLLBACK[4 * DQC_WORD] = DQN_EXEC_SQL "ROLLBACK";
@@ -46,7 +44,7 @@ static void on_idle(uv_timer_t *timer)
   /* Nothing can be injected in the middle of a result or a request. */
   if (connection->has_more_rows || connection->expects != DQN_HEADER ||
       connection->stream.input.size > 0) {
-    shutdown(connection->stream.fd, SHUT_RDWR);
+    dqn_stream_shut_down(&connection->stream);
     return;
   }
   dqn_inject(connection, ROLLBACK, sizeof ROLLBACK);
@@ -86,6 +84,6 @@ void dqn_interrupt_client(const sqlite3 *db)
     dqn_set_flag(&connection->client->is_interrupted, 1);
     if (connection->has_more_rows && (dqn_is_set(&node->is_stopping) ||
                                       dqn_lock_ms(&connection->writer) >= 0))
-      shutdown(stream->fd, SHUT_RDWR);
+      dqn_stream_shut_down(stream);
   }
 }

@@ -45,7 +45,7 @@ enum dqn_client_state dqn_poll_client(const struct dqn_client *client)
 void dqn_kill_client(struct dqn_client *client)
 {
   dqn_set_flag(&client->is_killed, 1);
-  shutdown(client->stream->fd, SHUT_RDWR);
+  dqn_stream_shut_down(client->stream);
 }
 
 int dqn_check_killed(struct dqn_client *client)

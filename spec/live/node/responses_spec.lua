@@ -1,0 +1,99 @@
+-- A node sends responses that follow each other in one system call, but holds none back.
+-- Tags: #quick #versions #blocking
+local ask = require "spec.support.ask"
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local node_core = require "dqlite.node_core"
+local nodes = require "spec.support.nodes"
+local patient = require "spec.support.patient"
+local plain = require "spec.faults.harmful.plain"
+local scratch = require "spec.support.scratch"
+local tls = require "spec.support.tls"
+local wire = require "dqlite.wire"
+
+local ENDLESS = "WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c)"
+local HAS_BATCHES = node_core.version_number() >= 11803
+local READS = 160
+
+-- Of this process, which has the node. The client uses send, which does not count.
+local function count_writes()
+  return tonumber(scratch.read "/proc/self/io":match "syscw: (%d+)")
+end
+
+-- Returns the bytes of an OPEN, and then of these queries.
+local function encode(queries)
+  local frames = { wire.encode("OPEN", { database = "test" }) }
+  for i, sql in ipairs(queries) do
+    frames[i + 1] = wire.encode("QUERY_SQL", { sql = sql })
+  end
+  return table.concat(frames)
+end
+
+describe("the responses of a node", function()
+  setup(nodes.open)
+  teardown(nodes.close)
+  after_each(nodes.stop_all)
+
+  -- Returns the number of system calls for READS pipelined statements. A busy machine ends
+  -- batches early, so this tries until the count is below `wanted`.
+  local function writes_for(conn, sql, wanted)
+    local list = {}
+    for i = 1, READS do list[i] = { sql, i } end
+    return eventually("the responses are batched", function()
+      local before, results = count_writes(), assert(conn:pipeline(list))
+      local count = count_writes() - before
+      for i = 1, READS do assert.same({ { n = i } }, results[i]) end
+      return count < wanted and count
+    end)
+  end
+
+  for _, has_tls in ipairs(HAS_BATCHES and { false, true } or {}) do
+    it(("to reads leave together, %s TLS"):format(has_tls and "with" or "without"), function()
+      local made, files = tls.certificates(), nil
+      finally(function() made:close() end)
+      if has_tls then
+        made:authority "ca"
+        made:issue("node", "ca", "node.test")
+        files = { ca = made:path "ca", cert = made:path "node", key = made:key_path "node",
+          server_name = "node.test" }
+      end
+      local node = assert(nodes.start { tls = files })
+      local conn = assert(dqlite.connect(node.address, patient { tls = files }))
+      assert.is_true(writes_for(conn, "SELECT ? AS n", READS / 4) >= READS / 16)
+      assert(conn:script "CREATE TABLE t (n); BEGIN")
+      local write = "INSERT INTO t VALUES (?) RETURNING n"
+      for _ = 1, 3 do assert.is_true(writes_for(conn, write, math.huge) >= READS) end
+      conn:close()
+    end)
+  end
+
+  it("do not wait for a statement that never ends", function()
+    local node = assert(nodes.start { statement_timeout = 0 })
+    local answers = plain.talk(node,
+      encode { "SELECT 1", "SELECT 2", ENDLESS .. " SELECT count(*) FROM c" }, 3)
+    assert.same({ { { 1 } }, { { 2 } } }, { answers[2].rows, answers[3].rows })
+  end)
+
+  it("are all sent before the node ends the connection", function()
+    local node, queries = assert(nodes.start {}), {}
+    local MALFORMED = "\255\255\255\255\9\0\0\0" -- a query of 32 GB
+    for count = 1, 20 do
+      queries[count] = "SELECT " .. count
+      local answers, is_closed = plain.talk(node, encode(queries) .. MALFORMED)
+      assert.same({ true, { { count } } }, { is_closed, answers[count + 1].rows })
+    end
+  end)
+
+  it("end when the client leaves in the middle of an endless result", function()
+    local node = assert(nodes.start { statement_timeout = 0 })
+    plain.talk(node, encode { ENDLESS .. " SELECT n FROM c" }, 100)
+    eventually("the node has closed the connection", function()
+      for _, row in ipairs(assert(ask(node.address, "QUERY_SQL", { sql = "SHOW CLIENTS" })).rows) do
+        for _, value in pairs(row) do
+          if value == "test" then return false end
+        end
+      end
+      return true
+    end)
+  end)
+end)
