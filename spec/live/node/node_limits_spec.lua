@@ -110,9 +110,46 @@ describe("a node", function()
       .. " SELECT zeroblob(1000) FROM c"))
     assert(conn:execute "UPDATE t SET a = 1 WHERE rowid < 5")
     assert.equal(20, conn:fetchval "SELECT count(*) FROM t")
-    -- which frees 16 MB, but changes little
-    assert(conn:transaction(function(tx) return tx:execute "DELETE FROM t WHERE rowid > 6" end))
-    assert(conn:execute "DROP TABLE t")
+  end)
+
+  local function fill(conn)
+    assert(conn:execute "CREATE TABLE IF NOT EXISTS t (a)")
+    for _ = 1, 6 do
+      assert(conn:execute("INSERT INTO t " .. ENDLESS
+        .. " SELECT printf('secret%.9000c', 'x') FROM c LIMIT 100"))
+    end
+  end
+
+  it("refuses a DELETE beyond transaction_size, but not after its advice", function()
+    local conn = connect { transaction_size = 2000000 }
+    fill(conn)
+    local done, err = conn:execute "DELETE FROM t"
+    fails(18, "transaction_size: delete in batches", done, err)
+    assert(conn:execute "DELETE FROM t WHERE rowid <= 100")
+    assert(conn:script(err.message:match "PRAGMA %S+ = %a+"))
+    assert.equal(500, conn:execute "DELETE FROM t".rows_affected)
+  end)
+
+  it("drops a table beyond transaction_size, and still erases deleted rows", function()
+    local conn = connect { transaction_size = 2000000 }
+    fill(conn)
+    local delete = assert(conn:prepare "DELETE FROM t")
+    for _, before in ipairs {
+      "DROP TABLE other", "BEGIN; DROP TABLE other", "DROP INDEX IF EXISTS i; DROP TABLE other",
+    } do
+      assert(conn:execute "CREATE TABLE IF NOT EXISTS other (a)")
+      assert(conn:script(before))
+      fails(18, "transaction_size", delete:execute())
+      conn:execute "ROLLBACK"
+    end
+    assert(conn:script [[CREATE TABLE p (id PRIMARY KEY); CREATE TABLE c (id REFERENCES p);
+      INSERT INTO p VALUES (1); INSERT INTO c VALUES (1)]])
+    fails(787, "FOREIGN KEY", conn:execute "DROP TABLE p")
+    assert.equal(1, conn:fetchval "PRAGMA secure_delete")
+    assert(conn:transaction(function(tx) return tx:execute "/* all */ drop table t" end))
+    fill(conn)
+    assert(conn:script "PRAGMA secure_delete = ON")
+    fails(18, "first delete the rows in batches", conn:execute "DROP TABLE t")
   end)
 
   it_limits("rolls back the transaction of a client that is idle for too long", function(limit)

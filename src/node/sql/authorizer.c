@@ -14,6 +14,14 @@
 /* Greater than 0 while libdqlite runs statements of its own */
 static __thread int is_trusted;
 
+static int exec_trusted(sqlite3 *db, const char *sql)
+{
+  is_trusted++;
+  int rc = sqlite3_exec(db, sql, NULL, NULL, NULL);
+  is_trusted--;
+  return rc;
+}
+
 /* ---- transactions that were rolled back ---- */
 
 void dqn_note_rollback(struct dqn_client *client, const char *reason)
@@ -26,9 +34,7 @@ void dqn_note_rollback(struct dqn_client *client, const char *reason)
 /* An empty transaction takes its place, for the client's ROLLBACK to end. */
 int dqn_abort_transaction(struct dqn_client *client, const char *reason)
 {
-  is_trusted++;
-  int rc = sqlite3_exec(client->db, "ROLLBACK; BEGIN", NULL, NULL, NULL);
-  is_trusted--;
+  int rc = exec_trusted(client->db, "ROLLBACK; BEGIN");
   dqn_note_rollback(client, reason);
   client->transaction.is_aborted = 1;
   return rc;
@@ -104,6 +110,8 @@ static void note_differences(struct dqn_client *client, int action,
   if (action == SQLITE_PRAGMA &&
       (b ? !is_neutral(a) : !database && strcasecmp(a, "data_version") == 0))
     client->has_own_settings = 1;
+  if (action == SQLITE_PRAGMA && b && strcasecmp(a, "secure_delete") == 0)
+    client->secure_delete = DQN_DELETE_CHOSEN;
 }
 
 void dqn_note_text(struct dqn_client *client, const char *sql)
@@ -176,12 +184,26 @@ static int authorize(void *data, int action, const char *a, const char *b,
 int dqn_enforce_read_access(struct dqn_client *client)
 {
   if (client->is_query_only) return SQLITE_OK;
-  is_trusted++;
-  int rc =
-      sqlite3_exec(client->db, "PRAGMA query_only = ON", NULL, NULL, NULL);
-  is_trusted--;
+  int rc = exec_trusted(client->db, "PRAGMA query_only = ON");
   client->is_query_only = rc == SQLITE_OK;
   return rc;
+}
+
+/* Debian's SQLite fills each freed page with zeros, and libdqlite would
+ * replicate all of them. A DROP cannot be split into batches, so it is exempt.
+ * The setting is restored before the next statement rather than after this one,
+ * whose error message it would erase. */
+void dqn_adjust_secure_delete(struct dqn_client *client, const char *sql)
+{
+  if (client->secure_delete == DQN_DELETE_CHOSEN) return;
+  if (sql && dqn_begins_with(sql, "DROP") &&
+      sqlite3_compileoption_used("SECURE_DELETE")) {
+    client->secure_delete = DQN_DELETE_FAST;
+    exec_trusted(client->db, "PRAGMA main.secure_delete = FAST");
+  } else if (client->secure_delete == DQN_DELETE_FAST &&
+             exec_trusted(client->db, "PRAGMA main.secure_delete = ON") == 0) {
+    client->secure_delete = DQN_DELETE_DEFAULT;
+  }
 }
 
 void dqn_set_authorizer(struct dqn_client *client)

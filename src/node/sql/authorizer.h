@@ -31,6 +31,10 @@ int dqn_abort_transaction(struct dqn_client *client, const char *reason);
  * Returns an SQLite result code. */
 int dqn_enforce_read_access(struct dqn_client *client);
 
+/* Sets PRAGMA secure_delete for a write that is about to run, unless the client
+ * has chosen a value. Without a text, it restores the default. */
+void dqn_adjust_secure_delete(struct dqn_client *client, const char *sql);
+
 #pragma GCC visibility pop
 
 #endif

@@ -238,7 +238,6 @@ static struct dqn_write *run_member(struct run *run, struct dqn_write *write)
   sqlite3 *db = run->client->db;
   int64_t total = sqlite3_total_changes64(db);
   run->checks = 0;
-  run->client->transaction.has_freed_pages = 0;
   if (write->is_first)
     sqlite3_set_last_insert_rowid(db, write->previous_rowid);
   int rc =

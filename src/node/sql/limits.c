@@ -78,14 +78,22 @@ int64_t dqn_cached_bytes(sqlite3 *db)
   return (uint32_t)bytes; /* SQLite's number may have overflowed */
 }
 
-/* Pages that become free stay in the cache, but are not replicated unless
- * PRAGMA secure_delete is on. A DROP cannot be split. */
-static void note_freed_pages(struct dqn_client *client)
+#define TOO_LARGE                                                             \
+  "the transaction was rolled back because its changes exceed the node's "    \
+  "transaction_size"
+
+/* A DROP rewrites the pages that it frees if the client has turned
+ * secure_delete on, or if it has to delete the rows for a foreign key. */
+static const char *explain_size(const struct dqn_client *client)
 {
   const char *sql =
       client->request.writer ? sqlite3_sql(client->request.writer) : "";
-  if (dqn_begins_with(sql, "DROP") || dqn_begins_with(sql, "DELETE"))
-    client->transaction.has_freed_pages = 1;
+  if (dqn_begins_with(sql, "DROP"))
+    return TOO_LARGE ": first delete the rows in batches";
+  if (!dqn_begins_with(sql, "DELETE")) return TOO_LARGE;
+  return TOO_LARGE
+      ": delete in batches. PRAGMA secure_delete = FAST makes "
+      "the changes smaller, but leaves deleted data in free pages";
 }
 
 /* The pages that a transaction changes stay in the cache until it ends. The
@@ -98,14 +106,9 @@ int dqn_check_transaction_size(struct dqn_client *client)
     limit = dqn_is_set(&node->has_other_voters) ? MAX_REPLICATED_BYTES
                                                 : MAX_SOLE_VOTER_BYTES;
   if (!limit || dqn_cached_bytes(client->db) <= limit) return SQLITE_OK;
-  note_freed_pages(client);
-  if (client->transaction.has_freed_pages && limit < MAX_SOLE_VOTER_BYTES)
-    limit = MAX_SOLE_VOTER_BYTES;
   sqlite3_db_release_memory(client->db);
   if (dqn_cached_bytes(client->db) <= limit) return SQLITE_OK;
-  return dqn_refuse_for_limit(client, SQLITE_TOOBIG,
-                              "the transaction was rolled back because its "
-                              "changes exceed the node's transaction_size");
+  return dqn_refuse_for_limit(client, SQLITE_TOOBIG, explain_size(client));
 }
 
 /* ---- time ---- */
