@@ -93,7 +93,7 @@ dqlite.temporary = clusters.temporary
 -- failure by returning `nil, err` or `false, err`. Write `{ name = "add_admin", fn }` to name
 -- it; only then can a function be told from another.
 -- @table Migration
--- @is string|{name:string,[1]:string|fun(conn:dqlite.connection):...}|fun(conn:dqlite.connection):...
+-- @is string|{name:string,[1]:Migration}|fun(conn:dqlite.connection):...
 
 --- Applies a database's pending migrations, each in its own transaction, and records them in the
 -- table `dqlite_migrations`. If an applied migration was edited, renumbered or removed, or if the

@@ -35,7 +35,7 @@ local PROGRAM = [[
     assert(pool:dict "d":incr("n", 1, 0) == 1)
     assert(assert(pool:lock "l"):unlock())
     assert(pool:watch "SELECT 1 AS one"()[1].one == 1)
-    assert(dqlite.migrate(pool, { "CREATE TABLE u (a)" }) == 1)
+    assert(dqlite.migrate(pool, { "CREATE TABLE u (a)" }, { baseline = "none" }) == 1)
     local cluster = assert(dqlite.cluster(address, opts))
     assert(cluster:nodes() and cluster:health())
     _G.io = io -- grants access to files

@@ -82,7 +82,7 @@ live.each("a strict object", function(server)
 
   it("can be migrated, and raises if a migration fails", function()
     local list = { "CREATE TABLE u (a)", function(conn) conn:execute "DROP TABLE u" end }
-    assert.equal(2, dqlite.migrate(db, list))
+    assert.equal(2, dqlite.migrate(db, list, { baseline = "none" }))
     list[3] = "DROP TABLE missing"
     raises(line(), "sql", function() dqlite.migrate(db, list) end)
     list[3] = function(conn) return #conn:fetch "SELECT a FROM missing" end

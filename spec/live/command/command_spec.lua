@@ -599,7 +599,7 @@ END
     run [[luadqlite sql shop "CREATE TABLE t (a)"
       mkdir $HOME/files; echo "CREATE TABLE u (a)" >$HOME/files/1.sql]]
     for _, command in ipairs { "--help", "sql --help", "status", "--json status", "check shop",
-      "migrate shop $HOME/files", "certificates $HOME/unsaid", "sql shop " .. ROWS,
+      "migrate shop $HOME/files --baseline none", "certificates $HOME/unsaid", "sql shop " .. ROWS,
       "sql shop 'SELECT 1'", "sql shop 'SELECT 1' --format csv", "sql shop 'SELECT 1' --json" } do
       assert.equal("luadqlite: cannot write the output: No space left on device\nstatus 1\n",
         run(("luadqlite %s >/dev/full"):format(command)), command)

@@ -76,8 +76,8 @@ describe("dqlite.node", function()
       end
       local found = read(second.dir)
       assert.is_true(found[2] > 35)
-      local member = { id = second.id, address = second.address, is_voter = true }
-      assert.same({ 1, found[2], { member } }, found)
+      local voter = { id = second.id, address = second.address, is_voter = true }
+      assert.same({ 1, found[2], { voter } }, found)
       assert.same(found, read(copy))
       assert.same({ 0, 0, {} }, read(fresh_dir()))
     end)

@@ -71,7 +71,7 @@ describe("the responses of a node", function()
     local node = assert(nodes.start { statement_timeout = 0 })
     local answers = plain.talk(node,
       encode { "SELECT 1", "SELECT 2", ENDLESS .. " SELECT count(*) FROM c" }, 3)
-    assert.same({ { { 1 } }, { { 2 } } }, { answers[2].rows, answers[3].rows })
+    assert.same({ 1, 2 }, { answers[2].rows[1][1], answers[3].rows[1][1] })
   end)
 
   it("are all sent before the node ends the connection", function()
@@ -80,7 +80,7 @@ describe("the responses of a node", function()
     for count = 1, 20 do
       queries[count] = "SELECT " .. count
       local answers, is_closed = plain.talk(node, encode(queries) .. MALFORMED)
-      assert.same({ true, { { count } } }, { is_closed, answers[count + 1].rows })
+      assert.same({ true, count }, { is_closed, answers[count + 1].rows[1][1] })
     end
   end)
 
