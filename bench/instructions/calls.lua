@@ -99,6 +99,10 @@ end
 -- An extra garbage collection cycle changes the count by a few percent, and merely moving a line of
 -- source can cause one. So allocations are counted, but their collection is not.
 collectgarbage "stop"
+-- Loading leaves gaps in the heap, and a table of strings that may be about to grow. Both depend on
+-- such things as the length of this file's path, so they are filled first.
+local ballast = {}
+for i = 1, 30000 do ballast = { "ballast " .. i, ballast } end
 -- Each run is a forked process, since loading the library is slow under valgrind.
 local fork = require "spec.support.fork"
 for i = 1, #arg, 2 do
