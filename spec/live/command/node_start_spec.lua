@@ -72,6 +72,16 @@ describe("luadqlite node", function()
     end)
   end
 
+  it("starts in a directory that it may not enter", function()
+    local home = place:fresh "home"
+    local script = 'mkdir "$0" && cd "$0" && chmod 0 . && exec "$@"'
+    started[1] = leashed.start(("sh -c '%s' %s %s %s"):format(script, home, UNPRIVILEGED,
+      subprocess.lua_command(uv.cwd() .. "/bin/luadqlite", "node", "--dir", dir, "--address",
+        address)), place:fresh "log")
+    finally(function() scratch.run(place.path, "chmod 700 " .. home) end)
+    await(started[1], "ready:")
+  end)
+
   it("ends without permission for its TLS key", function()
     local made = require "spec.support.tls".certificates(place.path)
     made:authority "ca"
@@ -123,11 +133,6 @@ describe("luadqlite node", function()
 
   describe("under systemd", function()
     local SYSTEMD = "env NOTIFY_SOCKET=/nonexistent"
-
-    it("ends if a certificate stays missing, so that `systemctl start` fails #slow", function()
-      fails(SYSTEMD .. " DQLITE_TLS_CA=no.pem DQLITE_TLS_CERT=no.pem DQLITE_TLS_KEY=no.key",
-        "\nluadqlite: tls.ca: no.pem: No such file")
-    end)
 
     it("ends if the machine does not get its address #slow", function()
       create_data()

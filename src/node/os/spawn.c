@@ -80,8 +80,10 @@ static int become(void *data)
   sigprocmask(SIG_SETMASK, &none, NULL);
   /* The host may have closed 0 and 1, and the socket may be one of them. */
   int end = fcntl(start->socket, F_DUPFD, 3);
-  /* A host that has changed its user may have no right to the directory. */
-  if ((fchdir(start->program->directory) == 0 || errno == EACCES) &&
+  /* A host that has changed its user may have no right to the directory, and
+   * may not even have been able to open it. */
+  int directory = start->program->directory;
+  if ((directory < 0 || fchdir(directory) == 0 || errno == EACCES) &&
       end >= 0 && dup2(end, 0) == 0 && dup2(end, 1) == 1) {
     close_others();
     execvp(command[0], command);
