@@ -13,6 +13,7 @@ local PAGE = require "dqlite.command.status_page"
 local math, pcall, setmetatable, table = math, pcall, setmetatable, table
 
 local REFRESH_SECONDS = 1
+local SILENT_REFRESH_SECONDS = 20 -- a refresh then takes seconds, and delays the watchdog's probes
 local HISTORY_SECONDS = 300 -- the time span of the graph
 local HUNG_SECONDS = 60 -- a ready node that is silent for this long fails /livez
 
@@ -36,7 +37,8 @@ function http.start(address)
   if not server then return nil, "--http: " .. reason end
   local self = setmetatable({
     server = server,
-    next_refresh = 0,
+    refreshed_at = -math.huge,
+    was_up = false, -- at that time
     responded_at = core.now(),
     history = {}, -- pairs of Unix time and writes per second (false if unknown)
     previous = nil, -- the last count of writes, with its leader and time
@@ -77,6 +79,7 @@ end
 
 local function publish_all(self, app)
   local stats, time = app:stats(), node_core.wall_clock()
+  self.was_up = stats.up
   add_to_history(self, stats, time)
   publish_check(self, "/livez", check_liveness(self, stats))
   publish_check(self, "/readyz", stats.problem)
@@ -89,9 +92,11 @@ end
 --- Rebuilds the HTTP responses, at most once per REFRESH_SECONDS. Errors are reported on /readyz
 -- rather than raised, so that they cannot stop the node.
 -- @tparam App app
-function Server:refresh(app)
-  if core.now() < self.next_refresh then return end
-  self.next_refresh = core.now() + REFRESH_SECONDS
+-- @tparam boolean is_silent the node has failed its latest probe
+function Server:refresh(app, is_silent)
+  local interval = is_silent and not self.was_up and SILENT_REFRESH_SECONDS or REFRESH_SECONDS
+  if core.now() < self.refreshed_at + interval then return end
+  self.refreshed_at = core.now()
   local ok, err = pcall(publish_all, self, app)
   if ok then return end
   publish_check(self, "/livez", nil)

@@ -1,8 +1,10 @@
 --- `luadqlite node`: runs dqlite.app as a standalone service, with a log and systemd notifications.
 -- @module dqlite.command.node
 
+local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local output = require "dqlite.command.output"
+local watchdog = require "dqlite.command.watchdog"
 
 local math, os, table, ipairs, pcall, require, tonumber =
   math, os, table, ipairs, pcall, require, tonumber
@@ -173,11 +175,22 @@ end
 -- Polls the app and refreshes the HTTP responses until SIGINT or SIGTERM arrives. Returns early,
 -- with a message, if the node or the start of the service fails.
 local function serve(app, server, service, node_core)
+  local dog = watchdog.new(function() return app.collector:is_silent(watchdog.PROBE_SECONDS) end)
+  local next_probe = 0
   repeat
     local status = app:status()
     local failure = status.state == "failed" and status.text or service.failure
     if failure then return failure end
-    if server then server:refresh(app) end
+    if core.now() >= next_probe then
+      next_probe = core.now() + watchdog.PROBE_SECONDS
+      local hang = dog:probe(status)
+      if hang then
+        app.on_event { time = node_core.wall_clock(), level = "error", name = "hung",
+          message = hang }
+        app.child:kill()
+      end
+    end
+    if server then server:refresh(app, dog.is_failing) end
   until node_core.await_end(POLL_SECONDS)
 end
 

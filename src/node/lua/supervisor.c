@@ -57,11 +57,12 @@ struct child {
   int error; /* errno of the first start */
   int stop; /* eventfd, readable from stop() on */
   int timeout_ms; /* how long the child has to exit after stop() */
-  pthread_mutex_t lock; /* Protects status, events and process. */
+  pthread_mutex_t lock; /* Protects status, events, process and was_killed. */
   char *events[MAX_EVENTS]; /* a ring; each is a string from malloc */
   size_t first_event, n_events;
   struct status status;
   struct dqn_process process; /* between two starts there is none */
+  int was_killed; /* by kill() */
   struct line next; /* the incomplete line; only the thread uses it */
   struct dqn_program program;
   char *command[]; /* the program's argv; the strings follow it in memory */
@@ -105,7 +106,7 @@ static void log_restart(struct child *child, int signal)
 /* ---- a process ---- */
 
 /* Waits for the end of the process and closes everything. Returns the signal
- * that has killed it, or 0. */
+ * that has killed it, or 0 if there was none or the host has sent it. */
 static int finish(struct child *child)
 {
   int signal = dqn_reap(&child->process);
@@ -114,6 +115,8 @@ static int finish(struct child *child)
   dqn_close(&child->process.handle);
   dqn_close(&child->process.socket);
   child->process.pid = 0;
+  if (child->was_killed) signal = 0;
+  child->was_killed = 0;
   pthread_mutex_unlock(&child->lock);
   return signal;
 }
@@ -344,6 +347,17 @@ static int child_pid(lua_State *L)
   return 1;
 }
 
+/* kill(): ends the current process, which is then restarted */
+static int child_kill(lua_State *L)
+{
+  struct child *child = check_child(L);
+  pthread_mutex_lock(&child->lock);
+  child->was_killed = syscall(SYS_pidfd_send_signal, child->process.handle,
+                              SIGKILL, NULL, 0) == 0;
+  pthread_mutex_unlock(&child->lock);
+  return 0;
+}
+
 static int child_restarts(lua_State *L)
 {
   struct status status;
@@ -423,7 +437,7 @@ static const luaL_Reg methods[] = {
     {"stop", child_stop}, {"state", child_state},
     {"pid", child_pid},   {"restarts", child_restarts},
     {"tell", child_tell}, {"event", child_event},
-    {NULL, NULL},
+    {"kill", child_kill}, {NULL, NULL},
 };
 
 static const luaL_Reg functions[] = {
