@@ -4,6 +4,7 @@
 -- @module dqlite.command.extract
 
 local backup_set = require "dqlite.command.backup_set"
+local certificates = require "dqlite.command.certificates"
 local clusters = require "dqlite.cluster"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
@@ -23,8 +24,6 @@ local RETRY_SECONDS = 0.3
 local PAGE_COUNT, APPLICATION_ID, PAGE_TYPE, CELL_COUNT, FIRST_CELL = 28, 68, 100, 103, 108
 local LEAF_PAGE = 13
 local ENOENT = 2
-
-local STOP_THE_NODE = ". To copy its data anyway, stop the node first"
 
 -- ---- the node ----
 
@@ -55,6 +54,23 @@ local function with_log(context, dir, use)
   end)
 end
 
+-- Returns why no node is known to lead. Stopping the node is advised only if it certainly serves
+-- nobody.
+local function explain_no_leader(nodes)
+  local is_leaderless, example = false, nil
+  for _, node in ipairs(nodes) do
+    local problem, advice = certificates.explain(node.error)
+    if problem then return ("%s: %s"):format(problem, advice) end
+    if node.leader then return "its leader, " .. node.leader .. ", cannot be reached from here" end
+    is_leaderless, example = is_leaderless or node.answers, example or node.error
+  end
+  if not is_leaderless then
+    return "no member can be reached from here (" .. errors.describe(example) .. ")"
+  end
+  return "the cluster has no leader: see `luadqlite status`. If its quorum is lost for good, stop"
+    .. " the node to copy its data"
+end
+
 -- Commits a random number, the marker, through the leader. Returns it, or nil and a reason. A node
 -- whose files contain the marker also has every write acknowledged before it. A counter would not
 -- prove that: a deposed leader, or a node of a former cluster, may hold a higher value.
@@ -62,9 +78,7 @@ local function try_marker(cluster, options)
   local marker = math.floor(1 + core.random() * (2 ^ 31 - 1))
   local health, err = cluster:health()
   if not health then return nil, errors.describe(err) end
-  if not health.leader then
-    return nil, "no leader can be reached (with TLS, the --tls-* options are required)"
-  end
+  if not health.leader then return nil, explain_no_leader(health.nodes) end
   local is_written, failed = write_probe.write(health.leader, options, health.nodes, marker)
   if is_written then return marker end
   return nil, failed and errors.describe(failed)
@@ -86,7 +100,7 @@ local function write_marker(context, members)
   end
   cluster:close()
   if marker then return marker end
-  error("its node is running, but may be out of date: " .. reason .. STOP_THE_NODE, 0)
+  error("its node is running, but may be out of date: " .. reason, 0)
 end
 
 -- ---- databases ----
@@ -220,7 +234,7 @@ local function copy_current(context, dir, staging, wanted, earlier_log)
     core.sleep(RETRY_SECONDS)
   until is_last
   error("its node is running, but lags behind the cluster or is cut off from it. Use another node's"
-    .. " directory, or see `luadqlite status`" .. STOP_THE_NODE, 0)
+    .. " directory, or see `luadqlite status`", 0)
 end
 
 local function copy(context, dir, staging, wanted)
