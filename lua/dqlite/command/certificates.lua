@@ -37,8 +37,14 @@ dir=$1 name=$2
 -- New files are built in a temporary subdirectory, so a failure leaves nothing behind. A
 -- certificate is recorded before it is moved into place.
 local MAKE = [[
-subject=$3 extensions=$4 is_created=
-if [ $name = cluster ]; then
+subject=$3 extensions=$4 is_renewal=$5 is_created=
+if [ -n "$is_renewal" ]; then
+  [ -e "$dir/cluster.key" ] &&
+    openssl verify -no_check_time -CAfile "$dir/ca.pem" "$dir/cluster.pem" >/dev/null 2>&1 ||
+    fail "$dir must contain cluster.key, cluster.pem and the ca.pem that has signed it"
+  extensions="subjectAltName = $(openssl x509 -noout -ext subjectAltName -in "$dir/cluster.pem" |
+    sed '1d; s/IP Address:/IP:/g')"
+elif [ $name = cluster ]; then
   [ -e "$dir" ] || { mkdir -p -m 700 -- "$dir"; is_created=1; }
 elif [ ! -e "$dir/ca.pem" ]; then
   fail "$dir has no certificate authority: specify the directory with the nodes' ca.pem and ca.key"
@@ -48,7 +54,8 @@ umask 077 # not before, as new parent directories must stay accessible
 new=$(mktemp -d new.XXXXXX)
 trap 'rm -r $new; [ -z "$is_created" ] || rmdir "$PWD" 2>/dev/null || :' EXIT
 exists="$dir already has a certificate: to create a new one, move $name.pem and $name.key elsewhere"
-if [ -e $name.pem ] || [ -e $name.key ]; then
+[ $name != cluster ] || exists="$dir already has a certificate: to replace it, use --renew"
+if [ -z "$is_renewal" ] && { [ -e $name.pem ] || [ -e $name.key ]; }; then
   if [ $name != cluster ] && serial_of $name.pem >/dev/null 2>&1; then record . $name; fi
   fail "$exists"
 elif [ -e ca.pem ] && [ ! -e ca.key ]; then
@@ -81,15 +88,17 @@ if [ ! -e ca.pem ] && [ ! -e ca.key ]; then
   write ca.pem openssl req -config $new/settings -x509 -key $new/ca.key -days 3650 \
     -extensions authority -subj "/CN=dqlite authority"
 fi
+[ -z "$is_renewal" ] || cp -p $name.key $name.pem $new # for their owner and mode
 write $name.key openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256
 write request openssl req -config $new/settings -new -key $new/$name.key -subj "/CN=$subject"
 write $name.pem openssl x509 -req -in $new/request -days 3650 -CA $authority/ca.pem \
   -CAkey $authority/ca.key -CAcreateserial -CAserial $new/serial -extfile $new/settings \
   -extensions member
-chmod 644 $new/*.pem
+[ -n "$is_renewal" ] || chmod 644 $new/*.pem
 [ $authority = . ] || append issued.txt $(checksum_of $new/ca.pem)
 [ $name = cluster ] || record $new $name
-(set -C; : >$name.key) 2>/dev/null || fail "$exists" # another command was faster
+# Another command may have been faster.
+[ -n "$is_renewal" ] || (set -C; : >$name.key) 2>/dev/null || fail "$exists"
 mv $new/*.key $new/*.pem .
 echo "done $(pwd)"]]
 
@@ -122,7 +131,8 @@ The certificate is valid for %s.
 
 What to do:
 1. Copy ca.pem, cluster.pem and cluster.key to the same directory on each machine. Store ca.key
-   elsewhere. Anyone who has either key can access the cluster.
+   elsewhere. Anyone who has either key can access the cluster. The node's user must be able to
+   read the three files.
 2. Set these variables for `luadqlite node` and all other commands:
    export DQLITE_TLS_CA=%s/ca.pem
    export DQLITE_TLS_CERT=%s/cluster.pem
@@ -130,6 +140,12 @@ What to do:
    export DQLITE_TLS_SERVER_NAME=%s
 3. In programs, pass the same values in the `tls` option, as ca, cert, key and server_name. Give
    each program its own certificate, with only the rights it needs: see --client in --help.
+]]
+
+local RENEWED = [[
+%s now has a new cluster.pem and cluster.key, with the names, owner and mode of the old ones.
+Copy both over the old files on each other machine, with scp or cp, which keep their owner and mode.
+The nodes need no restart.
 ]]
 
 local CLIENT_DONE = [[
@@ -156,6 +172,7 @@ function certificates.define(command)
   command:argument("dir", "The output directory. It is created if it does not exist.")
   command:option("--name", "A machine's host name or address, besides localhost. Can be repeated.")
     :argname "NAME":count "*"
+  command:flag("--renew", "Replace the nodes' certificate with a new one for the same names.")
   command:option("--client", "Create NAME.pem and NAME.key for a client, with the rights below.")
     :argname "NAME"
   command:option("--read", "Allow the client to read this database. Can be repeated.")
@@ -171,10 +188,9 @@ Examples:
    luadqlite certificates /etc/dqlite --client web --write shop --read blog
    luadqlite certificates /etc/dqlite --revoke web
 
-The command prints instructions for using the files, and never overwrites a key. Certificates are
-valid for 10 years. To renew the nodes' certificate, move cluster.pem and cluster.key elsewhere and
-run the command again; it reuses the same authority. Then copy both files to all machines, where
-they take effect immediately.
+The command prints instructions for using the files, and overwrites a key only with --renew.
+Certificates are valid for 10 years. To change the names in the nodes' certificate, move cluster.pem
+and cluster.key elsewhere and run the command again; it reuses the same authority.
 
 The certificate authority, ca.pem, is also valid for 10 years. To renew it, create new certificates
 in another directory, and append the new ca.pem to the old one on all machines. Then replace
@@ -223,6 +239,12 @@ local function make_for_nodes(args, context)
   return dir, err
 end
 
+local function renew(args)
+  local dir, err = run_script(MAKE, args.dir, "cluster", "dqlite member", "", "renew")
+  if dir then output.write(RENEWED:format(dir)) end
+  return dir, err
+end
+
 -- Percent-encodes a database name, as src/node/server/rights.c expects.
 local function encode(name)
   return (name:gsub("[^A-Za-z0-9_.-]", function(char) return ("%%%02X"):format(char:byte()) end))
@@ -268,6 +290,10 @@ end
 
 function certificates.run(args, context)
   local rights, client = read_rights(args, context), args.client or args.revoke
+  if args.renew and (rights or client or args.name[1]) then
+    context:misuse "--renew must be used alone"
+  end
+  if args.renew then return renew(args) end
   if not client and not rights then return make_for_nodes(args, context) end
   if args.revoke and (rights or args.client) then context:misuse "--revoke must be used alone" end
   if not args.revoke and not (client and rights) then

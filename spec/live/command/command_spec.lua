@@ -590,6 +590,12 @@ END
     shows(export .. "luadqlite --tls-server-name other.test status", "certificate is not for")
     assert(node:stop())
     shows("luadqlite certificates $HOME/tls", "already has a certificate", "status 1\n")
+    shows([[cd $HOME/tls; chmod 640 cluster.key; cp cluster.key ../old.key
+      luadqlite certificates . --renew; cmp cluster.key ../old.key; stat -c %a cluster.key
+      openssl x509 -noout -ext subjectAltName -in cluster.pem]],
+      " differ", "\n640\n", "DNS:db.test, IP Address:10.0.0.1, DNS:localhost")
+    shows("mkdir $HOME/own; cp $HOME/tls/cluster.* $HOME/own; luadqlite certificates $HOME/own"
+      .. " --renew", "the ca.pem that has signed it", "status 1\n")
     shows("cp $HOME/tls/ca.pem $HOME; rm $HOME/tls/cluster.*; luadqlite certificates $HOME/tls"
       .. " && openssl verify -x509_strict -CAfile $HOME/ca.pem $HOME/tls/cluster.pem", ": OK\n")
   end)
