@@ -89,3 +89,22 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: A certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
+
+  # These need the systemd collector of the node exporter. Remove them if you schedule backups in
+  # another way.
+  - name: dqlite-backups
+    rules:
+      - alert: DqliteBackupFailed
+        expr: node_systemd_unit_state{name="dqlite-backup.service",state="failed"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: The backup on {{ $labels.instance }} has failed. See `journalctl -u dqlite-backup`.
+
+      - alert: DqliteBackupStopped
+        expr: |
+          time() - (node_systemd_timer_last_trigger_seconds{name="dqlite-backup.timer"} > 0) > 26 * 3600
+          or absent(node_systemd_timer_last_trigger_seconds{name="dqlite-backup.timer"})
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: No backup has run for more than a day. See `systemctl status dqlite-backup.timer`.
