@@ -139,13 +139,18 @@ function Step:check_keys(conn, dangling_before, is_last)
   end
   local dangling, err = checks.count_dangling(conn)
   if not dangling then return nil, err end
-  local violation = checks.find_new(is_last and self.job.dangling or dangling_before, dangling)
-  if violation and is_last then
+  local own = checks.find_new(dangling_before, dangling)
+  local of_run = is_last and checks.find_new(self.job.dangling, dangling)
+  if of_run and own then
     return refuse("%s. Create that table, or remove the reference. To replace a table, rename the"
-      .. " new one: references follow the old one if it is renamed", violation)
+      .. " new one: references follow the old one if it is renamed", own)
+  elseif of_run then
+    return refuse("%s, because of an earlier migration of this run. Add one that creates that"
+      .. " table or removes the reference", of_run)
   end
-  self.warning = violation and ("%s: %s, unless a later migration repairs that")
-    :format(self.migration.name, violation)
+  local remaining = own or is_last and checks.find_new(checks.NO_VIOLATIONS, dangling)
+  self.warning = remaining and ("%s: %s, unless a later migration repairs that")
+    :format(self.migration.name, remaining)
   return true
 end
 
@@ -200,8 +205,8 @@ end
 
 --- Returns true if neither the history nor the text of a pending migration is a reason to refuse a
 -- run; otherwise, nil and the error.
-function migrations.check(history, allows_newer)
-  local is_sound, conflict = history:check(allows_newer)
+function migrations.check(history, allows_newer, is_baseline_none)
+  local is_sound, conflict = history:check(allows_newer, is_baseline_none)
   if not is_sound then return nil, conflict end
   for _, migration in ipairs(history:pending()) do
     if type(migration.body) == "string" then
@@ -230,12 +235,11 @@ end
 
 local function apply_pending(job, is_baseline_none)
   local history, err = new_step(job):run()
-  if history and history.needs_baseline and is_baseline_none then
-    history, err = new_step(job):run(begin_history)
-  end
   if not history then return nil, err end
-  local is_sound, conflict = migrations.check(history, job.allows_newer)
+  local is_sound, conflict = migrations.check(history, job.allows_newer, is_baseline_none)
   if not is_sound then return nil, conflict end
+  if history.needs_baseline then history, err = new_step(job):run(begin_history) end
+  if not history then return nil, err end
   while history:pending()[1] do
     local step = new_step(job)
     history, err = step:run(Step.apply)

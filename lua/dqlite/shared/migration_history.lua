@@ -156,7 +156,8 @@ end
 
 --- Returns true if the pending migrations may be applied; otherwise, nil and the error.
 -- @tparam boolean allows_newer tolerate unknown migrations, provided that none is pending
-function History:check(allows_newer)
+-- @tparam[opt] boolean is_baseline_none tolerate tables without a history
+function History:check(allows_newer, is_baseline_none)
   allows_newer = allows_newer and not self:pending()[1]
   for _, record in ipairs(self.records) do
     local fate, current = fate_of(self, record)
@@ -164,7 +165,7 @@ function History:check(allows_newer)
       return refuse_conflict(self, record, fate, current)
     end
   end
-  if self.needs_baseline then
+  if self.needs_baseline and not is_baseline_none then
     return refuse("the database has tables, such as %s, but no history of migrations. Find the last"
       .. " migration whose changes it already has, and set %s at that version. If it has none of"
       .. " them, set the baseline `none`", errors.visible(self.needs_baseline), BASELINE)

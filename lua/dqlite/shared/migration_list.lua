@@ -74,11 +74,13 @@ end
 local NAMING = "migrations are named like 001_notes.sql, 20260105090000_notes.sql, V1__notes.sql or"
   .. " 001_notes/up.sql"
 
--- The extensions of backup files, documents and data.
-local IS_INERT = {}
-for extension in ([[bak backup old orig rej save swo swp tmp disabled pyc
-  md rst txt pdf png svg log csv tsv json toml db sqlite]]):gmatch "%S+" do
-  IS_INERT[extension] = true
+-- The extensions of backups, and of documents and data.
+local INERT = {}
+for kind, extensions in pairs {
+  backup = "bak backup old orig rej save swo swp tmp disabled",
+  data = "md rst txt pdf png svg log csv tsv json toml db sqlite pyc",
+} do
+  for extension in extensions:gmatch "%S+" do INERT[extension] = kind end
 end
 
 -- Uses io.open rather than core.read_file, because directories in containers often consist of
@@ -91,15 +93,16 @@ local function read_file(path)
   return text, fault and ("%s: %s"):format(path, fault)
 end
 
--- Returns "sql", "other" for what may be a program, or nil for a file that is never a migration.
+-- Returns "sql", "down", "data", "other" for what may be a program, or nil for a backup.
 local function kind_of(name)
   local lower = name:lower()
-  local is_down = ("." .. lower):find "%.down%.%w+$"
-  if is_down or lower:find "[~#]$" or IS_INERT[lower:match "%.(%w+)$"] then return nil end
-  return lower:find "%.sql$" and "sql" or not lower:find "^%." and "other" or nil
+  local inert = INERT[lower:match "%.(%w+)$"]
+  if inert == "backup" or lower:find "[~#]$" then return nil end
+  if ("." .. lower):find "%.down%.%w+$" then return "down" end
+  return lower:find "%.sql$" and "sql" or not lower:find "^%." and (inert or "other") or nil
 end
 
--- Returns the names in a directory that have a kind, in order.
+-- Returns the names in a directory, in order and without backups.
 local function list_files(dir)
   local all, _, reason = core.list_files(dir)
   if not all then return refuse("%s: %s", dir, reason) end
@@ -121,14 +124,19 @@ local function classify(found, dir, name)
     return add(is_numbered and not is_rollback and "files" or "ignored", name)
   end
   local inner = list_files(dir .. "/" .. name)
-  if not inner then return is_numbered and add("unsupported", name) end
+  if not inner then
+    return is_numbered and kind_of(name) == "other" and add("unsupported", name)
+  end
   local has_main = false
   for _, each in ipairs(inner) do has_main = has_main or IS_MAIN_FILE[each:lower()] end
   for _, each in ipairs(inner) do
+    local kind, path = kind_of(each), name .. "/" .. each
     if is_numbered and IS_MAIN_FILE[each:lower()] then
-      add("nested", name .. "/" .. each)
-    elseif is_numbered or kind_of(each) == "sql" then
-      add(is_numbered and not has_main and "unsupported" or "ignored", name .. "/" .. each)
+      add("nested", path)
+    elseif is_numbered and not has_main and kind ~= "data" then
+      add("unsupported", path)
+    elseif kind == "sql" or is_numbered and kind == "other" then
+      add("ignored", path)
     end
   end
 end

@@ -96,24 +96,30 @@ end
 local UNDO_WORDS = set_of "down downs downgrade undo rollback revert"
 -- The words that a marker has around one of those.
 local MARKER_WORDS = set_of [[migrate migration migrations script section sql schema db goose
-  rambler begin start step name]]
+  rambler begin start step name statements database]]
 local TERN = "create above / drop below" -- the "down" marker of the migration tool tern
 
+-- Returns a comment in lower case, with "DownMigration" as two words and "roll back" as one.
+local function normalize(comment)
+  local words = comment:gsub("(%a)(%u%l)", "%1 %2"):gsub("(%l)(%u)", "%1 %2")
+  return (words:lower():gsub("roll[- ]back", "rollback"))
+end
+
 -- True if a comment begins like a down marker: with one of UNDO_WORDS, perhaps after MARKER_WORDS.
--- After any other word, the rest must not be prose, as it is in "slow down the rest".
-local function resembles_down(comment)
-  local text = comment:lower():gsub("roll[- ]back", "rollback")
+-- After any other word, the rest must not be prose, as it is in "slow down the rest". `precedes_up`
+-- has the texts that earlier comments have before the word "up".
+local function resembles_down(text, precedes_up)
   if text:find(TERN, 1, true) then return true end
   local is_directive, others = text:find "^[-/*]+%s*%a*[+:@!]%a", 0
-  for word, after in text:gmatch "(%a+)()" do
+  for at, word, after in text:gmatch "()(%a+)()" do
     if UNDO_WORDS[word] then
+      if precedes_up[text:sub(1, at - 1)] then return true end
       local joined = text:match("^[-_](%a+)", after) -- as in down-payments, or undo_log
       local last = text:match("^%W*(%a*)%W*$", after)
       if others == 0 then return not joined or MARKER_WORDS[joined] end
-      return is_directive or last == "" or MARKER_WORDS[last]
+      return others == 1 and (is_directive or last == "" or MARKER_WORDS[last])
     end
     if not MARKER_WORDS[word] then others = others + 1 end
-    if others > 1 then return false end
   end
 end
 
@@ -156,14 +162,16 @@ end
 -- @treturn dqlite.error|nil
 -- @treturn int|nil the line of the error
 function migration_text.read(text)
-  local up, allows_strings = remove_down_sections(text), false
+  local up, allows_strings, precedes_up = remove_down_sections(text), false, {}
   for _, comment in ipairs(find_comments(up)) do
     local is_placed = comment.is_followed and (comment.is_alone or comment.is_between)
-    if is_placed and resembles_down(comment.text) then
+    local words = normalize(comment.text)
+    if is_placed and resembles_down(words, precedes_up) then
       return refuse_at(count_lines(up, 1, comment.at), "what follows the comment '%s' seems to undo"
         .. " the migration. If it does, remove those statements; otherwise, reword the comment",
         errors.visible((comment.text:gsub("%s*\n%s*", " "):match "[^\r]*")))
     end
+    precedes_up[words:match "^(.-)%f[%a]up%f[%A]" or ""] = true
     allows_strings = allows_strings or comment.text:find(migration_text.ALLOW_STRINGS, 1, true) == 1
   end
   local all_lines, infos, lines, texts = find_lines(up), {}, {}, {}

@@ -146,15 +146,16 @@ describe("dqlite.migrate", function()
     end)
   end)
 
-  it("warns of such a reference earlier in the run, and tolerates an old one", function()
+  it("warns of such a reference earlier in the run, and of an old one", function()
     local output = subprocess.run [[local dqlite = require "dqlite"
       local list = { "CREATE TABLE a (n REFERENCES b)", "SELECT 1" }
       local db = dqlite.temporary()
-      print(select(2, dqlite.migrate(db, list)).message)
+      io.stderr:write(select(2, dqlite.migrate(db, list)).message, "\n")
       list[2] = "ALTER TABLE a RENAME TO c"
       print(dqlite.migrate(db, list))]]
     assert.matches("^dqlite: migration 1: a would refer to the missing table b, unless[^\n]*\n"
-      .. "migration 2: a would refer to the missing table b[^\n]*\n2\n$", output)
+      .. "migration 2: a would refer to the missing table b, because of an earlier[^\n]*\n"
+      .. "dqlite: migration 2: c would refer[^\n]*\n2\n$", output)
   end)
 
   it("does not leave rows that refer to missing ones", function()

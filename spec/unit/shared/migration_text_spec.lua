@@ -33,7 +33,9 @@ local CASES = {
   { "-- migrate:up\nA;\n-- migrate:down\nB;\n-- up\nB;\n-- scale down\nB", "A" },
   { "-- Up\nA;\n-- Down: drop it\nB", false, "remove those statements" },
   { "-- Up Migration\nA;\n-- Down Migration -- undo it\nB", false, "seems to undo" },
-  { "-- Up\nA;\n-- Down-payments too\nB;\n-- Download: new\nC", "A;\nB;\nC" },
+  { "-- Up\nA;\n-- Down-remove it\nB", false, "seems to undo" },
+  { "-- Users of the shop (up)\nA;\n-- Users of the shop (down)\nB", false, "seems to undo" },
+  { "A;\n-- Down-payments too\nB;\n-- Download: new\nC", "A;\nB;\nC" },
   -- comments that are none of these
   { "A;\n-- no rollback", "A" },
   { "-- Up\nA;\n-- Rollback is below\n-- Down\nB", "A" },
@@ -82,7 +84,7 @@ describe("the text of a migration", function()
   it("never has a down section that runs, however its marker is written", function()
     for _, marker in ipairs { "%s", "%s Migration", "Migration %s", "migrate:%s", "migrate %s",
       "+goose %s", "goose %s", "@%s", "rambler %s", "!%s", "BEGIN %s", "Step 2: %s", "%s script",
-      "%s-migration", "[%s]", "=== %s" } do
+      "%s-migration", "[%s]", "=== %s", "%sMigration", "Migrate%s", "%s_users" } do
       for _, rest in ipairs { "", ": notes", " - notes", " (notes)", " the notes", " ==" } do
         for _, form in ipairs { "\n-- %s\n", "\n--%s\r\n", " -- %s\n", "\n/* %s */ ",
           "\n/*\n * %s\n */\n" } do
