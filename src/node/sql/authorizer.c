@@ -110,7 +110,8 @@ static void note_differences(struct dqn_client *client, int action,
   if (action == SQLITE_PRAGMA &&
       (b ? !is_neutral(a) : !database && strcasecmp(a, "data_version") == 0))
     client->has_own_settings = 1;
-  if (action == SQLITE_PRAGMA && b && strcasecmp(a, "secure_delete") == 0)
+  if (action == SQLITE_PRAGMA && b && strcasecmp(a, "secure_delete") == 0 &&
+      (!database || strcasecmp(database, "main") == 0))
     client->secure_delete = DQN_DELETE_CHOSEN;
 }
 

@@ -1,10 +1,11 @@
 /* statement_timeout, transaction_size, and the end of abandoned statements
  * (limits.h). Runs in the thread of the statement. */
-#define _GNU_SOURCE /* POLLRDHUP */
+#define _GNU_SOURCE /* POLLRDHUP, strcasestr */
 
 #include "node/sql/limits.h"
 
 #include <poll.h>
+#include <string.h>
 
 #include "core/le.h"
 #include "node/io/inline_work.h"
@@ -90,9 +91,13 @@ static const char *explain_size(const struct dqn_client *client)
       client->request.writer ? sqlite3_sql(client->request.writer) : "";
   if (dqn_begins_with(sql, "DROP"))
     return TOO_LARGE ": first delete the rows in batches";
-  if (!dqn_begins_with(sql, "DELETE")) return TOO_LARGE;
+  int is_delete = dqn_begins_with(sql, "DELETE") ||
+                  (dqn_begins_with(sql, "WITH") && strcasestr(sql, "DELETE"));
+  if (!is_delete) return TOO_LARGE;
+  if (client->secure_delete == DQN_DELETE_CHOSEN)
+    return TOO_LARGE ": delete in batches";
   return TOO_LARGE
-      ": delete in batches. PRAGMA secure_delete = FAST makes "
+      ": delete in batches. PRAGMA secure_delete = FAST can make "
       "the changes smaller, but leaves deleted data in free pages";
 }
 
