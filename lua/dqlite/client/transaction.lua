@@ -268,9 +268,10 @@ local function report_failure(level, counts_failures, ok, ...)
   local has_failed = not ok or errors.is_failure(first, second)
   local reason = errors.behind(ok and second or not ok and first)
   local unexpected = counts_failures and level.unexpected
+  local is_passed_on = ok and reason and reason ~= level.error
   if not has_failed then
     return nil, level.failed
-  elseif level.error and not reason then -- the server has rolled back
+  elseif level.error and not is_passed_on then -- the server has rolled back
     return nil, unexpected or counts_failures and level.failed or level.error
   elseif not ok then
     error(with_cause(first, level.unexpected or level.failed), 0)

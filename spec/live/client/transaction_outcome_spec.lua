@@ -64,6 +64,12 @@ live.each("the outcome of a transaction", function(server)
     live.fails("constraint", pool:transaction(giving_up(ROLL_BACK)))
     live.fails("constraint", pool:transaction(giving_up(ROLL_BACK, "SELECT 1")))
     live.fails("constraint", pool:transaction(function(conn) return conn:execute(ROLL_BACK).x end))
+    for _, next_text in ipairs { ROLL_BACK, "SELECT 1" } do
+      live.fails("constraint", pool:transaction(function(conn)
+        if next_text ~= ROLL_BACK then conn:execute(ROLL_BACK) end
+        assert(conn:execute(next_text))
+      end))
+    end
     for _, fn in ipairs { giving_up(ROLL_BACK), nesting(giving_up(ROLL_BACK)) } do
       assert.matches("rolled back", live.fails("sql", pool:transaction(fn, COMMIT)).message)
     end
