@@ -188,6 +188,8 @@ describe("luadqlite recover", function()
       (cluster:run("recover", "--dir", copy, "--copy", "--address", cluster[1].address)))
     local address = "127.0.0.1:" .. ports.free()
     run("recover", "--dir", copy, "--copy", "--address", address, "--yes")
+    assert.matches("belong to different clusters",
+      (cluster:run("recover", "--dir", original.dir, "--dir", copy)))
     local app = assert(require "dqlite.app".new { dir = copy, address = address,
       members = { address, cluster[1].address, cluster[2].address } })
     finally(function() app:close(0) end)
