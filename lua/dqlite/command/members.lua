@@ -40,7 +40,8 @@ end
 
 return {
   remove = with_node("remove", "Remove a node from the cluster.", "Node %s at %s is no longer a"
-    .. " member. Stop it if it is still running. To let it rejoin, move its directory aside."),
+    .. " member. Stop it if it is still running. To let it rejoin, move its directory aside, and"
+    .. " start it with --members."),
   transfer = with_node("transfer", "Make another voter the leader.",
     "Node %s at %s is now the leader."),
 }

@@ -24,7 +24,7 @@ end
 local OPTIONS = {
   { "dir", "DIRECTORY", "Required: the data directory. It is created if it does not exist." },
   { "address", "ADDRESS", "Required: the HOST:PORT at which other nodes reach this one." },
-  { "members", "ADDRESSES", "All nodes, comma-separated. Needed only for the first start." },
+  { "members", "ADDRESSES", "All nodes, comma-separated. Needed whenever the directory is new." },
   { "bind-address", "ADDRESS", "The address to listen on (default: --address, or all interfaces if"
     .. " that is a host name)." },
   { "voters", "N", "The number of voting members (default: 3).", count },
