@@ -297,6 +297,7 @@ install: keep-libdqlite $(if $(build_owner),installable-by-sudo,installable)
 	if [ ! -e '$(bin_dir)/luadqlite' ] || $(is_ours); then $(write_command); fi
 	$(if $(STATIC),$(install_static))
 	$(if $(has_dqlite),$(report_libdqlite))
+	$(if $(DESTDIR),,$(if $(STATIC),$(advise_pkg_config)))
 	$(if $(DESTDIR),,$(advise))
 
 keep-libdqlite:
@@ -321,13 +322,17 @@ rm -f '$(bin_dir)/luadqlite' && { \
 endef
 
 installed_libdqlite = $(call below_prefix,$(call absolute,$(LUA_CMOD)))/dqlite/libdqlite
+# CMake looks for each library itself, and does not understand -l:FILE.
+link_installed = $(subst -l:libdqlite.so.0,-ldqlite,$(call link_libdqlite,$(1),$(1)))
 installed_dqlite_libs = \
-  $(if $(libdqlite),$(call link_libdqlite,$(installed_libdqlite),$(installed_libdqlite)),$(DQLITE_LIBS))
+  $(if $(libdqlite),$(call link_installed,$(installed_libdqlite)),$(DQLITE_LIBS))
 
 define install_static
 $(INSTALL) -d '$(lib_dir)/pkgconfig' '$(include_dir)'
 $(INSTALL) -m 644 $(out)/libluadqlite.a '$(lib_dir)/lib$(LUA)-dqlite.a'
 $(INSTALL) -m 644 $(out)/luadqlite.h '$(include_dir)'
+$(if $(libdqlite),ln -sf libdqlite.so.0 '$(c_dir)/libdqlite/libdqlite.so')
+$(if $(has_openssl),ln -sf 'lib$(LUA)-dqlite.a' '$(lib_dir)/lib$(LUA)-dqlite-tls.a')
 $(call write_pc,)
 $(if $(has_dqlite),$(call write_pc,-node,$(installed_dqlite_libs) $(node_libs)))
 $(if $(has_openssl),$(call write_pc,-tls,$(OPENSSL_LIBS)))
@@ -344,15 +349,21 @@ LUA_PATH='$(installed_path);' '$(LUA_BIN)' -e 'require "argparse"' 2>/dev/null |
   "  export LUA_PATH='$(installed_path);' LUA_CPATH='$(installed_cpath);'"
 endef
 
+define advise_pkg_config
+echo ":$$PKG_CONFIG_PATH:$$($(PKG_CONFIG) --variable=pc_path pkg-config 2>/dev/null):" | \
+  grep -qF ':$(lib_dir)/pkgconfig:' || printf '%s\n' 'To use the library from C, set:' \
+  "  export PKG_CONFIG_PATH='$(lib_dir)/pkgconfig'"
+endef
+
 # Writes a pkg-config file. There is one for the client, one that adds the node, and one that adds TLS.
 # pkg-config keeps only the last of two equal flags, which would put the archive after libraries that it
-# needs. So that the files can be combined, the one for TLS spells the archive differently.
+# needs. So that the files can be combined, the one for TLS names the archive by a link.
 define write_pc
 sed $(call fill,PREFIX,$(PREFIX)) $(call fill,LIBDIR,$(call below_prefix,$(LIBDIR))) \
   $(call fill,INCLUDEDIR,$(call below_prefix,$(INCLUDEDIR))) $(call fill,LUA,$(LUA)) \
   $(call fill,NAME,$(LUA)-dqlite$(1)) $(call fill,REQUIRES,$(lua_package)) \
   $(call fill,LIBS,$(strip $(2) -lm)) $(call fill,VERSION,$(version)) \
-  $(call fill,ARCHIVE,$(if $(filter -tls,$(1)),:lib$(LUA)-dqlite.a,$(LUA)-dqlite)) \
+  $(call fill,ARCHIVE,$(LUA)-dqlite$(filter -tls,$(1))) \
   src/host/dqlite.pc.in >$(call pc_of,$(1)) && chmod 644 $(call pc_of,$(1))
 endef
 fill = -e 's|@$(1)@|$(subst &,\&,$(2))|'
@@ -364,7 +375,7 @@ uninstall:
 	! $(is_ours) || rm -f '$(bin_dir)/luadqlite'
 	[ ! -d '$(lua_dir)' ] || (cd '$(lua_dir)' && rm -f $(modules:lua/%=%))
 	rm -f $(patsubst %,'$(c_dir)/%.so',core node_core terminal_core tls_core) \
-	  '$(include_dir)/luadqlite.h' '$(lib_dir)/lib$(LUA)-dqlite.a' \
+	  '$(include_dir)/luadqlite.h' '$(lib_dir)/lib$(LUA)-dqlite.a' '$(lib_dir)/lib$(LUA)-dqlite-tls.a' \
 	  $(call pc_of,) $(call pc_of,-node) $(call pc_of,-tls)
 	rm -rf '$(c_dir)/libdqlite'
 	find '$(lua_dir)/dqlite' '$(lua_dir)/resty/dqlite' '$(c_dir)' -depth -type d -empty -delete \

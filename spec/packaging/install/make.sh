@@ -67,6 +67,16 @@ compile() {
     $(pkg-config --cflags --libs "$package")
 }
 
+# with_cmake PACKAGES DEFINITIONS: builds the program `cmade` with the handbook's CMakeLists.txt
+with_cmake() {
+  local dir=$scratch/cmake
+  mkdir -p "$dir" && cp "$root/spec/packaging/install/host.c" "$dir/app.c" &&
+    sed -n '/^# CMakeLists.txt/,/^```/p' "$root/docs/c-programs.md" |
+    sed "\$d; s/lua5.4-dqlite/$1/" >"$dir/CMakeLists.txt" && rm -rf "$dir/build" &&
+    env -u PKG_CONFIG_PATH CFLAGS="$2" cmake -S "$dir" -B "$dir/build" -DCMAKE_PREFIX_PATH="$prefix" &&
+    cmake --build "$dir/build" && cp "$dir/build/app" "$scratch/cmade"
+}
+
 # hosted PROGRAM: runs the quick start in it, with none of our files within reach
 hosted() (
   mkdir -p "$scratch/elsewhere" && cd "$scratch/elsewhere" || return
@@ -107,6 +117,8 @@ as_sudo() {
 for _ in {1..5}; do step 'building for two Luas at once' build_both; done
 plant
 step 'make install' run_make install "$lua" PREFIX="$prefix"
+cp "$scratch/log" "$scratch/said"
+step 'it says how C programs find it' grep -F "PKG_CONFIG_PATH='$prefix/lib/pkgconfig'" "$scratch/said"
 step 'the quick start' quick_start "$lua" "$prefix"
 step 'with the embedded node' quick_start_with_node "$lua" "$prefix"
 step 'the command' shows_node "$lua" "$prefix"
@@ -120,6 +132,8 @@ step 'the quick start in it' hosted_with_node "$lua-dqlite-node"
 step 'a program in C with TLS' compile "$lua-dqlite-tls" -DTLS
 step 'the quick start in it' hosted "$lua-dqlite-tls"
 step 'a program in C with both' compile "$lua-dqlite-node $lua-dqlite-tls" -DNODE -DTLS
+step 'the same with CMake' with_cmake "$lua-dqlite-node $lua-dqlite-tls" '-DNODE -DTLS'
+step 'the quick start in it' hosted_with_node cmade
 step "installing and uninstalling for $other changes nothing" leaves_alone of_both
 step 'Lua files of another version are told' fails_with 'are version 99.0, but the C module dqlite.core' \
   installed "$lua" "$prefix" "$lua" -e 'require "dqlite.util.native".VERSION = "99.0"; require "dqlite"'
