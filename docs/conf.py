@@ -20,13 +20,13 @@ html_title = "lua-dqlite"
 suppress_warnings = ["misc.highlighting_failure"]  # nginx.conf with Lua inside
 
 
-# The menu shows the handbook pages in the same order as the list at the end of README.md.
+# The menu has the same groups and pages as the numbered list at the end of README.md.
 def add_menu(app, name, source):
     if name == root_doc:
-        pages = re.findall(r"\((docs/[\w-]+)\.md", source[0])
+        groups = re.findall(r"^\d\. \*\*(.+?)\*\*:(.*(?:\n   .*)*)", source[0], re.MULTILINE)
         for title, entries in {
-            "Handbook": reversed(dict.fromkeys(reversed(pages))),
-            "Reference": ["build/reference/modules/*", "build/reference/classes/*"],
+            **{title: re.findall(r"\((docs/[\w-]+)\.md", links) for title, links in groups},
+            "API": ["build/reference/modules/*", "build/reference/classes/*"],
             "Development": ["CHANGELOG", "DEVELOPMENT", "SECURITY", "docs/internals/*", "examples/**"],
         }.items():
             menu = "\n".join(entries)
