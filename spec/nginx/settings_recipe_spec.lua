@@ -19,7 +19,7 @@ describe("the recipe for settings", function()
     return nginx.start(nginx_cluster.options(one, {
       workers = 1,
       lua = {
-        settings = PAGE:match "```lua\n(%-%- settings%.lua.-)```":gsub("%[%[cd .-%]%]", function()
+        settings = PAGE:match "```lua\n(%-%- settings%.lua.-)```":gsub('"luadqlite .-"', function()
           local cluster_option = "--cluster=" .. one:addresses()[1]
           return ("%q"):format(subprocess.lua_command(here .. "/bin/luadqlite", cluster_option))
         end),
