@@ -43,5 +43,5 @@ build = {
 }
 test = {
   type = "command",
-  command = "make test-unit",
+  command = "make test-unit SHOW_BUILD=1",
 }
