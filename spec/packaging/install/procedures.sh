@@ -1,18 +1,20 @@
 # The operator's procedures, for deb.sh. Their commands are read from the handbook.
 # shellcheck disable=SC2154,SC2016
 
+readonly handbook=docs
+
 # block PAGE TEXT: prints the block of shell code that contains the text, or else a failing command
 block() {
   awk -v text="$2" '
     /^ *```sh$/ { is_inside = 1; code = ""; next }
     is_inside && /^ *```$/ { is_inside = 0; if (!found && index(code, text)) found = code }
     is_inside { sub(/^ +/, ""); code = code $0 "\n" }
-    END { printf "%s", found ? found : "echo the handbook has no such block; false" }' "docs/$1.md"
+    END { printf "%s", found ? found : "echo the handbook has no such block; false" }' "$handbook/$1".md
 }
 
 # inline PAGE TEXT: the same for a command in a sentence, which begins with the text
 inline() {
-  grep -om 1 "\`$2[^\`]*\`" "docs/$1.md" | tr -d '`' | grep . || echo false
+  grep -om 1 "\`$2[^\`]*\`" "$handbook/$1".md | tr -d '`' | grep . || echo false
 }
 
 # add_settings MACHINE PAGE TEXT: adds a block to the settings, with the machine's own address
