@@ -123,14 +123,21 @@ function errors.to_utf8(text)
   return (text:gsub(CANDIDATE, REPLACED))
 end
 
---- Makes text from the network safe to print, and truncates it. Escapes invisible characters, and
--- invalid UTF-8, which some terminals interpret as control characters.
+--- Escapes invisible characters, and invalid UTF-8, which some terminals interpret as control
+-- characters.
+-- @local
+function errors.escaped(text)
+  text = text:gsub(CANDIDATE, ESCAPED)
+  for _, pattern in ipairs(HIDDEN) do text = text:gsub(pattern, escape) end
+  return text
+end
+
+--- Makes text from the network safe to print, and truncates it.
 -- @tparam string text any bytes
 -- @treturn string one line
 -- @local
 function errors.visible(text)
-  local capped = text:sub(1, MAX_MESSAGE_BYTES):gsub(CANDIDATE, ESCAPED)
-  for _, pattern in ipairs(HIDDEN) do capped = capped:gsub(pattern, escape) end
+  local capped = errors.escaped(text:sub(1, MAX_MESSAGE_BYTES))
   return #text > MAX_MESSAGE_BYTES and capped .. "..." or capped
 end
 

@@ -15,6 +15,7 @@ local output = {}
 
 local SAMPLE_ROWS = 200 -- a table's column widths are taken from its first rows
 local MIN_COLUMN_WIDTH = 10 -- columns are not cut below this to fit the terminal
+local MAX_CHARACTER_BYTES = 4 -- in UTF-8
 local GAP = "  "
 
 --- Returns true if a standard stream is a terminal.
@@ -63,11 +64,14 @@ end
 
 --- Makes a text of any length safe to print. Unlike errors.visible, it keeps newlines and tabs.
 function output.printable(text)
-  return (text:gsub("\r\n", "\n"):gsub("[^ -~\n\t][\128-\191]*", errors.visible))
+  return (text:gsub("\r\n", "\n"):gsub("[^ -~\n\t][^\n\t]*", errors.escaped))
 end
 
+local HEX = {}
+for byte = 0, 255 do HEX[string.char(byte)] = ("%02x"):format(byte) end
+
 local function blob_text(bytes)
-  return "x'" .. bytes:gsub(".", function(byte) return ("%02x"):format(byte:byte()) end) .. "'"
+  return "x'" .. bytes:gsub(".", HEX) .. "'"
 end
 
 -- True if a number is an integer. Before Lua 5.3, that means a whole number up to 2^53.
@@ -265,7 +269,7 @@ local function measure(self)
     end
   end
   self.widths = widths
-  self.truncates = output.is_terminal(1) and squeeze(widths, output.terminal_width())
+  self.truncates = self.max_width and squeeze(widths, self.max_width)
 end
 
 -- Prints one line of a table. The last column is not padded.
@@ -291,13 +295,23 @@ local function cell_of(value)
   return text:find "[^ -~]" and errors.visible(text) or text
 end
 
+-- Like cell_of, but at most `width` columns wide. Only the beginning of a long value is formatted.
+local function short_cell_of(value, width)
+  local max_bytes = width * MAX_CHARACTER_BYTES
+  local is_long = type(value) == "string" and #value > max_bytes
+  if is_long then value = value:sub(1, max_bytes) end
+  if is_blob(value) then value = core.blob(tostring(value):sub(1, width)) end
+  local cell = cell_of(value)
+  return (is_long or #cell > width and output.width(cell) > width) and cut(cell, width) or cell
+end
+
 local Table = {}
 Table.__index = Table
 
 function Table:row(row)
   local cells = {}
   for i = 1, #self.columns do
-    cells[i] = cell_of(row[i])
+    cells[i] = self.max_width and short_cell_of(row[i], self.max_width) or cell_of(row[i])
   end
   if self.widths then return write_line(self, cells) end
   self.waiting[#self.waiting + 1] = cells
@@ -350,6 +364,7 @@ function output.writer(format, columns)
     keys = nil, -- the columns as JSON, or as the labels of the vertical format
     indent = nil, -- for the continuation lines of a value in the vertical format
     width_of = output.is_terminal(1) and output.width or count_characters,
+    max_width = output.is_terminal(1) and math.max(output.terminal_width(), MIN_COLUMN_WIDTH),
     waiting = {}, -- the first rows of a table, buffered to compute the column widths
     widths = nil,
     truncates = false, -- values are truncated to the column widths

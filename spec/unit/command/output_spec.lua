@@ -31,6 +31,58 @@ describe("the command", function()
   end)
 end)
 
+describe("long values on a terminal", function()
+  local VALUES = { -- each with the beginning of its cell
+    ["x'ffff"] = require "dqlite.core".blob(("\255"):rep(20000)), aaaaaa = ("a"):rep(20000),
+    ["éééééé"] = ("é"):rep(10000), ["\\xff\\x"] = ("\255"):rep(20000),
+  }
+
+  -- Returns the output for some rows on 40 columns, and the size of the longest measured text.
+  local function show(format, rows)
+    local saved = { output.is_terminal, output.terminal_width, output.width, io.write }
+    local parts, longest = {}, 0
+    function output.is_terminal() return true end
+    function output.terminal_width() return 40 end
+    function output.width(text)
+      longest = math.max(longest, #text)
+      return saved[3](text)
+    end
+    rawset(io, "write", function(...) return table.insert(parts, table.concat { ... }) or true end)
+    local ok, err = pcall(function()
+      local writer = output.writer(format, { "a", rows[1][2] and "b" })
+      for _, row in ipairs(rows) do writer:row(row) end
+      writer:finish()
+    end)
+    output.is_terminal, output.terminal_width, output.width = saved[1], saved[2], saved[3]
+    rawset(io, "write", saved[4])
+    assert(ok, err)
+    return table.concat(parts), longest
+  end
+
+  it("are cut before they are formatted, wherever they are in a table", function()
+    for start, value in pairs(VALUES) do
+      local late = { [300] = { value } }
+      for i = 1, 299 do late[i] = { i } end
+      for _, rows in ipairs { { { value } }, { { value, value } }, late } do
+        local text, longest = show("table", rows)
+        local line = text:match "([^\n]*)\n$"
+        assert.is_true(longest < 1000, start)
+        assert.same({ start, "…", 40 }, { line:sub(1, #start), line:sub(-3), output.width(line) })
+      end
+    end
+  end)
+
+  it("are whole if they fit exactly", function()
+    local text = ("é"):rep(40)
+    assert.equal("a\n" .. text .. "\n", (show("table", { { text } })))
+  end)
+
+  it("are whole in the vertical format", function()
+    assert.equal(#"a = x''\n" + 40000, #show("vertical", { { VALUES["x'ffff"] } }))
+    assert.equal(#"a = \n" + 8000, #show("vertical", { { ("\128"):rep(2000) } }))
+  end)
+end)
+
 describe("a size", function()
   it("has a unit in which it is not rounded to zero", function()
     for bytes, text in pairs { [0] = "0 bytes", [999] = "999 bytes", [1000] = "1.0 kB",
