@@ -36,8 +36,8 @@ end
 local function print_list(session, list, pattern, suffix)
   for _, text in ipairs(list) do output.write(output.printable(text), suffix) end
   if list[1] then return end
-  session:say(pattern and "No table matches " .. errors.visible(pattern) .. "."
-    or ("Database %s does not exist or has no tables."):format(session.database))
+  error(pattern and "No table matches " .. errors.visible(pattern) .. "."
+    or ("Database %s does not exist or has no tables."):format(session.database), 0)
 end
 
 local function show_tables(session, pattern)

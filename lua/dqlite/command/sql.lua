@@ -2,8 +2,10 @@
 -- @module dqlite.command.sql
 
 local core = require "dqlite.core"
+local dot_commands = require "dqlite.command.dot_commands"
 local errors = require "dqlite.error"
 local output = require "dqlite.command.output"
+local prompt_session = require "dqlite.command.prompt_session"
 local statement = require "dqlite.command.statement"
 local statement_info = require "dqlite.client.statement_info"
 
@@ -14,6 +16,7 @@ Examples:
    luadqlite sql shop "SELECT * FROM orders"
    luadqlite sql shop "SELECT * FROM orders WHERE id = ?" --param 7
    luadqlite sql shop "DELETE FROM orders WHERE id = :id" --param id=7
+   luadqlite sql shop .schema
    luadqlite sql shop <statements.sql
    luadqlite sql shop "SELECT * FROM orders" --format csv >orders.csv
    luadqlite sql shop --insert-into orders orders.csv
@@ -144,10 +147,19 @@ local function run(self, args, context)
   return run_input(self)
 end
 
+local function run_dot_command(args, context, format)
+  local session = prompt_session.new(context, args, format)
+  local ok, err = pcall(dot_commands.run, session, args.sql)
+  statement.disconnect(context, session.conn, true)
+  return ok or error(err, 0)
+end
+
 function sql.run(args, context)
   local format = args.format or context.json and "json" or "table"
   if not (args.sql or args.insert_into) and output.is_terminal(0) then
     return require "dqlite.command.prompt"(context, args, format)
+  elseif args.sql and not args.insert_into and dot_commands.is_command(args.sql) then
+    return run_dot_command(args, context, format)
   end
   context:progress "looking for the leader"
   local conn, failed = statement.connect(context, args.database, not args.insert_into)

@@ -118,6 +118,16 @@ describe("the prompt", function()
     enter(screen, ".quit", "[status 0]")
   end)
 
+  it("runs a command that is given as an argument", function()
+    open()
+    launch "sql shop .schema":expect("CREATE TABLE t (a UNIQUE);\n", "[status 0]")
+    launch "sql shop '.tables t%' </dev/null | cat":expect "t\n[status 0]"
+    launch "sql shop .databases":expect("shop  ", "[status 0]")
+    launch(("--cluster dqlite://%s/shop sql .tables"):format(node.address)):expect "t\n[status 0]"
+    launch "sql shpo .schema":expect("Database shpo does not exist", "[status 1]")
+    launch "sql shop .nothing":expect("Unknown command .nothing", "[status 1]")
+  end)
+
   it("completes keywords, table names and commands", function()
     local screen = open()
     enter(screen, 'CREATE TABLE orders AS SELECT 7 AS a; CREATE TABLE "my list" (b);', "shop> ")
