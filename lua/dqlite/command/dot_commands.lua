@@ -87,6 +87,13 @@ local ALIASES = {
   ["\\?"] = ".help", line = "vertical", column = "table",
 }
 
+-- Commands of sqlite3, and the shell commands that replace them.
+local EQUIVALENTS = {
+  [".dump"] = "luadqlite backup DATABASE NEW_FILE && sqlite3 NEW_FILE .dump",
+  [".read"] = "luadqlite sql DATABASE <FILE",
+  [".import"] = "luadqlite sql DATABASE --insert-into TABLE FILE",
+}
+
 local NAMES, BY_NAME = {}, {}
 for i, each in ipairs(COMMANDS) do NAMES[i], BY_NAME[each.name] = each.name, each end
 
@@ -126,6 +133,10 @@ end
 function dot_commands.run(session, line)
   local name, argument = line:match "^%s*([^%s;]+)%s*(.-)[%s;]*$"
   local command = find(name)
+  if EQUIVALENTS[name] then
+    error(("There is no %s command. Run this in your shell instead:\n  %s")
+      :format(name, EQUIVALENTS[name]), 0)
+  end
   if not command then error(("Unknown command %s. Enter .help for a list."):format(name), 0) end
   if not command.run then return true end
   argument = argument:match '^"(.*)"$' or argument:match "^'(.*)'$" or argument

@@ -128,6 +128,26 @@ describe("the prompt", function()
     launch "sql shop .nothing":expect("Unknown command .nothing", "[status 1]")
   end)
 
+  it("names working equivalents of sqlite3's .dump, .read and .import", function()
+    local screen = open()
+    local function follow(command, database, file)
+      local advice = enter(screen, command, "shop> "):match "\n  luadqlite ([^\n]*)"
+      local words = { DATABASE = database, TABLE = "t", FILE = file, NEW_FILE = file }
+      return launch((assert(advice, command):gsub("[%u_]+", words))):expect "[status 0]"
+    end
+    local function file_with(text)
+      local path = home:fresh "input"
+      local file = assert(io.open(path, "w"))
+      assert(file:write(text) and file:close())
+      return path
+    end
+    follow(".import a.csv t", "shop", file_with "a\n7\n")
+    follow(".read a.sql", "shop", file_with "INSERT INTO t VALUES (8);")
+    assert.equal(2, committed_rows())
+    if subprocess.output_of "command -v sqlite3 || :" == "" then return pending "needs sqlite3" end
+    assert.matches("VALUES%(7%);\n.*VALUES%(8%);", follow(".dump", "shop", home:fresh "copy"))
+  end)
+
   it("completes keywords, table names and commands", function()
     local screen = open()
     enter(screen, 'CREATE TABLE orders AS SELECT 7 AS a; CREATE TABLE "my list" (b);', "shop> ")
