@@ -15,6 +15,16 @@ types_file:close()
 local names = { int = "integer", bool = "boolean" }
 for name in BY_HAND:gmatch "@class ([%w.]+)" do names[name] = name end
 
+-- The classes that dqlite.client.strict wraps, and the names of their strict counterparts.
+local STRICT = {}
+for class in ("Connection Statement Transaction Pool Dict Lock"):gmatch "%a+" do
+  local name = "dqlite.Strict" .. class
+  STRICT["dqlite." .. class], names[name] = name, name
+end
+
+-- True while a strict class is written: the objects that it returns or passes on are strict too.
+local is_strict = false
+
 -- What the types of the current module begin with: its name, or for a class that of its parent.
 local prefix
 
@@ -28,7 +38,7 @@ local function resolve(word)
   local name = names[word] or word:find "^%u" and (names[prefix .. "." .. word]
     or names["dqlite." .. word])
   assert(name or not word:find "%u" or word == "T", "unknown type " .. word .. " in " .. prefix)
-  return name
+  return is_strict and STRICT[name] or name
 end
 
 -- Converts LDoc's `{a,...}`, `{[a]=b}` and `{a=b}`.
@@ -198,6 +208,36 @@ local function emit_item(item)
   emit ""
 end
 
+-- Returns the results of a method without the failures that a strict object raises: error objects,
+-- and a lock's "lost". The first result can still be nil if another reason remains, such as a
+-- dictionary's "not found", or if its comment says "nil without an error".
+local function strict_results(item)
+  local first, second = item.results[1], item.results[2]
+  local reasons, can_fail = (second and second.type or ""):gsub("|?dqlite%.error|nil$", "")
+  if can_fail == 0 and not is_generic(item) then return item.results end
+  if reasons ~= "" and reasons ~= '"lost"' then
+    return { first, { type = reasons, text = "why it failed" }, item.results[3] }
+  end
+  if first.text:find "nil without an error" then return { first } end
+  local type, text = first.type:gsub("|nil$", ""), first.text:gsub("[;,] or nil and [^.]*", "")
+  return { { type = type, text = text, nodiscard = first.nodiscard } }
+end
+
+local function emit_strict_class(module, class)
+  is_strict = true
+  emit_class(resolve(class), { fields = module.classes[class].fields,
+    text = (" A `dqlite.%s` whose methods raise errors instead of returning them."):format(class) })
+  emit("local Strict%s = {}\n", class)
+  for _, item in ipairs(module.items) do
+    if class_of(item) == class then
+      local method = setmetatable({ results = strict_results(item) }, { __index = item })
+      emit_function(method, resolve(class), "Strict" .. item.name)
+      emit ""
+    end
+  end
+  is_strict = false
+end
+
 local function definitions(module)
   local head = enter(module)
   lines = { "---@meta " .. (head.kind == "module" and head.name or "_"), "" }
@@ -211,6 +251,9 @@ local function definitions(module)
     emit("local %s = {}\n", name)
   end
   for _, item in ipairs(module.items) do emit_item(item) end
+  for class in pairs(module.classes) do
+    if STRICT[resolve(class)] then emit_strict_class(module, class) end
+  end
   if head.kind == "module" then emit "return M" end
   return table.concat(lines, "\n"):gsub("\n\n+", "\n\n") .. "\n"
 end

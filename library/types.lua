@@ -35,9 +35,6 @@
 ---@class dqlite.Error
 ---@operator concat(any): string
 
----@class dqlite.Strict
----@field [string] any
-
 ---@class dqlite.Result
 ---@field [integer] dqlite.Array
 

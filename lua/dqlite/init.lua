@@ -101,8 +101,8 @@ dqlite.temporary = clusters.temporary
 -- Any number of programs may do this concurrently: each migration is applied once. If the leader is
 -- lost, the migration is retried, which repeats any side effects of a function.
 -- @function migrate
--- @tparam dqlite.pool|Strict pool if it is strict, failures are raised, and functions get a strict
--- connection
+-- @tparam dqlite.pool|StrictPool pool if it is strict, failures are raised, and functions get a
+-- strict connection
 -- @tparam[opt] {Migration,...} list add new ones at the end, and never change or remove one
 -- @tparam[opt] MigrateOptions opts
 -- @tparam[opt] number opts.timeout seconds for all migrations together; default: the pool's timeout

@@ -161,6 +161,53 @@ describe("an object", function()
   end)
 end)
 
+describe("the definitions for editors", function()
+  local text
+
+  setup(function()
+    local subprocess, dir = require "spec.support.subprocess", require "spec.support.scratch".new()
+    text = subprocess.output_of(("%s && cat %s/*.lua"):format(
+      subprocess.lua_command("library/generate.lua", dir.path), dir.path))
+    dir:close()
+  end)
+
+  -- Returns the types in the tags of one kind that precede a method.
+  local function types(method, tag)
+    local at, list = assert(text:find("\nfunction " .. method .. "(", 1, true), method), {}
+    local comment = text:sub(at - 3000, at):match ".*\n\n(.*)$"
+    for each in comment:gmatch("@" .. tag .. " (%S+)") do list[#list + 1] = each end
+    return table.concat(list, ", ")
+  end
+
+  it("give strict objects results that are nil only if the call does not raise", function()
+    for method, results in pairs {
+      ["Connection:strict"] = "dqlite.StrictConnection",
+      ["Pool:strict"] = "dqlite.StrictPool",
+      ["Pool:fetch"] = "dqlite.Row[]|nil, dqlite.Error",
+      ["StrictPool:fetch"] = "dqlite.Row[]",
+      ["StrictPool:fetchone"] = "dqlite.Row|nil",
+      ["StrictPool:acquire"] = "dqlite.StrictConnection",
+      ["StrictPool:dict"] = "dqlite.StrictDict",
+      ["StrictPool:lock"] = 'dqlite.StrictLock|any, "timeout"',
+      ["StrictConnection:begin"] = "dqlite.StrictTransaction",
+      ["StrictConnection:prepare"] = "dqlite.StrictStatement",
+      ["StrictConnection:pollfd"] = "integer|nil",
+      ["StrictStatement:fetchone"] = "dqlite.Row|nil",
+      ["StrictTransaction:commit"] = "true",
+      ["StrictLock:renew"] = "true",
+      ["StrictDict:incr"] = "number|nil, string",
+      ["StrictDict:get_keys"] = "string[]",
+    } do
+      assert.equal(results, types(method, "return"), method)
+    end
+  end)
+
+  it("pass strict objects to the functions of strict objects", function()
+    assert.matches("conn:dqlite.StrictConnection", types("StrictLock:transaction", "param fn"))
+    assert.matches("lock:dqlite.StrictLock", types("StrictPool:lock", "param fn%?"))
+  end)
+end)
+
 -- ---- other names ----
 
 describe("events", function()

@@ -260,7 +260,7 @@ end
 --- Returns a wrapper whose methods raise errors, at the caller's line, instead of returning them.
 -- The connection that its `transaction` passes to the function is wrapped too. The raised value is
 -- a string; `dqlite.error_behind` returns the error object for it.
--- @treturn Strict
+-- @treturn StrictConnection
 function Connection:strict()
   return strict.new(self)
 end

@@ -307,7 +307,7 @@ setmetatable(Pool, {
 })
 
 --- Returns a wrapper whose methods raise errors instead of returning them. See `conn:strict`.
--- @treturn Strict
+-- @treturn StrictPool
 function Pool:strict()
   return strict.new(self)
 end

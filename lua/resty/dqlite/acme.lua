@@ -23,7 +23,7 @@ local function error_of(done, err)
 end
 
 --- Creates a storage object. It sends nothing, so it can be called in any phase.
--- @tparam {pool=dqlite.pool|Strict} conf errors are returned even with a strict pool
+-- @tparam {pool=dqlite.pool|StrictPool} conf errors are returned even with a strict pool
 -- @treturn Storage|nil
 -- @treturn string|nil the error
 function acme.new(conf)

@@ -42,7 +42,7 @@ end
 
 --- Creates a storage object. It sends nothing, so it can be called in any phase, or once per
 -- request.
--- @tparam {pool=dqlite.pool|Strict} conf errors are returned even with a strict pool
+-- @tparam {pool=dqlite.pool|StrictPool} conf errors are returned even with a strict pool
 -- @treturn Storage
 function session.new(conf)
   local pool = type(conf) == "table" and strict.unwrap(conf.pool)
