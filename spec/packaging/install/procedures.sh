@@ -73,10 +73,11 @@ reboot_all() {
   for i in 1 2 3; do boot_one $i || return; done
 }
 
+# In a container, systemd ignores the entries of fstab that name a device.
 needs_its_disk() {
-  on 3 'systemctl stop var-lib-dqlite.mount; sed -i "s|^/disk |/dev/missing |; s/ none bind,/ ext4 /" /etc/fstab
+  on 3 'systemctl stop var-lib-dqlite.mount; sed -i "s|^/disk |/missing |; s/ none bind,/ ext4 /" /etc/fstab
     systemctl daemon-reload; if systemctl start dqlite; then exit 1; fi; [ -z "$(ls /var/lib/dqlite)" ]
-    sed -i "s|^/dev/missing |/disk |; s/ ext4 / none bind,/" /etc/fstab
+    sed -i "s|^/missing |/disk |; s/ ext4 / none bind,/" /etc/fstab
     systemctl daemon-reload; systemctl start dqlite'
 }
 
