@@ -151,7 +151,7 @@ local function check_status(cluster)
     report = cjson.decode((cluster:run("--json", "status")))
     return report.works and report.answering == voting
   end)
-  if not ok then violate("untruth: %s", cjson.encode(assert(report, failure))) end
+  if not ok then violate("untruth: %s", cjson.encode((assert(report, failure)))) end
   return report
 end
 
