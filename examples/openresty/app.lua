@@ -48,11 +48,11 @@ local cluster, invalid = dqlite.cluster(assert(os.getenv "INVENTORY_NODES"), {
   shared_dict = "dqlite",
 })
 assert(cluster, tostring(invalid)) -- nginx logs only strings
-local pool, failed = cluster:pool {
+local pool, unreachable = cluster:pool {
   max_size = 20,
   init = function(conn) return conn:script(TABLES) end,
 }
-assert(pool, tostring(failed))
+assert(pool, tostring(unreachable))
 
 -- ---- responses: a status and a table that is sent as JSON ----
 

@@ -71,7 +71,7 @@ compile() {
 with_cmake() {
   local dir=$scratch/cmake
   mkdir -p "$dir" && cp "$root/spec/packaging/install/host.c" "$dir/app.c" &&
-    sed -n '/^# CMakeLists.txt/,/^```/p' "$root/docs/c-programs.md" |
+    sed -n '/^# CMakeLists.txt/,/^```/p' "$root"/"docs/c-programs.md" |
     sed "\$d; s/lua5.4-dqlite/$1/" >"$dir/CMakeLists.txt" && rm -rf "$dir/build" &&
     env -u PKG_CONFIG_PATH CFLAGS="$2" cmake -S "$dir" -B "$dir/build" -DCMAKE_PREFIX_PATH="$prefix" &&
     cmake --build "$dir/build" && cp "$dir/build/app" "$scratch/cmade"

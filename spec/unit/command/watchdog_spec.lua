@@ -2,6 +2,7 @@
 -- one.
 local eventually = require "spec.support.eventually"
 local leashed = require "spec.support.leashed"
+local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 local watchdog = require "dqlite.command.watchdog"
 
@@ -39,8 +40,12 @@ describe("the watchdog of `luadqlite node`", function()
   end)
 
   it("sees whether a process computes or is stopped", function()
-    local process = leashed.start("sh -c 'while :; do :; done'", "/dev/null")
-    finally(function() process:kill() end)
+    local place = scratch.new()
+    local process = leashed.start("sh -c 'while :; do :; done'", place:fresh "log")
+    finally(function()
+      process:kill()
+      place:close()
+    end)
     eventually("it has computed", function()
       return watchdog.inspect(process.pid).cpu_seconds >= 0.05
     end)
