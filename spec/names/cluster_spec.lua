@@ -376,7 +376,7 @@ for _, secured in ipairs { false, os.getenv "EVERYWHERE" and true } do
       one.dirs[3] = place:fresh "node"
       one:start(3)
       eventually("it waits", function()
-        return one[3].node:output():find "another cluster"
+        return one[3].node:output():find "different clusters"
       end)
       assert.same(ids2, voters(cluster2))
       assert.is_nil(one[2].node:output():find "removed")
