@@ -23,7 +23,11 @@ live.each("a locale with a decimal comma", function(server)
     finally(function() place:close() end)
     scratch.write(place.path .. "/source",
       'LC_NUMERIC\ndecimal_point ","\nthousands_sep ""\ngrouping -1\nEND LC_NUMERIC\n')
-    subprocess.output_of(("cd %s && localedef -c -i ./source ./comma 2>&1"):format(place.path))
+    -- The usual maps are in the package `locales`, which a minimal system lacks.
+    scratch.write(place.path .. "/map",
+      "<code_set_name> ASCII\n<escape_char> /\nCHARMAP\n<U0000>..<U007F> /x00\nEND CHARMAP\n")
+    subprocess.output_of(("cd %s && localedef -c -f ./map -i ./source ./comma 2>&1")
+      :format(place.path))
     local text = subprocess.output_of(("LOCPATH=%s %s <<'END' 2>&1\n%s\nEND"):format(place.path,
       subprocess.lua_command("-", server.address, server.database), PROGRAM))
     assert.equal('1.5\t1.0e+20\n2.5\t[3.5,1e+300,4.0]\n5.5\t6.5 kB\nload="7.5",le="0.25"\n', text)
