@@ -137,6 +137,8 @@ describe("a cluster", function()
   it("does not checkpoint a large transaction that is not committed", function()
     local leader, followers = start { nodes = 2, latency = cluster.STEADY }
     assert(execute(leader, "CREATE TABLE large AS SELECT 'kept' AS v, randomblob(5e6) AS filler"))
+    assert(execute(leader, "INSERT INTO t VALUES ('second')"))
+    await_values "first,second"
     followers[1]:freeze()
     send(leader, "UPDATE large SET v = 'lost' || 'write', filler = randomblob(5e6)")
     eventually("the entry is stored", function() return has_stored(leader, "lostwrite") end)
