@@ -337,7 +337,7 @@ end
 --- The health of a node.
 -- @table NodeHealth
 -- @extends Member
--- @tfield bool answers false also if the node is foreign, former or mismatched; see `error`
+-- @tfield bool answers true if the member responds; false if another node does (see `error`)
 -- @tfield[opt] "member"|"foreign"|"former"|"mismatched"|"superseded" membership who has responded:
 -- a member, a node of another cluster, one that was removed or replaced, one whose id is not the
 -- listed one, or one from before a recovery
