@@ -2,7 +2,6 @@
  * session: timeouts, limits and the format of results. */
 #include "lua/call/enqueue.h"
 #include "lua/call/lock_wait.h"
-#include "lua/call/statement_cache.h"
 #include "lua/message/session.h"
 #include "lua/module.h"
 

@@ -2,8 +2,6 @@
  * Each entry has the form { sql, params... }. */
 #include "lua/module.h"
 
-#include <string.h>
-
 #include "core/value.h"
 #include "lua/value/bytes.h"
 

@@ -4,7 +4,6 @@
 
 #include <string.h>
 
-#include "core/status.h"
 #include "lua/module.h"
 #include "lua/value/bytes.h"
 #include "lua/value/numbering.h"

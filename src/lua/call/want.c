@@ -8,7 +8,6 @@
 #include "core/status.h"
 #include "lua/call/can_yield.h"
 #include "lua/call/exchange.h"
-#include "lua/call/statement_cache.h"
 
 int dql_want(lua_State *L, enum dql_want what)
 {

@@ -9,7 +9,6 @@
 #include <string.h>
 
 #include "core/decimal.h"
-#include "core/status.h"
 #include "lua/alloc.h"
 #include "lua/value/bytes.h"
 #include "lua/value/value.h"

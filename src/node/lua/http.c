@@ -6,7 +6,6 @@
 #define _GNU_SOURCE
 
 #include <dlfcn.h>
-#include <errno.h>
 #include <netdb.h>
 #include <stdio.h>
 #include <string.h>

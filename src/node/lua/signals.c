@@ -2,7 +2,6 @@
  * thread, except for the crash handler. */
 #define _POSIX_C_SOURCE 200809L
 
-#include <errno.h>
 #include <signal.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -11,7 +10,6 @@
 
 #include "node/lua/module.h"
 #include "node/lua/values.h"
-#include "node/os/thread.h"
 
 #define MAX_DESCRIPTORS 65536
 

@@ -21,7 +21,6 @@
 #include "node/lua/module.h"
 #include "node/lua/options.h"
 #include "node/lua/values.h"
-#include "node/os/net.h"
 #include "node/os/thread.h"
 #include "node/raft/identity.h"
 #include "node/storage/compression.h"

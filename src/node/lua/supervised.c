@@ -12,7 +12,6 @@
 #include "node/lua/module.h"
 #include "node/lua/values.h"
 #include "node/os/spawn.h"
-#include "node/os/thread.h"
 
 /* The kernel sends SIGALRM when the host dies (spawn.c), once for each host
  * thread that was the child's parent in turn. So the child exits only on the

@@ -3,7 +3,6 @@
 #include "node/sql/schema.h"
 
 #include <string.h>
-#include <strings.h>
 
 #include "core/token.h"
 
