@@ -79,6 +79,13 @@ static inline void dql_checkstack(lua_State *L, int slots)
   if (!lua_checkstack(L, slots)) luaL_error(L, "not enough memory");
 }
 
+/* Sets a boolean field of the table on top of the stack. */
+static inline void dql_setflag(lua_State *L, const char *name, int value)
+{
+  lua_pushboolean(L, value);
+  lua_setfield(L, -2, name);
+}
+
 /* Returns the userdata at index if it is of this class, else NULL. A class is
  * identified by the address of its name; luaL_testudata would first create a
  * string from the name. */

@@ -176,8 +176,7 @@ int luaopen_dqlite_core(lua_State *L)
   lua_newtable(L);
   lua_pushliteral(L, DQL_VERSION);
   lua_setfield(L, -2, "_VERSION");
-  lua_pushboolean(L, DQL_INTEGERS);
-  lua_setfield(L, -2, "integers");
+  dql_setflag(L, "integers", DQL_INTEGERS);
   lua_pushcfunction(L, forks);
   lua_setfield(L, -2, "forks");
   lua_pushcfunction(L, format_size);

@@ -65,8 +65,7 @@ static int push_rows(lua_State *L, struct dqc_rows rows)
   }
   lua_pushinteger(L, n);
   lua_setfield(L, -2, "n");
-  lua_pushboolean(L, rows.more);
-  lua_setfield(L, -2, "more");
+  dql_setflag(L, "more", rows.more);
   return DQC_DONE;
 }
 

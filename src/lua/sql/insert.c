@@ -28,12 +28,6 @@ static void set_name(lua_State *L, const char *field, struct dqc_bytes name)
   lua_setfield(L, -2, field);
 }
 
-static void set_flag(lua_State *L, const char *field, int value)
-{
-  lua_pushboolean(L, value);
-  lua_setfield(L, -2, field);
-}
-
 /* scan_insert(sql) -> a table with the names `table` and `schema` and the
  * flags `updates` and `replaces`. If all inserted values are plain parameters,
  * it also has `params` (their number), `head` (the SQL up to VALUES) and
@@ -46,8 +40,8 @@ static int scan_insert(lua_State *L)
   lua_newtable(L);
   set_name(L, "table", found.table);
   set_name(L, "schema", found.schema);
-  set_flag(L, "updates", found.updates);
-  set_flag(L, "replaces", found.replaces);
+  dql_setflag(L, "updates", found.updates);
+  dql_setflag(L, "replaces", found.replaces);
   if (found.params == 0) return 1;
   if (found.tail == 0) found.tail = text.len;
   lua_pushlstring(L, (const char *)text.ptr, found.head);

@@ -52,12 +52,6 @@ static void set_string(lua_State *L, const char *name, const char *value)
   lua_setfield(L, -2, name);
 }
 
-static void set_flag(lua_State *L, const char *name, int value)
-{
-  lua_pushboolean(L, value);
-  lua_setfield(L, -2, name);
-}
-
 static void set_size(lua_State *L, const char *name, size_t value)
 {
   lua_pushinteger(L, (lua_Integer)value);
@@ -139,20 +133,20 @@ static void push_scanned(lua_State *L, const struct dqc_sql *sql,
   set_string(L, "kind", kind_name((enum dqc_sql_kind)sql->kind));
   set_string(L, "verb", sql->verb);
   set_string(L, "refusal", sql->refusal);
-  set_flag(L, "explain", sql->explain);
-  set_flag(L, "with", sql->with);
-  set_flag(L, "returning", sql->returning);
-  set_flag(L, "star", sql->star);
-  set_flag(L, "wide", sql->wide);
-  set_flag(L, "rollback", sql->rollback);
-  set_flag(L, "fails", sql->fails);
-  set_flag(L, "reads_rowid", sql->reads_rowid);
-  set_flag(L, "reads_changes", sql->reads_changes);
-  set_flag(L, "setter", sql->setter);
-  set_flag(L, "temporary", sql->temporary);
-  set_flag(L, "temporary_object", sql->temporary_object);
-  set_flag(L, "more", sql->more);
-  set_flag(L, "misnumbered", sql->misnumbered);
+  dql_setflag(L, "explain", sql->explain);
+  dql_setflag(L, "with", sql->with);
+  dql_setflag(L, "returning", sql->returning);
+  dql_setflag(L, "star", sql->star);
+  dql_setflag(L, "wide", sql->wide);
+  dql_setflag(L, "rollback", sql->rollback);
+  dql_setflag(L, "fails", sql->fails);
+  dql_setflag(L, "reads_rowid", sql->reads_rowid);
+  dql_setflag(L, "reads_changes", sql->reads_changes);
+  dql_setflag(L, "setter", sql->setter);
+  dql_setflag(L, "temporary", sql->temporary);
+  dql_setflag(L, "temporary_object", sql->temporary_object);
+  dql_setflag(L, "more", sql->more);
+  dql_setflag(L, "misnumbered", sql->misnumbered);
   set_size(L, "params", sql->params);
   set_operands(L, sql);
   dql_push_numbering(L, sql, text);

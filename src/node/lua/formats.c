@@ -74,8 +74,7 @@ static int storage_parse_configuration(lua_State *L)
     lua_setfield(L, -2, "id");
     push_bytes(L, member.address);
     lua_setfield(L, -2, "address");
-    lua_pushboolean(L, member.is_voter);
-    lua_setfield(L, -2, "is_voter");
+    dql_setflag(L, "is_voter", member.is_voter);
     lua_rawseti(L, -2, i);
   }
   return 1;
@@ -121,10 +120,8 @@ static int storage_parse_metadata(lua_State *L)
   lua_createtable(L, 0, 4);
   set_float(L, "version", metadata.version);
   set_float(L, "term", metadata.term);
-  lua_pushboolean(L, metadata.voted_for != 0);
-  lua_setfield(L, -2, "has_voted");
-  lua_pushboolean(L, state == DQN_METADATA_WELL_FORMED);
-  lua_setfield(L, -2, "is_well_formed");
+  dql_setflag(L, "has_voted", metadata.voted_for != 0);
+  dql_setflag(L, "is_well_formed", state == DQN_METADATA_WELL_FORMED);
   return 1;
 }
 

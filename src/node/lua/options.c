@@ -154,12 +154,9 @@ int dqn_option_apply(lua_State *L, const void *library, struct dqn_node *node)
 
 void dqn_option_features(lua_State *L, const void *library, int is_guarded)
 {
-  for (size_t i = 0; i < N_SETTINGS; i++) {
-    lua_pushboolean(L, find_symbol(library, settings[i].symbol) != NULL);
-    lua_setfield(L, -2, settings[i].name);
-  }
-  for (size_t i = 0; i < N_OWN_OPTIONS; i++) {
-    lua_pushboolean(L, is_guarded);
-    lua_setfield(L, -2, own_options[i].name);
-  }
+  for (size_t i = 0; i < N_SETTINGS; i++)
+    dql_setflag(L, settings[i].name,
+                find_symbol(library, settings[i].symbol) != NULL);
+  for (size_t i = 0; i < N_OWN_OPTIONS; i++)
+    dql_setflag(L, own_options[i].name, is_guarded);
 }

@@ -46,12 +46,6 @@ static void set_number(lua_State *L, const char *name, uint64_t value)
   lua_setfield(L, -2, name);
 }
 
-static void set_boolean(lua_State *L, const char *name, int value)
-{
-  lua_pushboolean(L, value);
-  lua_setfield(L, -2, name);
-}
-
 /* ---- reading ---- */
 
 /* Resources that must be released even if a call into Lua raises an error. */
@@ -208,8 +202,8 @@ static void push_run(lua_State *L, struct dqn_segment *segment,
   set_number(L, "stop", run->end);
   set_number(L, "entries", run->entries);
   set_number(L, "term", run->last_term);
-  set_boolean(L, "begins_write", run->begins_write);
-  set_boolean(L, "begins_log", run->begins_log);
+  dql_setflag(L, "begins_write", run->begins_write);
+  dql_setflag(L, "begins_log", run->begins_log);
   if (!run->configuration.offset) return;
   struct dqc_bytes bytes = dqn_read_extent(segment, run->configuration);
   lua_pushlstring(L, bytes.ptr ? (const char *)bytes.ptr : "", bytes.len);
@@ -237,7 +231,7 @@ static int storage_scan_segment(lua_State *L)
     lua_rawseti(L, -2, i);
     end = run.end;
   }
-  set_boolean(L, "is_padded",
+  dql_setflag(L, "is_padded",
               end <= segment->size && dqn_is_padding(segment, end));
   return close_file(L, file);
 }
