@@ -10,9 +10,9 @@ local tls = require "dqlite.config.tls"
 
 local io, table, ipairs = io, table, ipairs
 
--- The common start of the shell scripts MAKE and REVOKE. Each prints an error message on failure,
--- or ends with the line "done <directory>". Several may run at once without a lock, because they
--- only append to the files that they share.
+-- The common start of the shell scripts below. Each prints an error message on failure, or ends
+-- with the line "done <directory>". Except for RENEW, several may run at once without a lock,
+-- because they only append to the files that they share.
 --
 -- issued.txt has a line "serial=HEX NAME" for each client certificate. If it has been kept since
 -- the authority was created, and so is complete, it also has a checksum of that authority.
@@ -34,16 +34,16 @@ record() { # DIRECTORY NAME
 dir=$1 name=$2
 ]]
 
--- New files are built in a temporary subdirectory, so a failure leaves nothing behind. A
--- certificate is recorded before it is moved into place.
-local MAKE = [[
+-- The common start of CREATE and RENEW. It builds the new files in a temporary subdirectory, so a
+-- failure leaves nothing behind.
+local ISSUE = [[
 subject=$3 extensions=$4 is_renewal=$5 is_created=
 if [ -n "$is_renewal" ]; then
   [ -e "$dir/cluster.key" ] &&
     openssl verify -no_check_time -CAfile "$dir/ca.pem" "$dir/cluster.pem" >/dev/null 2>&1 ||
     fail "$dir must contain cluster.key, cluster.pem and the ca.pem that has signed it"
-  extensions="subjectAltName = $(openssl x509 -noout -ext subjectAltName -in "$dir/cluster.pem" |
-    sed '1d; s/IP Address:/IP:/g')"
+  names=$(openssl x509 -noout -ext subjectAltName -in "$dir/cluster.pem" | sed '1d; s/ Address//g')
+  extensions=${extensions:-subjectAltName = $names}
 elif [ $name = cluster ]; then
   [ -e "$dir" ] || { mkdir -p -m 700 -- "$dir"; is_created=1; }
 elif [ ! -e "$dir/ca.pem" ]; then
@@ -53,6 +53,7 @@ cd -- "$dir" >/dev/null
 umask 077 # not before, as new parent directories must stay accessible
 new=$(mktemp -d new.XXXXXX)
 trap 'rm -r $new; [ -z "$is_created" ] || rmdir "$PWD" 2>/dev/null || :' EXIT
+trap 'exit 1' HUP INT TERM
 exists="$dir already has a certificate: to create a new one, move $name.pem and $name.key elsewhere"
 [ $name != cluster ] || exists="$dir already has a certificate: to replace it, use --renew"
 if [ -z "$is_renewal" ] && { [ -e $name.pem ] || [ -e $name.key ]; }; then
@@ -81,25 +82,50 @@ write() { # FILE COMMAND...: openssl itself does not notice a full disk
   text=$("$@")
   echo "$text" | cat >"$file"
 }
+write_authority() { # FILE KEY
+  write $1 openssl req -config $new/settings -x509 -key $2 -days 3650 -extensions authority \
+    -subj "/CN=dqlite authority"
+}
 authority=.
 if [ ! -e ca.pem ] && [ ! -e ca.key ]; then
   authority=$new
   write ca.key openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256
-  write ca.pem openssl req -config $new/settings -x509 -key $new/ca.key -days 3650 \
-    -extensions authority -subj "/CN=dqlite authority"
+  write_authority ca.pem $new/ca.key
 fi
-[ -z "$is_renewal" ] || cp -p $name.key $name.pem $new # for their owner and mode
+[ -z "$is_renewal" ] || { cp -p $name.key $new; chmod u+w $new/$name.key; } # for its ACL
 write $name.key openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256
 write request openssl req -config $new/settings -new -key $new/$name.key -subj "/CN=$subject"
 write $name.pem openssl x509 -req -in $new/request -days 3650 -CA $authority/ca.pem \
   -CAkey $authority/ca.key -CAcreateserial -CAserial $new/serial -extfile $new/settings \
   -extensions member
-[ -n "$is_renewal" ] || chmod 644 $new/*.pem
+]]
+
+-- A certificate is recorded before it is moved into place.
+local CREATE = ISSUE .. [[
+chmod 644 $new/*.pem
 [ $authority = . ] || append issued.txt $(checksum_of $new/ca.pem)
 [ $name = cluster ] || record $new $name
 # Another command may have been faster.
-[ -n "$is_renewal" ] || (set -C; : >$name.key) 2>/dev/null || fail "$exists"
+(set -C; : >$name.key) 2>/dev/null || fail "$exists"
 mv $new/*.key $new/*.pem .
+echo "done $(pwd)"]]
+
+-- Our own authority expires with the certificate, so it is renewed too. It keeps its key and its
+-- name, so all that it has signed stays valid. The rest of ca.pem is kept: it lists revocations.
+local RENEW = ISSUE .. [[
+files="cluster.key cluster.pem"
+if openssl x509 -noout -subject -in ca.pem | grep -qx 'subject=CN *= *dqlite authority'; then
+  files="ca.pem $files"
+  write_authority renewed ca.key
+  write ca.pem awk 'NR == FNR { print; next } /^-----BEGIN/ { n++ } n != 1
+    /^-----END/ { n++ }' $new/renewed ca.pem
+  ! grep -qsw $(checksum_of ca.pem) issued.txt || append issued.txt $(checksum_of $new/ca.pem)
+fi
+for file in $files; do
+  chown $(stat -Lc %u:%g $file) $new/$file
+  chmod $(stat -Lc %a $file) $new/$file
+done
+for file in $files; do mv -f $new/$file "$(readlink -f $file)"; done
 echo "done $(pwd)"]]
 
 -- Appends "revoked" lines to ca.pem. Nodes read them; other programs ignore them. Prints each
@@ -143,9 +169,10 @@ What to do:
 ]]
 
 local RENEWED = [[
-%s now has a new cluster.pem and cluster.key, with the names, owner and mode of the old ones.
-Copy both over the old files on each other machine, with scp or cp, which keep their owner and mode.
-The nodes need no restart.
+%s now has a new cluster.pem and cluster.key.
+If this command created the authority, ca.pem has been renewed too, with the same key.
+Copy these three files over the old ones on each other machine, with scp or cp, which keep their
+owner and mode. Give ca.pem to the clients before the old one expires. The nodes need no restart.
 ]]
 
 local CLIENT_DONE = [[
@@ -172,7 +199,7 @@ function certificates.define(command)
   command:argument("dir", "The output directory. It is created if it does not exist.")
   command:option("--name", "A machine's host name or address, besides localhost. Can be repeated.")
     :argname "NAME":count "*"
-  command:flag("--renew", "Replace the nodes' certificate with a new one for the same names.")
+  command:flag("--renew", "Renew the authority and the nodes' certificate; --name is optional.")
   command:option("--client", "Create NAME.pem and NAME.key for a client, with the rights below.")
     :argname "NAME"
   command:option("--read", "Allow the client to read this database. Can be repeated.")
@@ -189,16 +216,12 @@ Examples:
    luadqlite certificates /etc/dqlite --revoke web
 
 The command prints instructions for using the files, and overwrites a key only with --renew.
-Certificates are valid for 10 years. To change the names in the nodes' certificate, move cluster.pem
-and cluster.key elsewhere and run the command again; it reuses the same authority.
-
-The certificate authority, ca.pem, is also valid for 10 years. To renew it, create new certificates
-in another directory, and append the new ca.pem to the old one on all machines. Then replace
-cluster.pem, cluster.key and the client certificates.]]
+Certificates are valid for 10 years. To renew that of a client, move NAME.pem and NAME.key elsewhere
+and run the command again.]]
 end
 
--- Validates the --name values and appends LOCAL_NAMES. Returns the combined list, the same as a
--- subjectAltName value, and the first name that is not an IP address.
+-- Validates the --name values and appends LOCAL_NAMES. Returns the combined list, the same as an
+-- extension for openssl, and the first name that is not an IP address.
 local function read_names(given, context)
   local names, parts, first = {}, {}, nil
   for _, list in ipairs { given, LOCAL_NAMES } do
@@ -212,7 +235,7 @@ local function read_names(given, context)
       first = first or not is_ip and name
     end
   end
-  return names, table.concat(parts, ","), first
+  return names, "subjectAltName = " .. table.concat(parts, ","), first
 end
 
 local function quote(text)
@@ -233,14 +256,14 @@ end
 
 local function make_for_nodes(args, context)
   local names, extension, first = read_names(args.name, context)
-  local dir, err = run_script(MAKE, args.dir, "cluster", "dqlite member",
-    "subjectAltName = " .. extension)
+  local dir, err = run_script(CREATE, args.dir, "cluster", "dqlite member", extension)
   if dir then output.write(DONE:format(dir, table.concat(names, ", "), dir, dir, dir, first)) end
   return dir, err
 end
 
-local function renew(args)
-  local dir, err = run_script(MAKE, args.dir, "cluster", "dqlite member", "", "renew")
+local function renew(args, context)
+  local extension = args.name[1] and select(2, read_names(args.name, context))
+  local dir, err = run_script(RENEW, args.dir, "cluster", "dqlite member", extension or "", "renew")
   if dir then output.write(RENEWED:format(dir)) end
   return dir, err
 end
@@ -272,7 +295,7 @@ local function check_client(name, context)
 end
 
 local function make_for_client(args, rights)
-  local dir, err = run_script(MAKE, args.dir, args.client, args.client,
+  local dir, err = run_script(CREATE, args.dir, args.client, args.client,
     "extendedKeyUsage = clientAuth\nnsComment = critical, dqlite: " .. rights)
   if dir then output.write(CLIENT_DONE:gsub("NAME", args.client):format(dir, rights)) end
   return dir, err
@@ -290,10 +313,8 @@ end
 
 function certificates.run(args, context)
   local rights, client = read_rights(args, context), args.client or args.revoke
-  if args.renew and (rights or client or args.name[1]) then
-    context:misuse "--renew must be used alone"
-  end
-  if args.renew then return renew(args) end
+  if args.renew and (rights or client) then context:misuse "--renew applies only to the nodes" end
+  if args.renew then return renew(args, context) end
   if not client and not rights then return make_for_nodes(args, context) end
   if args.revoke and (rights or args.client) then context:misuse "--revoke must be used alone" end
   if not args.revoke and not (client and rights) then

@@ -590,14 +590,48 @@ END
     shows(export .. "luadqlite --tls-server-name other.test status", "certificate is not for")
     assert(node:stop())
     shows("luadqlite certificates $HOME/tls", "already has a certificate", "status 1\n")
-    shows([[cd $HOME/tls; chmod 640 cluster.key; cp cluster.key ../old.key
-      luadqlite certificates . --renew; cmp cluster.key ../old.key; stat -c %a cluster.key
-      openssl x509 -noout -ext subjectAltName -in cluster.pem]],
-      " differ", "\n640\n", "DNS:db.test, IP Address:10.0.0.1, DNS:localhost")
-    shows("mkdir $HOME/own; cp $HOME/tls/cluster.* $HOME/own; luadqlite certificates $HOME/own"
-      .. " --renew", "the ca.pem that has signed it", "status 1\n")
     shows("cp $HOME/tls/ca.pem $HOME; rm $HOME/tls/cluster.*; luadqlite certificates $HOME/tls"
       .. " && openssl verify -x509_strict -CAfile $HOME/ca.pem $HOME/tls/cluster.pem", ": OK\n")
+  end)
+
+  it("renews the nodes' certificate, and keeps its names and files", function()
+    nodes = plan(1)
+    run [[luadqlite certificates $HOME/renewed --name db.test --name 10.0.0.1; cd $HOME/renewed
+      chmod 440 cluster.key; cp cluster.key old.key; mv cluster.key real.key
+      ln -s real.key cluster.key]]
+    local RENEW = [[cd $HOME/renewed; luadqlite certificates . --renew %s
+      cmp real.key old.key; stat -Lc %%a cluster.key
+      openssl x509 -noout -ext subjectAltName -in cluster.pem]]
+    shows(RENEW:format "", " differ", "\n440\n", "DNS:db.test, IP Address:10.0.0.1, DNS:localhost")
+    shows(RENEW:format "--name new.test", "\n440\n", "  DNS:new.test, DNS:localhost")
+    shows("mkdir $HOME/own; cp $HOME/renewed/cluster.* $HOME/own; luadqlite certificates $HOME/own"
+      .. " --renew", "the ca.pem that has signed it", "status 1\n")
+  end)
+
+  it("renews the authority too, which expires on the same day", function()
+    nodes = plan(1)
+    -- The authority is made to expire tomorrow. issued.txt stays the complete record of it.
+    run [[luadqlite certificates $HOME/aged; cd $HOME/aged
+      openssl x509 -in ca.pem -signkey ca.key -days 1 -out old.pem; cp old.pem ca.pem
+      echo authority=$(cksum <ca.pem | tr ' ' -) >issued.txt
+      for name in web gone; do luadqlite certificates . --client $name --admin; done
+      luadqlite certificates . --revoke gone]]
+    local output = run [[cd $HOME/aged; luadqlite certificates . --renew >/dev/null
+      openssl verify -attime $(date +%s -d '9 years') -ignore_critical -CAfile ca.pem \
+        cluster.pem web.pem
+      openssl verify -CAfile old.pem cluster.pem
+      grep -c BEGIN ca.pem; grep -c '^revoked .* gone' ca.pem
+      luadqlite certificates . --revoke web >/dev/null]]
+    assert.equal("cluster.pem: OK\nweb.pem: OK\ncluster.pem: OK\n1\n1\n", output)
+  end)
+
+  it("leaves an authority that it has not created as it is", function()
+    nodes = plan(1)
+    assert.equal("", run [[mkdir $HOME/foreign; cd $HOME/foreign
+      openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=company \
+        -keyout ca.key -out ca.pem 2>/dev/null; cp ca.pem old.pem
+      luadqlite certificates . >/dev/null && luadqlite certificates . --renew >/dev/null &&
+        cmp ca.pem old.pem]])
   end)
 
   it("fails if its output cannot be written", function()
