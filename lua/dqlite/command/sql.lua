@@ -22,6 +22,8 @@ Examples:
    luadqlite sql shop --insert-into orders orders.csv
    luadqlite sql shop          (interactive prompt; enter .help for help)]]
 
+local DOT_COMMAND = "a dot command works only at the prompt, or as in `luadqlite sql shop .schema`"
+
 local MIN_PROGRESS_BYTES = 100000 -- smaller input is too quick to need a progress line
 
 -- Returns a callback that shows the progress of reading `file`, given the bytes read so far. For a
@@ -103,11 +105,12 @@ local function run_input(self)
   run_lines(function()
     local line = io.read "*l"
     if bytes >= MIN_PROGRESS_BYTES then progress(bytes) end
-    number, bytes = number + 1, bytes + #(line or "") + 1
+    if line then number, bytes = number + 1, bytes + #line + 1 end
     return line
   end, function(text)
     local ok, err = pcall(run_one, self, text)
     if ok then return end
+    if dot_commands.is_command(text) then err = DOT_COMMAND end
     error(("line %d: %s"):format(number, output.describe(self.context:diagnose(err))), 0)
   end)
 end

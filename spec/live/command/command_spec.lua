@@ -634,6 +634,14 @@ END
         cmp ca.pem old.pem]])
   end)
 
+  it("runs a dot command that is an argument, and explains one that is in a pipe", function()
+    nodes = cluster.start { nodes = 1 }
+    assert.equal("CREATE TABLE t (a);\n", run [[luadqlite sql shop "CREATE TABLE t (a)"
+      luadqlite sql shop .schema]])
+    shows("echo .schema | luadqlite sql shop", "line 1: a dot command", "status 1\n")
+    shows("luadqlite sql .schema", "missing argument 'database'", "status 2\n")
+  end)
+
   it("fails if its output cannot be written", function()
     nodes = cluster.start { nodes = 1 }
     run [[luadqlite sql shop "CREATE TABLE t (a)"
