@@ -103,6 +103,8 @@ groups:
       - alert: DqliteBackupStopped
         expr: |
           time() - (node_systemd_timer_last_trigger_seconds{name="dqlite-backup.timer"} > 0) > 26 * 3600
+          or node_systemd_timer_last_trigger_seconds{name="dqlite-backup.timer"} offset 26h == 0
+            and node_systemd_timer_last_trigger_seconds{name="dqlite-backup.timer"} == 0
           or absent(node_systemd_timer_last_trigger_seconds{name="dqlite-backup.timer"})
         for: 1h
         labels: { severity: warning }

@@ -63,6 +63,37 @@ local function await_state(page, node, state)
   end)
 end
 
+-- One machine's timer has never run, one has stopped at the start, and one runs all the time.
+local BACKUP_TEST = [[
+rule_files: [alerts.yml]
+evaluation_interval: 5m
+tests:
+  - interval: 5m
+    input_series:
+      - { series: 'TIMER,instance="never"}', values: 0x400 }
+      - { series: 'TIMER,instance="stopped"}', values: 1x400 }
+      - { series: 'TIMER,instance="running"}', values: 1+300x400 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 25h }
+      - expr: count by (instance) (ALERTS{alertname="DqliteBackupStopped",alertstate="firing"})
+        eval_time: 28h
+        exp_samples:
+          - { labels: '{instance="never"}', value: 1 }
+          - { labels: '{instance="stopped"}', value: 1 }
+]]
+
+describe("the alerting rules #tools", function()
+  it("notice a backup timer that has stopped, or has never run", function()
+    local place = scratch.new()
+    finally(function() place:close() end)
+    scratch.write(place.path .. "/alerts.yml", scratch.read(RULES))
+    scratch.write(place.path .. "/test.yml", (BACKUP_TEST:gsub("TIMER",
+      'node_systemd_timer_last_trigger_seconds{name="dqlite-backup.timer"')))
+    assert.matches("SUCCESS",
+      subprocess.output_of(("promtool test rules %s/test.yml 2>&1"):format(place.path)))
+  end)
+end)
+
 describe("the HTTP port of three nodes #tools", function()
   setup(function()
     cluster = services.start(3)
