@@ -31,7 +31,7 @@ local OPTIONS = {
   { "standbys", "N", "The number of additional, non-voting replicas (default: 3).", count },
   { "failure-domain", "N", "Use the same number for machines that can fail together.", count },
   { "latency", "SECONDS", "Elect a new leader after 15 times this long without contact (by default,"
-    .. " after 3 seconds). Every statement must finish within that timeout.", tonumber },
+    .. " after 3 seconds). A write that takes longer can cause an election.", tonumber },
   { "statement-timeout", "SECONDS", "Abort statements that run longer than this (default: no limit;"
     .. " before libdqlite 1.18.3, 2.5 for a SELECT, which would otherwise cost the node its"
     .. " leadership).", tonumber },
