@@ -200,8 +200,11 @@ end, function(case)
   assert(case.ended, case.where .. "it has not ended")
   if not case.call.closes then
     assert(case.answer == nil, case.where .. "it has gone on")
+    -- If its function has caught the error, a transaction returns that of the connection.
+    local is_caught = case.call.name == "rows that are left in a transaction"
     local message = tostring(case.err)
-    assert(message:find("resumed by something other than the loop", 1, true), case.where .. message)
+    assert(message:find("resumed by something other than the loop", 1, true)
+      or is_caught and message:find "foreign resume", case.where .. message)
     assert(not case.conn:is_open(), case.where .. "still open")
   end
 end)
