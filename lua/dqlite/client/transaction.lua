@@ -234,10 +234,11 @@ local function roll_back_scoped(conn, level)
   error(raised, 0)
 end
 
--- True if a raised value cancels the function: a foreign resume, a fork, or Ctrl-C under `lua`.
+-- True if a raised value cancels the function: a foreign resume, a fork, Ctrl-C under `lua`, or any
+-- error in the middle of a call, which is the cause of the lost connection rather than a reaction.
 local function is_cancellation(conn, raised)
   local channel = conn.channel
-  return errors.cause_of(channel.cause) == "foreign_resume" or channel:is_inherited()
+  return errors.cause_of(channel.cause) == "interrupted" or channel:is_inherited()
     or type(raised) == "string" and raised:find "interrupted!$" ~= nil
 end
 

@@ -93,7 +93,7 @@ function window.run(conn, what, max_in_flight, run)
   local ok, err = pcall(send_and_receive, conn, run, max_in_flight)
   channel:set_busy_with(false)
   if ok then return request.end_pipeline(conn) end
-  channel:fail("closed", what .. " was interrupted")
+  channel:fail_interrupted(what .. " was interrupted")
   return { raised = err }
 end
 

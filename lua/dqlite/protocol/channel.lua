@@ -195,10 +195,14 @@ function Channel:fail_wait(kind, reason, about)
   errors.misuse(reason)
 end
 
+--- Fails the channel because the program itself has ended a call, as by running out of memory.
+function Channel:fail_interrupted(reason, about)
+  self:fail("closed", reason, about, { name = "interrupted" })
+end
+
 --- Fails the channel because something other than its loop has ended a wait.
 function Channel:fail_foreign_resume(about)
-  self:fail("closed", "the call was interrupted by a foreign resume", about,
-    { name = "foreign_resume" })
+  self:fail_interrupted("the call was interrupted by a foreign resume", about)
 end
 
 --- Calls the stream's I/O method and waits for it. If the response is not there by `overdue_at`,

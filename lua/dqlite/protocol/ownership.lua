@@ -33,7 +33,7 @@ function ownership.check(self, deadline)
       .. " each its own connection")
   end
   if owner or self.core:is_busy() then
-    self:fail("closed", "an earlier call was interrupted")
+    self:fail_interrupted "an earlier call was interrupted"
   end
   if self.abandoned and not self.draining then self:quit(deadline) end
   if not self.stream then return nil, self:closed_error() end

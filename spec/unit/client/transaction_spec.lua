@@ -265,6 +265,28 @@ describe("a transaction whose connection is lost", function()
     end
   end)
 
+  it("by an error that was raised in the middle of a call raises that error again", function()
+    local function pipeline(conn) return conn:pipeline { { WRITE }, { WRITE } } end
+    for _, call in ipairs { write, pipeline } do
+      for _, is_nested in ipairs { false, true } do
+        local conn = open()
+        local stream = state_of(conn).channel.stream
+        local function run()
+          assert(call(conn)) -- the first pipeline sends a request of its own
+          function stream.recv()
+            stream.recv = nil
+            error("not enough memory", 0)
+          end
+          return call(conn)
+        end
+        assert.has_error(function()
+          conn:transaction(is_nested and function() return conn:transaction(run) end or run)
+        end, "not enough memory")
+        assert.is_false(conn:is_open())
+      end
+    end
+  end)
+
   it("by a ROLLBACK that fails returns that error", function()
     -- only the code 1 with exactly the message of SQLite says that there was nothing to roll back
     for message, code in pairs { ["disk full"] = 1,
