@@ -131,7 +131,9 @@ static sqlite3 *open_with(const char *more_columns)
   run(opened, "CREATE TRIGGER vi INSTEAD OF INSERT ON v BEGIN SELECT 1; END");
   run(opened, "CREATE TRIGGER vu INSTEAD OF UPDATE ON v BEGIN SELECT 1; END");
   run(opened, "CREATE TRIGGER vd INSTEAD OF DELETE ON v BEGIN SELECT 1; END");
+  /* The first use of a virtual table declares it, which looks like a write. */
   run(opened, "SELECT * FROM pragma_table_info('t'), pragma_journal_mode");
+  run(opened, "SELECT * FROM json_each(1)");
   sqlite3_limit(opened, SQLITE_LIMIT_VARIABLE_NUMBER, 32766);
   return opened;
 }
