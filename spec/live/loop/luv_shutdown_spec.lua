@@ -1,4 +1,5 @@
 -- A luv program that shuts down from a callback, or closes every handle with uv.walk.
+-- Tags: #waits
 local live = require "spec.support.live"
 local subprocess = require "spec.support.subprocess"
 
