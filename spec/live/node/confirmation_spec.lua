@@ -254,15 +254,19 @@ describe("a lease", function()
   end)
 
   -- Sends a ping that asks for a lease (src/node/raft/message.h), in the leader's name, and then
-  -- any further bytes.
+  -- any further bytes. Without those, the ping is repeated beyond the size of the sockets' buffers,
+  -- so that the node has read it when this returns.
   local function ask_for_lease(node, leader, further)
     local function word(low, high) return string.char(low, 0, 0, 0, 0, 0, 0, high or 0) end
     local connect = "\4\0\0\0\11\0\0\0" .. word(tonumber(leader.id))
       .. (leader.address .. ("\0"):rep(24)):sub(1, 24)
     local ping = word(1) .. word(40) .. word(0) .. word(1, 0x60) .. word(0):rep(3)
     local tcp, host, port = uv.new_tcp(), node.address:match "(.*):(%d+)"
-    local bytes = word(1) .. connect .. ping .. (further or "")
-    tcp:connect(host, tonumber(port), function() tcp:write(bytes) end)
+    local bytes = word(1) .. connect .. (further and ping .. further or ping:rep(10000))
+    tcp:connect(host, tonumber(port), function()
+      tcp:send_buffer_size(16384)
+      tcp:write(bytes)
+    end)
     finally(function()
       tcp:close()
       uv.run()
