@@ -8,7 +8,7 @@ local output = require "dqlite.command.output"
 local ip = require "dqlite.util.ip"
 local tls = require "dqlite.config.tls"
 
-local io, table, ipairs = io, table, ipairs
+local io, table, ipairs, select = io, table, ipairs, select
 
 -- The common start of the shell scripts below. Each prints an error message on failure, or ends
 -- with the line "done <directory>". Except for RENEW, several may run at once without a lock,
