@@ -5,8 +5,8 @@
 # The Lua to build for and to run: luajit, lua5.5, lua5.4, lua5.3, lua5.2 or lua5.1.
 LUA ?= lua5.4
 CFLAGS ?= -O2
-# `make WERROR=` does not treat warnings as errors.
-WERROR ?= -Werror
+# `make WERROR=-Werror` treats warnings as errors, as the merge gate does.
+WERROR ?=
 system := $(shell uname)
 LIBFLAG ?= $(if $(filter Darwin,$(system)),-bundle -undefined dynamic_lookup,-shared -pthread)
 BUILD ?= build
