@@ -114,7 +114,6 @@ static void test_connect_timeout(void)
   peer_free(&peer);
 }
 
-/* A machine without IPv6 cannot run this test. */
 static void test_ipv6(void)
 {
   struct peer peer;
@@ -122,7 +121,7 @@ static void test_ipv6(void)
     peer_free(&peer);
     test_address("[::1]:0", 1);
   } else {
-    printf("no IPv6 on this machine: not tested\n");
+    check_skip("this system has no IPv6");
   }
 }
 

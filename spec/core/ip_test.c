@@ -62,7 +62,6 @@ static void test_reserved_port(void)
   CHECK_EQ(dqc_ip_unused_port("127.0.0.1", &port), DQC_DONE);
 }
 
-/* A machine without IPv6 cannot run this test. */
 static void test_ipv6(void)
 {
   struct dqc_sock sock;
@@ -72,7 +71,7 @@ static void test_ipv6(void)
   int found = peer_listen(&peer, "[::1]:0");
   peer_free(&peer);
   if (!found) {
-    printf("no IPv6 on this machine: not tested\n");
+    check_skip("this system has no IPv6");
     return;
   }
   CHECK_EQ(dqc_ip_unused_port("::1", &port), DQC_DONE);

@@ -6,6 +6,7 @@
 
 struct checks {
   unsigned long good, bad;
+  const char *reason_to_skip;
 };
 
 static struct checks in_case, outside, *current = &outside;
@@ -21,19 +22,28 @@ static void complain(const char *what, const char *file, int line)
 
 void check_begin(void)
 {
-  in_case = (struct checks){0, 0};
+  in_case = (struct checks){0, 0, NULL};
   current = &in_case;
 }
 
 void check_end(const char *name)
 {
-  if (in_case.good + in_case.bad == 0) printf("FAIL %s has no check\n", name);
-  if (in_case.good > 0 && in_case.bad == 0) {
+  if (in_case.bad > 0) {
+    failed++;
+  } else if (in_case.reason_to_skip) {
+    printf("SKIP %s: %s\n", name, in_case.reason_to_skip);
+  } else if (in_case.good > 0) {
     passed++;
   } else {
+    printf("FAIL %s has no check\n", name);
     failed++;
   }
   current = &outside;
+}
+
+void check_skip(const char *reason)
+{
+  in_case.reason_to_skip = reason;
 }
 
 void check_that(int ok, const char *what, const char *file, int line)

@@ -39,6 +39,10 @@ void check_bytes(struct dqc_bytes actual, struct dqc_bytes expected,
  * failure. The string must stay valid; NULL for no subject. */
 void check_about(const char *subject);
 
+/* Reports the current test case as skipped, unless one of its checks fails.
+ * The caller must return from it. */
+void check_skip(const char *reason);
+
 /* Multiplies a default size by SCALE (spec/support/scale.lua); at least 1. */
 size_t check_scaled(size_t size);
 
