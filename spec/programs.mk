@@ -5,13 +5,12 @@
 INSTRUMENT ?= -fsanitize=address,undefined -fno-sanitize-recover=all
 LEAVE_OUT ?=
 RUN ?=
-with_sanitizers := ASAN_OPTIONS=detect_leaks=1:allocator_may_return_null=1 \
-  UBSAN_OPTIONS=print_stacktrace=1
+with_sanitizers := spec/support/with_sanitizers.sh
 suites := spec/support/run_suites.sh
 
 # Everything that suites, checks and the bench share, so that they can run concurrently.
 .PHONY: built
-jobs = $(if $(filter -j%,$(MAKEFLAGS)),,-j $(shell nproc))
+jobs = $(if $(filter -j%,$(MAKEFLAGS)),,-j $(shell spec/support/resources.sh cores))
 built:
 	@$(SETUP) build test
 	@$(MAKE) $(jobs) LUA=lua5.4 all static spec-modules

@@ -4,7 +4,7 @@
 # skipped or were retried; -v shows all output instead. With -r, suites that pass are recorded in DIR,
 # and those that are recorded there do not run again. The slowest suites and NOTE precede the total.
 #
-# The kind of a suite decides how many run at a time. JOBS is twice the number of cores by default.
+# The kind of a suite decides how many run at a time. resources.sh gives the default of JOBS.
 #
 #   live    mostly waits for servers: up to JOBS
 #   cpu     keeps a core busy; this is the default. Up to JOBS / 2, and one for each core. Half as many
@@ -37,8 +37,8 @@ done
 for name in JOBS TEST_TIMEOUT_SCALE; do
   [[ ${!name:-1} =~ ^[1-9][0-9]*$ ]] || { echo "$name must be a whole number, such as 5" >&2; exit 2; }
 done
-cores=$(nproc)
-jobs=${JOBS:-$((2 * cores))}
+cores=$("$(dirname "$0")/resources.sh" cores)
+jobs=${JOBS:-$("$(dirname "$0")/resources.sh" jobs)}
 cpu_jobs=$((jobs / 2 < cores ? jobs / 2 : cores))
 max_silence=$((5 * 60 * ${TEST_TIMEOUT_SCALE:-1}))
 passed=0 failed=0 skipped=0

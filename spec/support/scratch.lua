@@ -46,14 +46,21 @@ local KEEPER = [[exec setsid sh -c '
   cat >/dev/null
   until rm -rf "$0"; do sleep 0.02; done' %s >/dev/null 2>&1]]
 
-local DEFAULT_BASE = "base=${TMPDIR:-/tmp}; [ -w /dev/shm ] && base=/dev/shm"
+-- The working directory may be outside the source tree.
+local RESOURCES = debug.getinfo(1, "S").source:match "^@(.*/)" .. "resources.sh"
+local base
+
+local function default_base()
+  base = base or subprocess.output_of(subprocess.quote(RESOURCES) .. " scratch"):match "[^\n]+"
+  return base
+end
 
 --- Makes a temporary directory.
 -- @tparam[opt] string parent where to make it, for one that must be on a disk
 -- @treturn table its `path`
 function scratch.new(parent)
-  local base = parent and "base=" .. subprocess.quote(parent) or DEFAULT_BASE
-  local path = subprocess.output_of(base .. '; mktemp -d "$base/lua-dqlite.XXXXXX"'):gsub("\n", "")
+  local template = subprocess.quote((parent or default_base()) .. "/lua-dqlite.XXXXXX")
+  local path = assert(subprocess.output_of("mktemp -d " .. template):match "[^\n]+")
   return setmetatable({
     path = path,
     keeper = assert(io.popen(KEEPER:format(subprocess.quote(path)), "w")),

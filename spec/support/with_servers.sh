@@ -52,9 +52,7 @@ after_death() {
 }
 
 make_dir() {
-  local base=${TMPDIR:-/tmp}
-  [ -w /dev/shm ] && base=/dev/shm
-  dir=$(mktemp -d "$base/lua-dqlite.XXXXXX") || fail "no temporary directory"
+  dir=$(mktemp -d "$(spec/support/resources.sh scratch)/lua-dqlite.XXXXXX") || fail "no temporary directory"
   mkdir "$dir/node"
   mkfifo "$dir/alive"
   after_death <"$dir/alive" >/dev/null 2>&1 &

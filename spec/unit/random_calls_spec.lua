@@ -26,7 +26,7 @@ describe("calling anything", function()
 
   for module, calls in pairs { ["dqlite.core"] = CALLS, dqlite = math.ceil(CALLS / 4) } do
     it("does not end the process, starting with " .. module .. " on", function()
-      local command = ("%s $OLDPWD/spec/unit/random_calls.lua %s %d %s"):format(INTERPRETER,
+      local command = ('%s "$OLDPWD"/spec/unit/random_calls.lua %s %d %s'):format(INTERPRETER,
         SEED, calls, module)
       local output = scratch.run(place.path, ([[LUA_PATH="$OLDPWD/?.lua;$LUA_PATH" \
         ASAN_OPTIONS=%s timeout %g %s 2>&1 || echo it has died]]):format(OPTIONS,
