@@ -9,7 +9,7 @@ io.stdout:setvbuf "line"
 local machines, addresses = {}, {}
 for i = 1, 3 do addresses[i] = "127.0.0.1:" .. port + i end
 
--- An app refuses to run on an untested libdqlite, but these notes have no value.
+-- An app refuses an untested libdqlite unless DQLITE_GUARD is set, but these notes have no value.
 local node = require "dqlite.node"
 local is_guarded = node.features.statement_timeout -- which only the guard enforces
 if not is_guarded then
@@ -18,8 +18,8 @@ if not is_guarded then
 end
 
 local function start(i)
-  local command = ("exec env %s %s examples/notes.lua %d %d %s"):format(
-    is_guarded and "" or "DQLITE_GUARD=0", arg[-1], i, port, dir)
+  local command = ("exec env DQLITE_GUARD=%s '%s' examples/notes.lua %d %d %s"):format(
+    is_guarded and node.version or "0", arg[-1], i, port, dir)
   machines[i] = io.popen(command, "w")
 end
 
