@@ -5,7 +5,7 @@ local live = require "spec.support.live"
 local servers = require "spec.support.atomic.servers"
 
 for _, kind in ipairs(servers.KINDS) do
-  describe("random atomic lists on " .. kind.name, function()
+  describe("random atomic lists, with #fts5, on " .. kind.name, function()
     local server, cluster
 
     lazy_setup(function()

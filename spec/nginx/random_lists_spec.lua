@@ -19,7 +19,7 @@ local function start_nginx(server)
 end
 
 for _, kind in ipairs(servers.KINDS) do
-  describe("random atomic lists in nginx, on " .. kind.name, function()
+  describe("random atomic lists in nginx, with #fts5, on " .. kind.name, function()
     local server, cluster, nginx
 
     lazy_setup(function()

@@ -134,6 +134,23 @@ local function lacks_returning(busted, element)
   return element ~= nil
 end
 
+-- The tags for specs that need a compile option of SQLite
+local SQLITE_OPTIONS = { fts4 = "ENABLE_FTS3", fts5 = "ENABLE_FTS5", rtree = "ENABLE_RTREE",
+  dbstat = "ENABLE_DBSTAT_VTAB", secure_delete = "SECURE_DELETE" }
+
+-- Returns why a spec or a block cannot run with this system's libraries, or nil.
+local function reason_to_skip(busted, descriptor, element)
+  if descriptor == "it" and lacks_returning(busted, element) then
+    return "this libdqlite has no RETURNING"
+  end
+  for tag in element.name:gmatch "#([%w_]+)" do
+    local option = SQLITE_OPTIONS[tag]
+    if option and not require "spec.support.round_trip.plain".has_option(option) then
+      return "this SQLite was compiled without " .. option
+    end
+  end
+end
+
 -- busted keeps the bodies of finished specs, and through them each file's own copy of the library.
 -- Every full collection in a later file would have to traverse all that.
 local function release(busted, element)
@@ -162,9 +179,11 @@ local function wrap(busted)
     if descriptor == "file" and run == element.run then
       return safe(descriptor, function() load_file(busted, element) end, element)
     end
-    if descriptor == "it" and run == element.run and lacks_returning(busted, element) then
-      return safe(descriptor, function() busted.pending "this libdqlite has no RETURNING" end,
-        element)
+    local reason = (descriptor == "it" or descriptor == "describe") and run == element.run
+      and reason_to_skip(busted, descriptor, element)
+    if reason then
+      local pending = descriptor == "it" and busted.pending or busted.executors.pending
+      return safe(descriptor, function() pending(reason) end, element)
     end
     local is_body = run == element.run and BODIES[descriptor] or descriptor == "finally"
     if is_body and run ~= leaves_nothing_open and is_inside(busted.getFile(element)) then

@@ -5,6 +5,7 @@ local ask = require "spec.support.ask"
 local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"
+local has_option = require "spec.support.round_trip.plain".has_option
 local plain = require "spec.faults.harmful.plain"
 local scale = require "spec.support.scale"
 
@@ -13,8 +14,8 @@ local TABLES = [[
   INSERT INTO t VALUES (1, 'one'), (2, 'two');
   CREATE TABLE strict (a UNIQUE ON CONFLICT FAIL);
   CREATE TABLE days (day DATE, time DATETIME, stamp TIMESTAMP, done BOOLEAN);
-  CREATE VIRTUAL TABLE words USING fts4(text);
-  INSERT INTO words VALUES ('some'), ('words')]]
+]] .. (has_option "ENABLE_FTS3" and "CREATE VIRTUAL TABLE words USING fts4" or "CREATE TABLE words")
+  .. "(text); INSERT INTO words VALUES ('some'), ('words')"
 
 -- What each of these does, or its error, is left to SQLite and to libdqlite.
 local STATEMENTS = {
@@ -161,7 +162,7 @@ describe("a guarded node", function()
     answers("INTEGER 2", "SELECT count(*) FROM t")
   end)
 
-  it("writes to virtual tables on a new connection", function()
+  it("writes to virtual tables on a new connection #fts4 #rtree", function()
     answers("RESULT", "CREATE VIRTUAL TABLE t USING fts4;"
       .. " CREATE VIRTUAL TABLE u USING rtree(i, a, b)", plain.execute)
     raw:close()
@@ -225,7 +226,7 @@ describe("a guarded node", function()
     assert.equal("INTEGER 3, NULL", query(3))
   end)
 
-  it("reads the virtual tables of a dump", function()
+  it("reads the virtual tables of a dump #fts5", function()
     answers("RESULT", "CREATE VIRTUAL TABLE t USING fts5(a); PRAGMA writable_schema = ON",
       plain.execute)
     for _, line in ipairs {

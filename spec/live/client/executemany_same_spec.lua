@@ -112,7 +112,7 @@ local CASES = {
     { T, "INSERT INTO v VALUES (?)", { { 1 }, { 2 } }, "CREATE VIEW v AS SELECT a FROM t" },
   ["a temporary table of the same name"] =
     { T, AB, TWICE, "CREATE TEMP TABLE t (a, b, c DEFAULT (changes()))" },
-  ["a full-text index"] = { "CREATE VIRTUAL TABLE t USING fts5 (a, b)",
+  ["a full-text index #fts5"] = { "CREATE VIRTUAL TABLE t USING fts5 (a, b)",
     "INSERT INTO t (rowid, a) VALUES (?, ?)", { { 1, "x" }, { 2, "y" }, { 1, "z" } } },
 
   ["ON CONFLICT IGNORE in the table"] =

@@ -100,7 +100,7 @@ describe("cluster:restore", function()
     return database
   end
 
-  it("replaces what a database has, a small one in one step", function()
+  it("replaces what a database has, a small one in one step #fts5", function()
     local database = old_database()
     live.fails("value", object:restore(database, new_file "CREATE TABLE t (a)"))
     local small = new_file("CREATE TABLE t (a)", "INSERT INTO t VALUES ('new')",
@@ -146,7 +146,7 @@ describe("cluster:restore", function()
     end
   end)
 
-  it("loses nothing if the file cannot be restored", function()
+  it("loses nothing if the file cannot be restored #fts4 #fts5", function()
     local database, filler = old_database(), [[INSERT INTO t WITH RECURSIVE n (i) AS
       (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 10) SELECT i, zeroblob(1000000) FROM n]]
     local before = run(copy_of(database), SCHEMA)
@@ -187,7 +187,7 @@ describe("cluster:restore", function()
     conn:close()
   end)
 
-  it("refuses an index that would cost the leader its place", function()
+  it("refuses an index that would cost the leader its place #dbstat", function()
     local path = new_file("CREATE TABLE t (a)", "INSERT INTO t VALUES (110000000)",
       "CREATE INDEX large ON t (zeroblob(a))")
     local err = live.fails("value", object:restore(new_name(), path))
@@ -299,7 +299,7 @@ describe("cluster:restore", function()
     assert.same({ { 1, 1999, "0" } }, run(copy_of(database), "SELECT c1, c1999, last FROM t"))
   end)
 
-  it("adapts to transaction_size, or refuses before it deletes anything", function()
+  it("adapts to transaction_size, or refuses before it deletes anything #dbstat", function()
     nodes.open()
     finally(function()
       nodes.stop_all()
@@ -361,7 +361,7 @@ describe("cluster:restore", function()
     end)
   end
 
-  it("replaces nothing unless `save` returns true", function()
+  it("replaces nothing unless `save` returns true #fts5", function()
     local database = old_database()
     local err = live.fails("value", object:restore(database, new_file "CREATE TABLE t (a)",
       { replace = true, save = function() end }))

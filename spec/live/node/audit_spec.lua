@@ -26,7 +26,7 @@ local function await_refusal(reason, fields)
   return await_log("warning refused: [^\n]*" .. reason .. "[^\n]* address=127.0.0.1:%d+ " .. fields)
 end
 
-describe("the audit trail", function()
+describe("the audit trail #fts5", function()
   setup(function()
     place = scratch.new()
     ca = authority.new(place:fresh "tls")

@@ -1,6 +1,6 @@
 local cluster = require "spec.support.cluster"
 
-describe("dbstat", function()
+describe("#dbstat", function()
   after_each(cluster.stop_all)
 
   it("reports the size and the offset of each page", function()

@@ -120,7 +120,7 @@ describe("a node", function()
     end
   end
 
-  it("refuses a DELETE beyond transaction_size, but not after its advice", function()
+  it("refuses a DELETE beyond transaction_size, but not after its advice #secure_delete", function()
     local conn = connect { transaction_size = 2000000 }
     fill(conn)
     local done, err = conn:execute "DELETE FROM t"
@@ -131,7 +131,7 @@ describe("a node", function()
     assert.equal(500, conn:execute "DELETE FROM t".rows_affected)
   end)
 
-  it("drops a table beyond transaction_size, and still erases deleted rows", function()
+  it("drops a table beyond transaction_size, but erases deleted rows #secure_delete", function()
     local conn = connect { transaction_size = 2000000 }
     fill(conn)
     local delete = assert(conn:prepare "DELETE FROM t")

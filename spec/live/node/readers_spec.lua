@@ -130,7 +130,7 @@ local FORGOTTEN = {
       needs_rollback(conn)
     end
   end },
-  { "in the middle of a full-text search", function()
+  { "in the middle of a full-text search #fts5", function()
     local conn = connect()
     assert(conn:script "CREATE VIRTUAL TABLE f USING fts5 (a); INSERT INTO f VALUES ('word')")
     local rows = conn:rows(HUGE .. " CROSS JOIN f ('word')")
@@ -233,7 +233,7 @@ describe("max_wal_size", function()
     needs_rollback(conn)
   end)
 
-  it("applies to a snapshot that began while a statement was prepared", function()
+  it("applies to a snapshot that began while a statement was prepared #fts5", function()
     start()
     assert(writer:execute "CREATE VIRTUAL TABLE f USING fts5 (a)")
     local conn = connect()

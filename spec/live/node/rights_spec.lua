@@ -120,7 +120,7 @@ local function attack(raw, sql, way)
   return table.concat(parts, " "), err
 end
 
-describe("certificates with rights", function()
+describe("certificates with rights #fts5 #rtree", function()
   setup(function()
     place, opened = scratch.new(), {}
     dir = place:fresh "tls"

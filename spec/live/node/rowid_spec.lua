@@ -26,7 +26,7 @@ local STEPS = {
   { "UPDATE search SET text = 'b' WHERE rowid = ?" },
 }
 
-describe("last_insert_id", function()
+describe("last_insert_id #fts5", function()
   local conn
 
   local function start(guarded)

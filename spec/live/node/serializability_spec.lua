@@ -184,7 +184,7 @@ local function check_rounds(seed, first, last)
   for round = first, last do check_round(round) end
 end
 
-describe("concurrent statements", function()
+describe("concurrent statements #fts5", function()
   local seeds = random(SEED)
 
   setup(function()

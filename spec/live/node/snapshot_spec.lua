@@ -87,7 +87,7 @@ describe("a node that is sent a snapshot", function()
     end)
   end
 
-  it("forgets what it knew of a search index", function()
+  it("forgets what it knew of a search index #fts5", function()
     local _, node = start(3)
     local note = "INSERT INTO notes VALUES (hex(randomblob(20)));"
     run("CREATE VIRTUAL TABLE notes USING fts5(body);" .. note:rep(10))
@@ -210,11 +210,11 @@ describe("a node that restarts from a snapshot", function()
   for title, sql in pairs {
     ["an overdue row"] = [[CREATE TABLE u (due CHECK (due > CURRENT_TIMESTAMP));
       INSERT INTO u VALUES (datetime('now', '+1 day'))]],
-    ["an outdated search index"] = [[CREATE VIRTUAL TABLE u USING fts4(content=t);
+    ["an outdated search index #fts4 #fts5"] = [[CREATE VIRTUAL TABLE u USING fts4(content=t);
       CREATE VIRTUAL TABLE w USING fts5(v, content=t); INSERT INTO w VALUES ('other')]],
-    ["a search index without its content"] = [[CREATE TABLE c (a);
+    ["a search index without its content #fts4"] = [[CREATE TABLE c (a);
       CREATE VIRTUAL TABLE u USING fts4(content=c); DROP TABLE c]],
-    ["a broken R-tree"] = [[CREATE VIRTUAL TABLE u USING rtree(id, a, b);
+    ["a broken R-tree #rtree"] = [[CREATE VIRTUAL TABLE u USING rtree(id, a, b);
       INSERT INTO u VALUES (1, 2, 3); UPDATE u_node SET data = x'00']],
     ["a generated column that fails"] = [[CREATE TABLE u (a); INSERT INTO u VALUES ('{');
       ALTER TABLE u ADD COLUMN b TEXT AS (json(a))]],

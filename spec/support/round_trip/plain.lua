@@ -43,6 +43,14 @@ function Plain:list(sql, column)
   return list
 end
 
+--- Returns true if SQLite was compiled with an option, such as "ENABLE_FTS5".
+function plain.has_option(name)
+  local self = plain.open ":memory:"
+  local is_used = self:list(("SELECT sqlite_compileoption_used('%s')"):format(name))[1] == 1
+  self:close()
+  return is_used
+end
+
 --- Returns true if ADD COLUMN has left values in a STRICT table that no INSERT could store.
 function plain.violates_types(path)
   local self, findings = plain.open(path), ""
@@ -81,7 +89,9 @@ end
 -- SQLite writes the name of a shadow table in single quotes, but in double quotes after a rename.
 local SCHEMA = [[SELECT type, name, tbl_name,
   replace(sql, printf('CREATE TABLE %Q', name), printf('CREATE TABLE "%w"', name))
-FROM sqlite_schema WHERE name <> 'sqlite_sequence']]
+FROM sqlite_schema WHERE name NOT IN ('sqlite_sequence', 'sqlite_stat4')]]
+-- Some builds of SQLite keep samples in sqlite_stat4, which a restore leaves out.
+local OBJECTS = "SELECT name, sql FROM sqlite_schema WHERE sql > '' AND name <> 'sqlite_stat4'"
 local DATABASE_QUERIES = { SCHEMA, "PRAGMA user_version", "PRAGMA application_id" }
 
 -- The queries for the tables and views whose SQL matches a pattern. @ stands for the name.
@@ -109,7 +119,7 @@ end
 function plain.describe(path)
   local self, results = plain.open(path), {}
   for _, sql in ipairs(DATABASE_QUERIES) do results[sql] = format_result(self, sql) end
-  for _, row in ipairs((assert(self:run "SELECT name, sql FROM sqlite_schema WHERE sql > ''"))) do
+  for _, row in ipairs((assert(self:run(OBJECTS)))) do
     describe_table(self, results, row[1], row[2])
   end
   self:close()
