@@ -119,6 +119,7 @@ $(and $(filter libdqlite,$(MAKECMDGOALS)),$(filter-out libdqlite clean,$(MAKECMD
 built_luas = $(patsubst $(BUILD)/%/dqlite/node_core.so,%,$(wildcard $(BUILD)/*/dqlite/node_core.so))
 libdqlite:
 	@$(SETUP) build libdqlite
+	@$(MAKE) requires-libdqlite
 	@tools/libdqlite.sh fetch
 	@tools/libdqlite.sh build
 	@$(foreach l,$(built_luas),$(MAKE) LUA=$l node || echo 'Run make for $l again to use the copy.';)
@@ -219,13 +220,21 @@ endif
 setup:
 	@$(SETUP)
 
+# These run in a make of their own, which sees the packages that $(SETUP) has just installed.
+.PHONY: interpreter
+interpreter:
+	@echo '$(LUA_BIN)'
+requires-%: FORCE
+	@COMPILE='$(compile) $(private_header)' LUA=$(LUA) LUA_BIN='$(LUA_BIN)' tools/requirements.sh $*
+
 ## make demo               build, then run a cluster through a leader failover
 demo:
 	@$(SETUP) build
+	@$(MAKE) requires-demo
 	@echo "Building. The first build takes about half a minute."
 	@log=$$($(MAKE) -j 2 all 2>&1) || { echo "$$log" >&2; exit 1; }
 	@echo
-	@eval "$$($(MAKE) -s env)" && $(LUA) examples/three_machines.lua
+	@eval "$$($(MAKE) -s env)" && "$$($(MAKE) -s interpreter)" examples/three_machines.lua
 
 ## make demo-nginx         build, then serve a web page backed by a three-node cluster until Ctrl-C
 demo-nginx:

@@ -92,7 +92,7 @@ $(BUILD)/sanitize/spec/core/plt_hook_test: LDLIBS += -lsqlite3 -ldl
 $(BUILD)/sanitize/spec/core/abi_test: LDLIBS += -lmicrohttpd -llz4 -ldl
 $(BUILD)/sanitize/spec/core/luv_abi_test: LDLIBS += -luv
 $(BUILD)/sanitize/spec/core/luv_abi_test.o: private sanitize += \
-  $(patsubst -I%,-isystem %,$(shell pkg-config --cflags lua5.4))
+  $(patsubst -I%,-isystem %,$(shell pkg-config --cflags lua5.4 2>/dev/null))
 
 # Fuzzing -----------------------------------------------------------------------
 

@@ -15,7 +15,7 @@ cgroups() {
   while IFS=: read -r _ controllers path; do
     [[ -z $controllers || ,$controllers, == *,$1,* ]] || continue
     until echo "/sys/fs/cgroup${controllers:+/$1}$path" && [ -z "$path" ]; do path=${path%/*}; done
-  done </proc/self/cgroup
+  done </proc/$$/cgroup
 } 2>/dev/null
 
 memory_mb() {
@@ -51,12 +51,13 @@ usable_mb() {
   echo $((${half:-free} < free ? ${half:-free} : free))
 }
 
-# Prints the first directory that has enough room, or else the one with the most. The specs do not
-# quote its name.
+# Prints the first directory that has enough room, or else the one with the most. The specs run
+# programs there, and do not quote its name.
 choose_scratch() {
   local dir free best=/tmp most=0
   for dir in /dev/shm "${TMPDIR:-}" /tmp /var/tmp; do
     [[ $dir =~ ^/[-[:alnum:]_./]+$ && -d $dir && -w $dir ]] || continue
+    [[ $(findmnt -no OPTIONS -T "$dir" 2>/dev/null | tail -n 1) != *noexec* ]] || continue
     free=$(usable_mb "$dir")
     [ "$free" -le $most ] || best=$dir most=$free
     [ "$free" -lt $scratch_mb ] || break

@@ -2,6 +2,9 @@
 # setup.sh [GROUP...]: installs the packages of .ci/packages that are missing, of all groups or of
 # those that are named there. If nothing is missing, it prints nothing and needs no root. For a
 # user, it prints the commands of apt-get, and runs only these through sudo.
+#
+# For `make demo`, `make test` and `make libdqlite`, it leaves out what the distribution does not
+# offer. tools/requirements.sh then decides whether they can do without it.
 set -eu
 cd "$(dirname "$0")/../.."
 
@@ -26,17 +29,42 @@ missing() {
   done
 }
 
+# offered: of the packages in its input, prints those that apt can download. If that is not even
+# true of dpkg, apt has no lists yet, and it prints all.
+offered() {
+  local packages known package
+  packages=$(cat)
+  [ -n "$packages" ] || return 0
+  known=$(apt-cache madison dpkg ${packages//|/ } | awk '/Packages$/ { print $1 }')
+  grep -qx dpkg <<<"$known" || { echo "$packages"; return; }
+  for package in $packages; do
+    ! grep -qxF "${package//|/$'\n'}" <<<"$known" || echo "$package"
+  done
+}
+
+# Sets $missing, and ends the script if there is nothing to install.
+find_missing() {
+  missing=$(missing <<<"$list" | $filter | paste -sd,)
+  [ -n "$missing" ] || exit 0
+}
+
+quietly() {
+  local log
+  log=$("$@" 2>&1) || { echo "$log" >&2; exit 1; }
+}
+
+[[ "$* " =~ ^((build|test|libdqlite)\ )+$ ]] && filter='offered' || filter='cat'
 list=$(wanted "$@")
 if [ -z "$list" ]; then
   echo "setup: no package in .ci/packages for: $*" >&2
   exit 1
 fi
 if ! command -v apt-get >/dev/null; then
-  echo "setup: this is not a Debian system; install these packages yourself: ${list//$'\n'/ }" >&2
+  [ $filter = offered ] ||
+    echo "setup: this system has no apt. Install what .ci/packages lists for the groups: ${*:-all of them}" >&2
   exit 0
 fi
-missing=$(missing <<<"$list" | paste -sd,)
-[ -n "$missing" ] || exit 0
+find_missing
 # Debian 12 has two packages of LuaJIT, which exclude each other. On 13, this name is virtual.
 if [[ $missing == *luajit2* ]] && [ -n "$(apt-cache show libluajit2-5.1-2 2>/dev/null)" ] &&
   installed | grep -qx libluajit-5.1-2; then
@@ -58,4 +86,6 @@ if [ ${#sudo[@]} -gt 0 ] && ! command -v sudo >/dev/null; then
   echo "setup: SETUP=true to use what is installed" >&2
   exit 1
 fi
-log=$({ "${update[@]}" && "${install[@]}" "$missing"; } 2>&1) || { echo "$log" >&2; exit 1; }
+quietly "${update[@]}"
+find_missing
+quietly "${install[@]}" "$missing"

@@ -68,7 +68,7 @@ end)
 
 -- ---- objects ----
 
-local function objects()
+local function objects(refusal)
   local conn = fake.open()
   local server = fake.scripted {}
   local cluster = assert(dqlite.cluster(server.address, { loop = server.loop }))
@@ -90,16 +90,18 @@ local function objects()
       { loop = server.loop })),
     ["dqlite.host.Host"] = made and host or nil,
     ["dqlite.node.Node"] = assert(dqlite.node.new { address = "127.0.0.1:1", dir = "node" }),
-    ["dqlite.app.App"] = assert(require "dqlite.app".new {
-      address = "127.0.0.1:1", dir = "/dev/null" }),
+    ["dqlite.app.App"] = not refusal and assert(require "dqlite.app".new {
+      address = "127.0.0.1:1", dir = "/dev/null" }) or nil,
     ["resty.dqlite"] = require "resty.dqlite".new(),
   }
 end
 
 describe("an object", function()
   local real
+  local refusal = require "dqlite.node.library".refusal
+  if refusal then pending "of dqlite.app: needs a tested libdqlite" end
 
-  before_each(function() real = objects() end)
+  before_each(function() real = objects(refusal) end)
 
   it("has the methods that were compared, and the fields of its class", function()
     local problems = {}

@@ -1,5 +1,7 @@
 -- Several cqueues controllers, and those of a forked process.
 -- Tags: #waits
+if not pcall(require, "cqueues") then return pending "several controllers: needs cqueues" end
+
 local beside_luv = require "spec.support.beside_luv"
 local clock = require "spec.support.library_clock"
 local eventually = require "spec.support.eventually"

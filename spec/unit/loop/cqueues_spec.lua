@@ -1,5 +1,7 @@
 -- The cqueues loop over real sockets, with a server in the same process.
 -- Tags: #waits
+if not pcall(require, "cqueues") then return pending "the cqueues loop: needs cqueues" end
+
 local auxlib = require "cqueues.auxlib"
 local clock = require "spec.support.library_clock"
 local collect = require "spec.support.finalizers".collect

@@ -13,6 +13,7 @@ end
 describe("the members of a loop", function()
   local function check(name, loop, can_run_background)
     it("are complete for " .. name, function()
+      if loop == "cqueues" and not pcall(require, loop) then pending "needs cqueues" end
       local selected = loops.select(loop)
       for member in pairs(loops.select(minimal())) do assert.not_nil(selected[member], member) end
       assert.equal(can_run_background, selected.can_run_background())

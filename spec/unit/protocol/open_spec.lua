@@ -221,9 +221,10 @@ describe("options of connect", function()
   end)
 
   it("say so if they are unsupported here", function()
+    assert.matches("needs nginx", raised { loop = "nginx" })
+    if not pcall(require, "cqueues") then pending "needs cqueues" end
     assert.matches(selection.waits and "only a coroutine run by a controller"
       or "the cqueues loop needs LuaJIT, or Lua 5.2", raised { loop = "cqueues" })
-    assert.matches("needs nginx", raised { loop = "nginx" })
   end)
 
   it("raise with their name if their values are invalid", function()

@@ -1,0 +1,160 @@
+-- The build and the specs' own scripts, on systems that lack something or limit it. It needs root.
+local subprocess = require "spec.support.subprocess"
+
+-- Runs a script with the limits of a container, where it may mount, and returns its output. $dir is
+-- an empty directory. `hide` takes programs out of the PATH, and `fake` replaces one.
+local function run(script)
+  local prelude = [[
+    exec 2>&1; unset CI WERROR MAKEFLAGS MAKELEVEL JOBS SUITE_LOG TMPDIR SETUP
+    dir=/run/spec; mkdir -p $dir/bin; ln -s /usr/bin/* $dir/bin; PATH=$dir/bin
+    hide() { for name; do rm -f $dir/bin/$name; done; }
+    fake() { hide $1; printf '#!/bin/sh\n%s\n' "$2" >$dir/bin/$1; chmod +x $dir/bin/$1; }
+  ]]
+  return subprocess.output_of("spec/support/with_container_limits.sh bash -c "
+    .. subprocess.quote(prelude .. script))
+end
+
+describe("the specs' resources", function()
+  -- Runs resources.sh on eight cores, in a cgroup whose files are given.
+  local function within(cgroup, files, command)
+    local lines = { "mount -t tmpfs none /sys/fs/cgroup; fake nproc 'echo 8'" }
+    for name, text in pairs(files) do
+      lines[#lines + 1] = ("echo %s | install -D /dev/stdin /sys/fs/cgroup/%s"):format(text, name)
+    end
+    return run(table.concat(lines, "\n") .. ([[
+
+      printf '%s\n' >$dir/cgroup; mount --bind $dir/cgroup /proc/$$/cgroup
+      echo 'MemTotal: 67108864 kB' >$dir/meminfo; mount --bind $dir/meminfo /proc/meminfo
+      mount -o remount,size=8g /dev/shm
+      exec spec/support/resources.sh %s]]):format(cgroup, command))
+  end
+
+  local V1, V2 = "4:memory:/a/b\n1:cpu,cpuacct:/a/b", "0::/a/b"
+
+  for _, case in ipairs {
+    { 16, "no limit", V2, { ["a/b/cpu.max"] = "max 100000", ["a/b/memory.max"] = "max" } },
+    { 3, "a CPU quota", V2, { ["a/b/cpu.max"] = "150000 100000" } },
+    { 1, "a parent's small quota", V2, { ["a/cpu.max"] = "10000 100000" } },
+    { 4, "a memory limit", "0::/", { ["memory.max"] = 2 << 30 } },
+    { 16, "no limit in version 1", V1, { ["memory/memory.limit_in_bytes"] = math.maxinteger,
+      ["cpu/cpu.cfs_quota_us"] = -1, ["cpu/cpu.cfs_period_us"] = 100000 } },
+    { 2, "a quota in version 1", V1,
+      { ["cpu/cpu.cfs_quota_us"] = 50000, ["cpu/cpu.cfs_period_us"] = 50000 } },
+    { 2, "a memory limit in version 1", V1, { ["memory/a/memory.limit_in_bytes"] = 1 << 30 } },
+  } do
+    it(("allow %d jobs with %s"):format(case[1], case[2]), function()
+      assert.equal(case[1] .. "\n", within(case[3], case[4], "jobs"))
+    end)
+  end
+
+  it("include /dev/shm only if it is large, and so is the memory limit", function()
+    assert.equal("/dev/shm\n", within(V2, {}, "scratch"))
+    assert.matches("/tmp\n$", within(V2, { ["a/memory.max"] = 2 << 30 }, "scratch"))
+    assert.matches("/tmp\n$", run "spec/support/resources.sh scratch")
+  end)
+
+  it("include TMPDIR, unless it is small, is mounted noexec or has a space in its name", function()
+    assert.matches("^/mnt\n" .. ("[/var]*/tmp\n"):rep(3) .. "$", run [[
+      mount -t tmpfs -o size=2g none /mnt; mkdir '/mnt/a b'
+      TMPDIR=/mnt spec/support/resources.sh scratch
+      TMPDIR='/mnt/a b' spec/support/resources.sh scratch
+      for options in noexec exec,size=100m; do
+        mount -o remount,$options /mnt; TMPDIR=/mnt spec/support/resources.sh scratch
+      done]])
+  end)
+end)
+
+describe("the specs in C", function()
+  it("report a test that needs IPv6 as skipped", function()
+    assert.matches("\nSKIP test_ipv6%(%): this system has no IPv6\n.* 0 failed\n$", run [[
+      make BUILD=$dir INSTRUMENT=-O0 $dir/sanitize/spec/core/ip_test
+      $dir/sanitize/spec/core/ip_test]])
+  end)
+
+  -- LeakSanitizer cannot attach to a process that is already being traced.
+  it("find leaks, or report the search as skipped without ptrace", function()
+    assert.matches("detected memory leaks.*\nstatus 1\nSKIP [^\n]*ptrace[^\n]*\nstatus 0\n$", run [[
+      echo 'int main(void) { for (int i = 9; i--;) { void *volatile p = __builtin_malloc(9); } }' |
+        cc -fsanitize=address -xc -o $dir/leak -
+      for tracer in '' 'strace -f -o /dev/null'; do
+        $tracer spec/support/with_sanitizers.sh $dir/leak; echo status $?
+      done]])
+  end)
+end)
+
+describe("a new warning", function()
+  it("stops only the gate's build", function()
+    assert.matches("warning: .*\nstatus 0\n.*error: .*\nstatus 2\n$", run [[
+      echo '#warning new' >$dir/new.h
+      for variable in '' $(grep -o 'WERROR=[^ ]*' .ci/run); do
+        env $variable make BUILD=$dir CPPFLAGS="-include $dir/new.h" $dir/lua5.4/obj/core/buf.o
+        echo status $?
+      done]])
+  end)
+end)
+
+describe("without apt", function()
+  local function listed(target)
+    local output, names = run([[hide 'apt*' 'dpkg*' openssl
+      echo '#define SQLITE_VERSION_NUMBER 3034001' >$dir/sqlite3.h; echo '#error' >$dir/uv.h
+      make BUILD=$dir/build CPPFLAGS=-I$dir ]] .. target .. " && echo success"), {}
+    for line in output:gmatch "[^\n]+" do
+      names[#names + 1] = not line:find "^`?make" and line:match "%w[^,]*" or nil
+    end
+    return names
+  end
+
+  it("each command lists once what it lacks, with the least versions", function()
+    assert.same({ "SQLite 3.37 or newer", "libuv 1.34 or newer" }, listed "demo")
+    assert.same({ "SQLite 3.37 or newer", "libuv 1.34 or newer" }, listed "libdqlite")
+    assert.same({ "SQLite 3.37 or newer", "libuv 1.34 or newer", "the openssl command",
+      "0 passed" }, listed "test")
+  end)
+
+  it("the demo runs with an interpreter named lua", function()
+    assert.matches("^Building.*No notes were lost", run [[
+      hide 'apt*' 'dpkg*' 'lua*'; ln -s /usr/bin/lua5.4 $dir/bin/lua
+      fake make 'case "$*" in *all) ;; *) exec /usr/bin/make "$@" ;; esac'
+      make demo MAKE=make]])
+  end)
+end)
+
+describe("a package that the distribution lacks", function()
+  it("is left out for `make test`, but not for the gate", function()
+    assert.equal("lua-luv\nlua-luv,libnginx-mod-http-lua\n", run [[
+      fake dpkg-query '/usr/bin/dpkg-query "$@" | grep -v -e mod-http-lua -e "lua-luv$"'
+      fake apt-cache "cat $dir/lists"
+      fake apt-get "printf '%s | 1 | Packages\n' dpkg lua-luv >$dir/lists; echo \$* >$dir/last"
+      for groups in 'build test' 'build test all'; do
+        : >$dir/lists; spec/support/setup.sh $groups >/dev/null; sed 's/.* //' $dir/last
+      done]])
+  end)
+end)
+
+describe("the choice of suites", function()
+  -- Prints the suites instead of running them, and builds nothing.
+  local DRY_RUN = [[
+    fake make 'case "$*" in -j*) ;; *) exec /usr/bin/make "$@" ;; esac'
+    fake suites 'printf "%s\n" "$@"'; mount --bind $dir/bin/suites spec/support/run_suites.sh
+    export SETUP=true
+  ]]
+
+  it("skips nginx if its Lua module is missing, which is an error in the gate", function()
+    local script = DRY_RUN .. "mount -t tmpfs none /usr/lib/nginx/modules; spec/suites.sh quick"
+    local suites = run(script)
+    assert.matches("SKIP nginx: this system lacks nginx with its Lua module", suites)
+    assert.not_matches("spec/nginx", suites)
+    assert.matches("spec/live/node", suites)
+    assert.matches("^The gate needs nginx .*\n0 passed, 1 failed\n$", run(script .. " gate"))
+  end)
+
+  it("skips the node with an untested libdqlite, which is an error in the gate", function()
+    local script = ("%s LD_PRELOAD=%s spec/suites.sh quick"):format(DRY_RUN,
+      package.searchpath("spec.live.app.new_version", package.cpath))
+    local suites = run(script)
+    assert.matches("SKIP the node and the command: libdqlite 1.19.0 .*`make libdqlite`", suites)
+    assert.not_matches("spec/live/node", suites)
+    assert.matches("spec/live/client", suites)
+    assert.matches("^libdqlite 1.19.0 is not .*\n0 passed, 1 failed\n$", run(script .. " gate"))
+  end)
+end)
