@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # dist.sh FILE.tar.gz: packs the files that git knows, in their current state, into a directory of
 # that name. It lists them in MANIFEST, so that an unpacked tree can be packed again without git.
-# It adds the source package of libdqlite, if that has been downloaded.
+# It adds the source of libdqlite, if that has been downloaded.
 # The same files always give the same tarball.
 set -eu
 tarball=$(realpath -m "$1")

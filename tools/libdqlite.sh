@@ -1,24 +1,24 @@
 #!/usr/bin/env bash
-# libdqlite.sh COMMAND: builds a private copy of libdqlite from Debian's unchanged source package.
-# libdqlite.sha256 pins the version, and is all that authenticates the files.
+# libdqlite.sh COMMAND: builds a private copy of libdqlite from its unchanged source, the .orig.tar.gz
+# of Debian's source package. libdqlite.sha256 pins the version, and is all that authenticates the file.
 #
-#   fetch     downloads the source package into libdqlite/source, unless it is there. DEBIAN_MIRROR
-#             replaces apt's mirrors
-#   build     builds the copy, unless it is built; never uses the network
-#   sources   prints the files of the source package that are present, and the header that it is
-#             compiled with
+#   fetch     downloads the source into libdqlite/source, unless it is there. DEBIAN_MIRROR replaces
+#             apt's mirrors
+#   build     builds the copy, unless it is up to date; never uses the network
+#   sources   prints the files that the copy is built from, as far as they are present
 #   path      prints the directory of the copy, if it is built
-#   version   prints the version of the source package
+#   version   prints the version of libdqlite
 set -eu
 cd "$(dirname "$0")/.."
 umask 022
-readonly pins=$PWD/tools/libdqlite.sha256 suite=forky source_dir=libdqlite/source
-readonly exports=tools/libdqlite_exports.h
-files=$(awk '{ print $2 }' "$pins")
-version=$(sed -n 's/.* dqlite_\(.*\)\.dsc$/\1/p' "$pins")
+read -r checksum file <tools/libdqlite.sha256
+version=${file#dqlite_} version=${version%.orig.tar.gz}
+readonly source_dir=libdqlite/source exports=tools/libdqlite_exports.h
+readonly tarball=$source_dir/$file apt_helper=/usr/lib/apt/apt-helper
 # A container may share this tree, and cannot use a library that was built for the host.
-system=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release 2>/dev/null | tr -cd a-z)
-readonly copy=libdqlite/$version-$system-$HOSTTYPE
+system=$({ . /etc/os-release && echo "${VERSION_CODENAME:-${ID:-}${VERSION_ID:-}}"; } 2>/dev/null | tr -cd a-z0-9.)
+# 3.0.0 used this name, with the "-1", so its copy stays in use until it is rebuilt.
+readonly copy=libdqlite/$version-1-$system-$HOSTTYPE
 
 # The URL of a mirror may contain a password.
 fail() {
@@ -26,131 +26,137 @@ fail() {
   exit 1
 }
 
-# need PROGRAM: ends the script unless this Debian tool is installed
-need() {
-  command -v "$1" >/dev/null || fail "$1 is missing. On Debian, \`make libdqlite\` installs what it" \
-    "needs. On other systems, install libdqlite ${version%-*} yourself; see docs/installing.md."
+has() { # PROGRAM
+  command -v "$1" >/dev/null
 }
 
 make_scratch() {
   scratch=$(mktemp -d)
   trap 'rm -rf "$scratch"' EXIT
   trap 'exit 1' HUP INT TERM
-  chmod 755 "$scratch" # apt downloads as an unprivileged user
-}
-
-package_files() {
-  local file
-  for file in $files; do [ ! -e "$source_dir/$file" ] || echo "$source_dir/$file"; done
 }
 
 sources() {
-  package_files
-  echo $exports
+  [ ! -e "$tarball" ] || echo "$tarball"
+  printf '%s\n' $exports tools/libdqlite.sh
 }
 
-has_sources() {
-  [ "$(package_files | wc -l)" -eq "$(wc -l <"$pins")" ]
+matches_pin() { # FILE
+  [[ $(sha256sum <"$1") == "$checksum "* ]]
 }
 
-matches_pins() ( # DIRECTORY
-  cd "$1" && sha256sum --check --quiet --strict "$pins" >&2
-)
-
-verify_sources() {
-  matches_pins $source_dir || fail "a file in $source_dir has the wrong checksum." \
+verify_tarball() {
+  matches_pin "$tarball" || fail "$tarball has the wrong checksum." \
     'Replace it, or delete it and run `make libdqlite` to download it again.'
 }
 
 # ---- downloading ----
 
-fail_to_fetch() { # REASON
-  fail "$1" 'No other version will be used. There are two other ways to get this one:' \
-    "* Copy these files into $source_dir; every release tarball of lua-dqlite has them there:" \
-    "$(sed 's/^/    /' <<<"$files")" \
-    "* Name another mirror, such as Debian's snapshot archive at a date when $suite had this version:" \
-    '    make libdqlite DEBIAN_MIRROR=URL_OF_THE_ARCHIVE/archive/debian/YYYYMMDD'
+fail_to_fetch() { # REASON...
+  fail "$@" "Put $file in $source_dir (every release tarball of lua-dqlite has it there)," \
+    'or name a Debian mirror or snapshot that has it: make libdqlite DEBIAN_MIRROR=URL'
 }
 
-# configure_apt MIRROR...: keeps the system's proxies and credentials, but not its sources, lists
-# and hooks. An older system may lack the key of this suite, and a snapshot's lists have expired.
-configure_apt() {
-  mkdir -p "$scratch"/{lists/partial,cache,empty,download}
-  install -m 600 /dev/null "$scratch/sources.list"
-  printf "deb-src [trusted=yes check-date=no check-valid-until=no] %s $suite main\n" "$@" \
-    >"$scratch/sources.list"
-  cat >"$scratch/apt.conf" <<END
-#clear APT::Update;
-#clear APT::Default-Release;
-Dir::Etc::SourceList "$scratch/sources.list";
-Dir::Etc::SourceParts "$scratch/empty";
-Dir::State::Lists "$scratch/lists";
-Dir::Cache "$scratch/cache";
-END
-}
-
-private_apt() ( # PROGRAM ARGUMENT...
-  cd "$scratch/download" && "$1" -c "$scratch/apt.conf" -qq "${@:2}" 2>>"$scratch/log"
-)
-
-explain_failed_download() { # MIRRORS
-  if compgen -G "$scratch/lists/*Sources*" >/dev/null &&
-    ! private_apt apt-cache showsrc dqlite | grep -qxF "Version: $version"; then
-    fail_to_fetch "Debian $suite at $1 does not have dqlite $version."
+# get URL FILE: prefers apt, which knows the system's proxies and credentials
+get() {
+  if [[ $1 == file:* ]]; then
+    cp "${1#file:}" "$2"
+  elif has apt-get && [ -x $apt_helper ]; then
+    $apt_helper -qq download-file "$1" "$2"
+  elif has curl; then
+    curl -fsSL --connect-timeout 30 --speed-time 30 -o "$2" "$1"
+  elif has wget; then
+    wget -t 1 -O "$2" "$1" 2>"$2.log" || { grep . "$2.log" | tail -n 1 && return 1; }
+  else
+    echo 'Install curl or wget.' && return 1
   fi
-  cat "$scratch/log" >&2
-  fail_to_fetch "cannot download dqlite $version from $1. Check the network, and that this is a Debian mirror."
+}
+
+# download_from MIRROR: all suites and all revisions of a package share this file of the pool
+download_from() {
+  rm -f "$scratch/$file"
+  get "${1%/}/pool/main/d/dqlite/$file" "$scratch/$file" || return
+  matches_pin "$scratch/$file" || { echo 'The file there has the wrong checksum.' && return 1; }
+  mkdir -p $source_dir && cp "$scratch/$file" "$tarball"
 }
 
 download() {
-  local mirrors
-  need apt-get
-  mirrors=${DEBIAN_MIRROR:-$(tools/mirrors.sh | paste -sd ' ')}
-  [ -n "$mirrors" ] || fail_to_fetch 'apt is not configured with a Debian mirror.'
-  echo "Downloading Debian's source package dqlite $version."
+  local mirrors mirror
+  mirrors=${DEBIAN_MIRROR:-$(tools/mirrors.sh 2>/dev/null)}
+  [ -n "$mirrors" ] || fail_to_fetch 'this system has no Debian mirror to download the source from.'
+  echo "Downloading the source of libdqlite $version."
   make_scratch
-  configure_apt $mirrors
-  private_apt apt-get update || : # one working mirror is enough
-  private_apt apt-get source --download-only --only-source "dqlite=$version" >/dev/null ||
-    explain_failed_download "$mirrors"
-  matches_pins "$scratch/download" || fail_to_fetch "a file from $mirrors has the wrong checksum."
-  mkdir -p $source_dir
-  cp -L "$scratch"/download/* $source_dir
+  while read -r -u 3 mirror; do
+    if download_from "$mirror" >>"$scratch/log" 2>&1; then return; fi
+  done 3<<<"$mirrors"
+  fail_to_fetch "cannot download from ${mirrors%%$'\n'*}:" "  $(grep -v -m 1 '^[WN]:' "$scratch/log")"
 }
 
 fetch() {
-  if has_sources; then verify_sources; else download; fi
+  if [ -e "$tarball" ]; then verify_tarball; else download; fi
 }
 
 # ---- building ----
 
-# The caller's compiler flags and make variables are not meant for this package.
-compile() {
-  dpkg-source --no-check --extract "$source_dir/dqlite_$version.dsc" "$scratch/dqlite" &&
-    cp $exports "$scratch" &&
-    env -i -C "$scratch/dqlite" PATH="$PATH" DEB_BUILD_OPTIONS="nocheck parallel=$(nproc)" \
-      DEB_CPPFLAGS_APPEND="-include $scratch/${exports##*/}" \
-      sh -c 'dpkg-checkbuilddeps && make -f debian/rules build'
+link_library() { # ARGUMENT...
+  ${CC:-cc} -std=c11 -D_GNU_SOURCE -shared -fPIC -pthread -Wl,--as-needed,-z,defs,-z,relro,-z,now "$@"
+}
+
+# probe CODE FLAG...: prints the flags if the code compiles and links with them
+probe() {
+  printf '%b\n' "$1" >probe.c
+  link_library -Werror probe.c "${@:2}" -o probe.so 2>/dev/null && echo "${@:2}"
+}
+
+# Prints the flags that depend on the system, in place of libdqlite's configure script.
+system_flags() {
+  local flag backtrace=-DDQLITE_ASSERT_WITH_BACKTRACE
+  for flag in -fstack-protector-strong -fstack-clash-protection -fcf-protection \
+    -mbranch-protection=standard -latomic; do
+    probe 'int n;' $flag
+  done
+  # off_t must have 64 bits, as in libuv. Where it already does, this flag would only rename imports.
+  probe '_Static_assert(sizeof(long) == 4, "");' -D_FILE_OFFSET_BITS=64
+  probe '#include <backtrace.h>\nvoid *f = backtrace_print;' $backtrace -DHAVE_BACKTRACE_H -lbacktrace ||
+    probe '#include <execinfo.h>\nvoid *f = backtrace;' $backtrace -DHAVE_EXECINFO_H
+}
+
+# The caller's CFLAGS and LDFLAGS are ignored: -flto or -Bsymbolic would bypass the node's hooks.
+compile() (
+  local libraries
+  libraries=$(${PKG_CONFIG:-pkg-config} --cflags --libs libuv sqlite3 liblz4) &&
+    tar -xzof "$tarball" --strip-components=1 -C "$scratch" && cp $exports "$scratch" && cd "$scratch" &&
+    link_library -O2 -g -ffile-prefix-map="$PWD"=. -fvisibility=hidden -fno-strict-aliasing \
+      -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2 -DRAFT_API= -DHAVE_LINUX_AIO_ABI_H -DLZ4_AVAILABLE -DLZ4_ENABLED \
+      '-DDQLITE_VERSION_BUILD_TAG=""' -include "${exports##*/}" src/*.c src/*/*.c \
+      $libraries $(system_flags) -Wl,-soname,libdqlite.so.0 -o libdqlite.so.0
+)
+
+copyright() {
+  echo "This library was built from $file, without changes, by lua-dqlite's libdqlite.sh."
+  echo "It was compiled with lua-dqlite's ${exports##*/}, which adds no code, but exports one more function."
+  printf '%s\n\n' "Each release of lua-dqlite that uses it includes these files, in $source_dir and tools."
+  cat "$scratch/LICENSE"
+}
+
+input_checksums() {
+  sha256sum tools/libdqlite.{sh,sha256} $exports
 }
 
 build() {
-  if [ -n "$(path)" ] && cmp -s $exports "$copy/${exports##*/}"; then return; fi
-  has_sources || fail "the source package is not in $source_dir. \`make libdqlite\` downloads it."
-  verify_sources
-  need dpkg-source
+  if [[ -n $(path) && $(input_checksums) == "$(cat "$copy/inputs" 2>/dev/null)" ]]; then return; fi
+  [ -e "$tarball" ] || fail "$file is not in $source_dir. \`make libdqlite\` downloads it."
+  verify_tarball
   echo "Building libdqlite $version. This takes about a minute."
   make_scratch
-  install -m 700 /dev/null "$scratch/probe"
-  [ -x "$scratch/probe" ] || fail "programs cannot run in ${scratch%/*}. Set TMPDIR to another directory."
-  compile >"$scratch/log" 2>&1 || fail 'the build failed:' "$(tail -n 30 "$scratch/log")"
-  rm -rf "$copy" "$copy.new"
-  install -D -m 644 -t "$copy.new" "$scratch"/dqlite/{.libs/libdqlite.so.0,include/dqlite.h} $exports
-  {
-    echo "This library was built from Debian's source package dqlite $version, without changes."
-    echo "It was compiled with lua-dqlite's ${exports##*/}, which adds no code, but exports one more function."
-    printf '%s\n\n' "Each release of lua-dqlite that uses it includes that source, in $source_dir, and that header."
-    cat "$scratch/dqlite/debian/copyright"
-  } >"$copy.new/copyright"
+  compile >"$scratch/log" 2>&1 || fail 'the build failed:' "$(tail -n 30 "$scratch/log")" \
+    'It needs a C compiler, pkg-config, and the headers of Linux, SQLite, libuv and LZ4.'
+  rm -rf "$copy.new"
+  mkdir "$copy.new"
+  install -m 644 "$scratch"/{libdqlite.so.0,include/dqlite.h} "$copy.new"
+  copyright >"$copy.new/copyright"
+  input_checksums >"$copy.new/inputs"
+  rm -rf "$copy"
   mv "$copy.new" "$copy"
 }
 

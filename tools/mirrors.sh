@@ -4,5 +4,6 @@
 format='$(REPO_URI)'
 {
   apt-get indextargets --format "$format" 'Origin: Debian' 'Label: Debian' | grep -v '^cdrom:' ||
-    apt-get indextargets --format "$format" --no-release-info 'Component: main'
+    apt-get indextargets --format "$format" --no-release-info 'Component: main' |
+    grep -vxF "$(apt-get indextargets --format "$format")"
 } | awk '!/^cdrom:/ && !seen[$0]++'

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # release.sh VERSION DIR: tags a committed version, and builds its tarball, rockspecs and source
 # rocks in DIR, from where `luarocks install --server=DIR` installs them. On Debian it also builds
-# the packages, unless DEB is "no". The source package of libdqlite goes into the tarball, and beside
+# the packages, unless DEB is "no". The source of libdqlite goes into the tarball, and beside
 # the packages, as its license requires. It publishes nothing, but prints the remaining steps.
 set -eu
 version=$1 tag=v$1 dir=$(realpath -m "$2")
@@ -55,6 +55,6 @@ The release is in $dir. To install the client from there (see also docs/installi
 To publish it:
   1. git push $url $tag
   2. Upload lua-dqlite-$version.tar.gz and any .deb files there, with the section from CHANGELOG.md.
-     The LGPL requires that the three dqlite_* files accompany the .deb files.
+     The LGPL requires that the files dqlite_* and libdqlite* accompany the .deb files.
   3. luarocks upload lua-dqlite-$version-1.rockspec, then the other three.
 END

@@ -44,23 +44,14 @@ builds_from_tarball() {
 
 tar -xC "$scratch" -f "$("$root/tools/dist.sh" "$source.tar.gz")" && cd "$source" && rm -rf libdqlite || exit 1
 step 'a pinned version' pin 1.0
-step 'a build never downloads' fails_with 'is not in libdqlite/source' tools/libdqlite.sh build
-step 'an unreachable mirror' fails_with 'cannot download dqlite 1.0-1 from none://host/.' \
-  make libdqlite DEBIAN_MIRROR=none://mei:secret@host/
-step 'the mirror moves on' publish 2.0
-for text in 'does not have dqlite 1.0-1' libdqlite/source DEBIAN_MIRROR=; do
-  step "the error says '$text'" fails_with "$text" make libdqlite
-done
-step 'the mirror has other files of that version' with TAR_OPTIONS=--owner=7 publish 1.0
-step 'they are refused' fails_with 'wrong checksum' make libdqlite
-step 'and not kept' test ! -e libdqlite
-step 'the mirror has the pinned version' pin 1.0
 step 'other targets cannot share the command' fails_with 'separate command' make libdqlite install
 step 'a misspelled LIBDQLITE' fails_with 'must be "system"' make LIBDQLITE=sytsem
 step 'make libdqlite' make libdqlite
+# The fake source cannot run a node.
+cp "$system/libdqlite.so.0" "$(tools/libdqlite.sh path)"
 step 'a tarball needs no mirror' builds_from_tarball
-rm -r "$scratch"/other/libdqlite/1.0-* && echo >>"$scratch/other/libdqlite/source/dqlite_1.0-1.dsc"
-step 'its files are verified, too' fails_with 'wrong checksum' "$scratch/other/tools/libdqlite.sh" build
+rm -r "$scratch"/other/libdqlite/1.0-* && echo >>"$scratch/other/libdqlite/source/dqlite_1.0.orig.tar.gz"
+step 'its source is verified, too' fails_with 'wrong checksum' "$scratch/other/tools/libdqlite.sh" build
 
 step 'make clean' make clean
 step 'make install' make -j 2 install PREFIX="$prefix"

@@ -24,7 +24,8 @@ step 'a commit' commit
 step 'make release' release
 step 'it includes the source of libdqlite' env -C "$dir/release" sha256sum -c "$PWD/tools/libdqlite.sha256"
 step 'and the header that it is compiled with' cmp {tools,"$dir/release"}/libdqlite_exports.h
-step 'so does its tarball' tar tf "$dir/release/${tarball##*/}" --wildcards '*/libdqlite/source/*.dsc'
+step 'and the script that compiles it' cmp {tools,"$dir/release"}/libdqlite.sh
+step 'so does its tarball' tar tf "$dir/release/${tarball##*/}" --wildcards '*/libdqlite/source/*.orig.tar.gz'
 step 'it has made the tag' git rev-parse --verify "refs/tags/v$version"
 step 'another commit' git -c user.name=x -c user.email=x commit -q --allow-empty -m y
 step 'make release refuses the tag of an earlier commit' fails_with 'another commit' release
