@@ -240,5 +240,6 @@ int dqt_dial(SSL *ssl, const char *host, int verifies, SSL_verify_cb callback)
   if (!host) return !verifies;
   if (expect_ip(ssl, host)) return 1;
   SSL_set_hostflags(ssl, X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS);
-  return SSL_set_tlsext_host_name(ssl, host) && SSL_set1_host(ssl, host);
+  return SSL_set_tlsext_host_name(ssl, host) &&
+         X509_VERIFY_PARAM_set1_host(SSL_get0_param(ssl), host, 0);
 }

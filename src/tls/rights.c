@@ -12,6 +12,13 @@
 
 static const char PREFIX[] = "dqlite: ";
 
+/* OpenSSL 4 returns a const pointer, which the functions of older versions do
+ * not accept. */
+static X509_EXTENSION *extension_at(const X509 *cert, int i)
+{
+  return (X509_EXTENSION *)X509_get_ext(cert, i);
+}
+
 /* Returns the rights if this extension holds them, otherwise NULL. The value
  * is a DER IA5String, which OpenSSL terminates with a NUL. */
 static const char *rights_in(X509_EXTENSION *extension)
@@ -34,7 +41,7 @@ const char *dqt_rights(const X509 *cert)
 {
   const char *words = NULL;
   for (int i = 0; !words && i < X509_get_ext_count(cert); i++)
-    words = rights_in(X509_get_ext(cert, i));
+    words = rights_in(extension_at(cert, i));
   return words;
 }
 
@@ -50,7 +57,7 @@ void dqt_identify(const SSL *ssl, const X509 *cert, struct dqt_identity *peer)
 int dqt_has_unknown_critical_extension(const X509 *cert)
 {
   for (int i = 0; i < X509_get_ext_count(cert); i++) {
-    X509_EXTENSION *extension = X509_get_ext(cert, i);
+    X509_EXTENSION *extension = extension_at(cert, i);
     if (X509_EXTENSION_get_critical(extension) &&
         !X509_supported_extension(extension) && !rights_in(extension))
       return 1;
