@@ -89,6 +89,10 @@ $(BUILD)/sanitize/spec/core/large_messages_test: \
   $(patsubst %,$(BUILD)/sanitize/src/node/%.o,state raft/large_messages raft/message)
 $(BUILD)/sanitize/spec/core/plt_hook_test: $(BUILD)/sanitize/src/node/os/plt_hook.o
 $(BUILD)/sanitize/spec/core/plt_hook_test: LDLIBS += -lsqlite3 -ldl
+$(BUILD)/sanitize/spec/core/file_hooks_test: $(node_parsers) \
+  $(patsubst %,$(BUILD)/sanitize/src/node/%.o,state io/work os/log os/thread \
+    $(addprefix storage/,disk files listing retention snapshot_policy))
+$(BUILD)/sanitize/spec/core/file_hooks_test: LDLIBS += -luv -ldl
 $(BUILD)/sanitize/spec/core/abi_test: LDLIBS += -lmicrohttpd -llz4 -ldl
 $(BUILD)/sanitize/spec/core/luv_abi_test: LDLIBS += -luv
 $(BUILD)/sanitize/spec/core/luv_abi_test.o: private sanitize += \

@@ -1,0 +1,35 @@
+/* A libdqlite that was built with -D_FILE_OFFSET_BITS=64 imports some functions
+ * of glibc under other names. */
+#define _GNU_SOURCE
+
+#include <dlfcn.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "node/storage/disk.h"
+#include "support/check.h"
+
+static void *find_hook(const char *name)
+{
+  const struct dqn_hook *hook = dqn_file_hooks;
+  while (hook->name && strcmp(hook->name, name) != 0) hook++;
+  return hook->replacement;
+}
+
+int main(void)
+{
+  for (const struct dqn_hook *hook = dqn_file_hooks; hook->name; hook++) {
+    char name[64];
+    snprintf(name, sizeof name, "%s64", hook->name);
+    if (dlsym(RTLD_DEFAULT, name)) CHECK(find_hook(name));
+  }
+
+  int (*allocate)(int, int64_t, int64_t) = find_hook("posix_fallocate64");
+  FILE *file = tmpfile();
+  if (!allocate || !file) check_fatal("no hook, or no file");
+  CHECK_EQ(allocate(fileno(file), 100, 23), 0);
+  CHECK_EQ(lseek(fileno(file), 0, SEEK_END), 123);
+  fclose(file);
+  return check_done();
+}
