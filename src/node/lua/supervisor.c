@@ -3,7 +3,7 @@
  * busy or waits; the methods run in the Lua thread. Host and child exchange
  * lines through a socket, which is the child's standard input and output. The
  * supervisor keeps the latest events (os/log.h), and the last other line. */
-#define _GNU_SOURCE /* syscall, O_PATH */
+#define _GNU_SOURCE /* O_PATH */
 
 #include <errno.h>
 #include <fcntl.h>
@@ -17,7 +17,6 @@
 #include <string.h>
 #include <sys/eventfd.h>
 #include <sys/socket.h>
-#include <sys/syscall.h>
 #include <unistd.h>
 
 #include "node/lua/module.h"
@@ -37,6 +36,11 @@ static const char CHILD_TYPE[] = "dqlite.node_core.child";
 #define MAX_PAUSE_MS 5000
 /* A child that ran for so long is restarted at once */
 #define STABLE_AFTER_MS 10000
+
+/* How often a child without a pidfd is checked. The end of its output is only
+ * a hint: it may have closed the socket, or passed it on. */
+#define CHECK_INTERVAL_MS 250
+#define CHECK_INTERVAL_AFTER_EOF_MS 5
 
 struct line {
   size_t length;
@@ -177,6 +181,15 @@ static int ms_until(int64_t deadline)
   return ms < 0 ? 0 : ms > INT_MAX ? -1 : (int)ms;
 }
 
+static int poll_timeout_ms(const struct child *child, int64_t deadline,
+                           bool is_at_eof)
+{
+  if (child->process.handle >= 0) return ms_until(deadline);
+  int64_t check = dqn_now() + (is_at_eof ? CHECK_INTERVAL_AFTER_EOF_MS
+                                         : CHECK_INTERVAL_MS);
+  return ms_until(check < deadline ? check : deadline);
+}
+
 /* Returns when the child has ended. After stop() its input ends, and it is
  * killed after the timeout. */
 static void await_exit(struct child *child)
@@ -185,7 +198,7 @@ static void await_exit(struct child *child)
                          {child->process.socket, POLLIN, 0},
                          {child->stop, POLLIN, 0}};
   int64_t deadline = INT64_MAX;
-  while (!all[0].revents) {
+  while (!all[0].revents && dqn_is_running(&child->process)) {
     if (all[1].revents && take_output(child) == 0) all[1].fd = -1;
     if (all[2].revents) {
       all[2].fd = -1;
@@ -193,10 +206,10 @@ static void await_exit(struct child *child)
       deadline = dqn_now() + child->timeout_ms;
     }
     if (ms_until(deadline) == 0) {
-      syscall(SYS_pidfd_send_signal, child->process.handle, SIGKILL, NULL, 0);
+      dqn_kill(&child->process);
       deadline = INT64_MAX;
     }
-    poll(all, 3, ms_until(deadline));
+    poll(all, 3, poll_timeout_ms(child, deadline, all[1].fd < 0));
   }
   while (take_output(child) > 0) continue;
 }
@@ -232,7 +245,7 @@ static void *supervise(void *data)
   while (!child->error) {
     int64_t begin = dqn_now();
     int signal = 0;
-    if (child->process.handle >= 0) {
+    if (child->process.pid > 0) {
       await_exit(child);
       signal = finish(child);
     }
@@ -352,8 +365,7 @@ static int child_kill(lua_State *L)
 {
   struct child *child = check_child(L);
   pthread_mutex_lock(&child->lock);
-  child->was_killed = syscall(SYS_pidfd_send_signal, child->process.handle,
-                              SIGKILL, NULL, 0) == 0;
+  child->was_killed = dqn_kill(&child->process);
   pthread_mutex_unlock(&child->lock);
   return 0;
 }

@@ -18,6 +18,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "node/os/thread.h"
+
 #ifndef P_PIDFD
 #define P_PIDFD 3
 #endif
@@ -92,6 +94,34 @@ static int become(void *data)
   return 127;
 }
 
+/* Returns 0 or an errno. */
+static int wait_for(const struct dqn_process *process, int flags,
+                    siginfo_t *info)
+{
+  memset(info, 0, sizeof *info);
+  int rc = process->handle >= 0
+               ? waitid(P_PIDFD, (id_t)process->handle, info, WEXITED | flags)
+               : waitid(P_PID, (id_t)process->pid, info, WEXITED | flags);
+  return rc ? errno : 0;
+}
+
+/* Returns 0 or an errno. */
+static int send_signal(const struct dqn_process *process, int signal)
+{
+  long rc = process->handle >= 0 ? syscall(SYS_pidfd_send_signal,
+                                           process->handle, signal, NULL, 0)
+                                 : kill(process->pid, signal);
+  return rc ? errno : 0;
+}
+
+/* A system may create pidfds, but lack or forbid the calls that take them. */
+static bool is_controllable(const struct dqn_process *process)
+{
+  siginfo_t info;
+  return wait_for(process, WNOHANG | WNOWAIT, &info) == 0 &&
+         send_signal(process, 0) == 0;
+}
+
 /* As vfork does, this copies no page tables, which would take long in a large
  * host. */
 static int run(const struct dqn_program *program, int socket,
@@ -99,13 +129,18 @@ static int run(const struct dqn_program *program, int socket,
 {
   char stack[32768];
   struct start start = {program, socket, getpid(), 0};
-  process->pid = clone(become, stack + sizeof stack,
-                       CLONE_VM | CLONE_VFORK | CLONE_PIDFD | SIGCHLD, &start,
-                       &process->handle);
+  int flags = CLONE_VM | CLONE_VFORK | SIGCHLD;
+  int handle = -1; /* Linux before 5.2 ignores CLONE_PIDFD */
+  process->pid = clone(become, stack + sizeof stack, flags | CLONE_PIDFD,
+                       &start, &handle);
+  process->handle = process->pid < 0 ? -1 : handle;
+  if (process->pid < 0)
+    process->pid = clone(become, stack + sizeof stack, flags, &start);
   if (process->pid < 0) return errno;
+  if (!is_controllable(process)) dqn_close(&process->handle);
   if (!start.error) return 0;
   dqn_reap(process);
-  close(process->handle);
+  dqn_close(&process->handle);
   return start.error;
 }
 
@@ -123,10 +158,21 @@ int dqn_spawn(const struct dqn_program *program, struct dqn_process *process)
   return error;
 }
 
+bool dqn_is_running(const struct dqn_process *process)
+{
+  siginfo_t info;
+  return process->pid > 0 &&
+         wait_for(process, WNOHANG | WNOWAIT, &info) == 0 && info.si_pid == 0;
+}
+
+bool dqn_kill(const struct dqn_process *process)
+{
+  return dqn_is_running(process) && send_signal(process, SIGKILL) == 0;
+}
+
 int dqn_reap(const struct dqn_process *process)
 {
   siginfo_t info;
-  memset(&info, 0, sizeof info);
-  waitid(P_PIDFD, (id_t)process->handle, &info, WEXITED);
+  wait_for(process, 0, &info);
   return info.si_code == CLD_EXITED ? 0 : info.si_status;
 }

@@ -3,12 +3,15 @@
  *
  * A pidfd stands for the process, because the host may take the exit status of
  * any process by waitpid(-1) or by ignoring SIGCHLD, as nginx does. Its id
- * could then already belong to another process.
+ * could then already belong to another process. Where pidfds do not work
+ * (gVisor, Linux before 5.4), the id is used, directly after a check that it
+ * still belongs to a child.
  *
- * The calling thread must have blocked all signals. */
+ * A thread that starts or reaps a process must have blocked all signals. */
 #ifndef DQN_SPAWN_H
 #define DQN_SPAWN_H
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <sys/types.h>
 
@@ -32,6 +35,12 @@ struct dqn_process {
 
 /* Returns 0 or an errno, then without a process. */
 int dqn_spawn(const struct dqn_program *program, struct dqn_process *process);
+
+/* True if the process exists and has not exited. */
+bool dqn_is_running(const struct dqn_process *process);
+
+/* Sends SIGKILL to the process if it is running. Returns true if it did. */
+bool dqn_kill(const struct dqn_process *process);
 
 /* Waits for the end of the process. Takes its exit status, unless the host has
  * taken it. Returns the signal that has killed it, or 0. */
