@@ -1,10 +1,9 @@
 /* Passes options to libdqlite's setters, or stores them in the node's limits
  * (options.h). Runs in the Lua thread. */
-#define _GNU_SOURCE /* dladdr, RTLD_NODELETE */
+#define _GNU_SOURCE
 
 #include "node/lua/options.h"
 
-#include <dlfcn.h>
 #include <errno.h>
 #include <limits.h>
 #include <stdbool.h>
@@ -82,22 +81,6 @@ uint64_t dqn_check_word(lua_State *L, int arg, uint64_t max)
   return word;
 }
 
-/* Finds a function in the library that contains the address, not in other
- * libraries of the process. NODELETE keeps the library loaded: the thread of a
- * node that failed to start, and a hook that 1.18 registers with SQLite for
- * good, may outlive the Lua state that loaded this module. */
-static void *find_symbol(const void *library, const char *name)
-{
-  Dl_info info;
-  void *handle, *symbol;
-  if (!dladdr(library, &info)) return NULL;
-  handle = dlopen(info.dli_fname, RTLD_LAZY | RTLD_NOLOAD | RTLD_NODELETE);
-  if (!handle) return NULL;
-  symbol = dlsym(handle, name);
-  dlclose(handle);
-  return symbol;
-}
-
 static const struct setting *find_setting(const char *name)
 {
   size_t i;
@@ -145,7 +128,7 @@ int dqn_option_apply(lua_State *L, const void *library, struct dqn_node *node)
   if (strcmp(name, "snapshot") == 0 || strcmp(name, "snapshot_strategy") == 0)
     node->snapshot_policy->fixed_threshold = word32(L, 3);
   const struct setting *setting = find_setting(name);
-  void *symbol = setting ? find_symbol(library, setting->symbol) : NULL;
+  void *symbol = setting ? dqn_find_export(library, setting->symbol) : NULL;
   union setter setter;
   luaL_argcheck(L, symbol != NULL, 2, "not in this libdqlite");
   memcpy(&setter, &symbol, sizeof symbol);
@@ -156,7 +139,7 @@ void dqn_option_features(lua_State *L, const void *library, int is_guarded)
 {
   for (size_t i = 0; i < N_SETTINGS; i++)
     dql_setflag(L, settings[i].name,
-                find_symbol(library, settings[i].symbol) != NULL);
+                dqn_find_export(library, settings[i].symbol) != NULL);
   for (size_t i = 0; i < N_OWN_OPTIONS; i++)
     dql_setflag(L, own_options[i].name, is_guarded);
 }

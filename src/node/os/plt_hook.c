@@ -106,6 +106,27 @@ static int open_library(const void *address, struct library *library)
   return library->item > 0 && library->symbols && library->names;
 }
 
+/* ---- symbols ---- */
+
+void *dqn_find_export(const void *library, const char *name)
+{
+  Dl_info info;
+  if (!dladdr(library, &info)) return NULL;
+  void *handle =
+      dlopen(info.dli_fname, RTLD_LAZY | RTLD_NOLOAD | RTLD_NODELETE);
+  if (!handle) return NULL;
+  void *symbol = dlsym(handle, name);
+  dlclose(handle);
+  return symbol;
+}
+
+/* With musl, RTLD_DEFAULT does not cover the dependencies of a Lua module. */
+void *dqn_resolve(const void *library, const char *name)
+{
+  void *symbol = dlsym(RTLD_DEFAULT, name);
+  return symbol ? symbol : dqn_find_export(library, name);
+}
+
 /* ---- the entries ---- */
 
 /* A position in the relocations */
@@ -152,7 +173,7 @@ void *dqn_find_import(const void *address, const char *wanted)
      * code that looks the function up. */
     uintptr_t value = (uintptr_t)*entry;
     return value >= library.start && value < library.end
-               ? dlsym(RTLD_DEFAULT, name)
+               ? dqn_resolve(address, name)
                : *entry;
   }
   return NULL;

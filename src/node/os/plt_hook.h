@@ -1,6 +1,6 @@
 /* Replaces functions that one shared library imports, for that library alone:
  * the rest of the process keeps calling the originals. One thread at a time
- * may call these functions. */
+ * may replace functions. */
 #ifndef DQN_IMPORTS_H
 #define DQN_IMPORTS_H
 
@@ -12,6 +12,15 @@ struct dqn_hook {
   const char *name; /* of a function in another library */
   void *replacement;
 };
+
+/* Returns a function of the library or of its dependencies, or NULL. The
+ * library then stays loaded: the thread of a node that failed to start, and a
+ * hook that libdqlite 1.18 registers with SQLite for good, may outlive the Lua
+ * state that loaded this module. */
+void *dqn_find_export(const void *library, const char *name);
+
+/* The same, but prefers a global definition, as the dynamic linker does. */
+void *dqn_resolve(const void *library, const char *name);
 
 /* Returns the function that the library calls under this name, or NULL if it
  * imports none. `library` is any address inside the library. */

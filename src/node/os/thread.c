@@ -7,6 +7,10 @@
 #include <time.h>
 #include <unistd.h>
 
+/* SQLite recurses, and musl's default is only 128 KB. This is glibc's usual
+ * default. Only the pages in use take up memory. */
+#define MIN_STACK_BYTES ((size_t)8 << 20)
+
 static void block_signals(sigset_t *before)
 {
   static const int faults[] = {SIGSEGV, SIGBUS,  SIGFPE,
@@ -27,11 +31,26 @@ int dqn_without_signals(int (*function)(void *), void *data)
   return result;
 }
 
+int dqn_create_thread(pthread_t *thread, const pthread_attr_t *attributes,
+                      void *(*run)(void *), void *data)
+{
+  if (attributes) return pthread_create(thread, attributes, run, data);
+  pthread_attr_t defaults;
+  size_t size = 0;
+  pthread_attr_init(&defaults);
+  pthread_attr_getstacksize(&defaults, &size);
+  pthread_attr_setstacksize(&defaults,
+                            size > MIN_STACK_BYTES ? size : MIN_STACK_BYTES);
+  int error = pthread_create(thread, &defaults, run, data);
+  pthread_attr_destroy(&defaults);
+  return error;
+}
+
 int dqn_start_thread(pthread_t *thread, void *(*run)(void *), void *data)
 {
   sigset_t before;
   block_signals(&before);
-  int error = pthread_create(thread, NULL, run, data);
+  int error = dqn_create_thread(thread, NULL, run, data);
   pthread_sigmask(SIG_SETMASK, &before, NULL);
   return error;
 }

@@ -14,7 +14,11 @@
  * handlers. */
 int dqn_without_signals(int (*function)(void *), void *data);
 
-/* Starts a thread that runs no signal handlers. Returns 0 or an errno. */
+/* Like pthread_create, but the default stack is large enough to run SQL. */
+int dqn_create_thread(pthread_t *thread, const pthread_attr_t *attributes,
+                      void *(*run)(void *), void *data);
+
+/* Starts such a thread, without signal handlers. Returns 0 or an errno. */
 int dqn_start_thread(pthread_t *thread, void *(*run)(void *), void *data);
 
 /* Ignores SIGPIPE unless the host handles it. */

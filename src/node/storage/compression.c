@@ -1,10 +1,7 @@
 /* Detects damage in compressed snapshots (compression.h). Runs in the thread
  * that reads the snapshot. */
-#define _GNU_SOURCE /* RTLD_DEFAULT */
-
 #include "node/storage/compression.h"
 
-#include <dlfcn.h>
 #include <errno.h>
 #include <limits.h>
 #include <pthread.h>
@@ -18,13 +15,15 @@
 
 static struct dqn_lz4 lz4;
 
+/* This module depends on liblz4 through libdqlite. */
 static void find_lz4(void)
 {
-  lz4.create = dlsym(RTLD_DEFAULT, "LZ4F_createDecompressionContext");
-  lz4.free = dlsym(RTLD_DEFAULT, "LZ4F_freeDecompressionContext");
-  lz4.decompress = dlsym(RTLD_DEFAULT, "LZ4F_decompress");
-  lz4.is_error = dlsym(RTLD_DEFAULT, "LZ4F_isError");
-  lz4.error_name = dlsym(RTLD_DEFAULT, "LZ4F_getErrorName");
+  static const char module[1];
+  lz4.create = dqn_resolve(module, "LZ4F_createDecompressionContext");
+  lz4.free = dqn_resolve(module, "LZ4F_freeDecompressionContext");
+  lz4.decompress = dqn_resolve(module, "LZ4F_decompress");
+  lz4.is_error = dqn_resolve(module, "LZ4F_isError");
+  lz4.error_name = dqn_resolve(module, "LZ4F_getErrorName");
 }
 
 static int load_lz4(void)
