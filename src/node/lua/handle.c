@@ -13,6 +13,7 @@
 #include "node/lua/options.h"
 #include "node/raft/dial.h"
 #include "node/sql/catalog.h"
+#include "node/sql/temp_files.h"
 
 /* Lets the node answer what it has received (server/drain.h). The loop does not
  * run while the process exits. */
@@ -106,6 +107,7 @@ int dqn_handle_create(struct dqn_handle *handle, const char *address,
     node->vfs = first ? first->pNext : NULL;
     DQN_FOR_EACH_COMPAT (compat, on_create) compat->on_create(node);
     dqn_register_node(node);
+    if (node->vfs != second) dqn_add_temp_fallback(node);
   }
   pthread_mutex_unlock(&creating);
   return code;

@@ -248,6 +248,16 @@ static int map(struct file *file, int fd)
              : 0;
 }
 
+/* Sorts in memory if SQLite finds no directory for its temporary files. */
+static void choose_temp_store(sqlite3 *db)
+{
+  char *name = NULL;
+  sqlite3_file_control(db, "main", SQLITE_FCNTL_TEMPFILENAME, &name);
+  if (name && !*name)
+    sqlite3_exec(db, "PRAGMA temp_store = MEMORY", NULL, NULL, NULL);
+  sqlite3_free(name);
+}
+
 /* sqlite_file(path or descriptor) -> file | nil, message. A path is opened for
  * writing if that is allowed: otherwise SQLite does not roll back what a
  * killed program has left. Other VFS
@@ -262,6 +272,7 @@ static int core_sqlite_file(lua_State *L)
   int rc = sqlite3_open_v2(path, &file->db, SQLITE_OPEN_READWRITE, "unix");
   if (!file->db) return luaL_error(L, "not enough memory");
   if (rc) return failed(L, file);
+  choose_temp_store(file->db);
   dqn_define_functions(file->db); /* a schema may use them */
   int error = is_descriptor ? map(file, (int)lua_tointeger(L, 1)) : 0;
   return error ? dqn_push_os_error(L, "cannot map the file", error) : 1;

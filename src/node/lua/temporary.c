@@ -39,10 +39,21 @@ struct directory {
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static struct directory *directories; /* protected by `lock` */
 
+/* In a container with a read-only root, a command can write only to the
+ * directory of the node. */
 static const char *parent_directory(void)
 {
-  const char *parent = getenv("TMPDIR");
-  return parent && *parent ? parent : "/tmp";
+  const char *chosen = getenv("TMPDIR"), *data = getenv("DQLITE_DIR");
+  if (chosen && *chosen) return chosen;
+  return data && *data && access("/tmp", W_OK | X_OK) != 0 ? data : "/tmp";
+}
+
+static int cannot_create(lua_State *L, int error)
+{
+  dqn_push_os_error(L, parent_directory(), error);
+  lua_pushliteral(L, " (set TMPDIR to a writable directory)");
+  lua_concat(L, 2);
+  return 2;
 }
 
 /* Creates a directory with mode 0700, and stores its absolute path. Returns 0
@@ -101,7 +112,7 @@ static int directory_close(lua_State *L)
   pthread_mutex_unlock(&lock);
   dqn_without_signals(remove_directory, directory);
   close(directory->remover.socket);
-  close(directory->remover.handle);
+  dqn_close(&directory->remover.handle);
   directory->owner = 0;
   return 0;
 }
@@ -114,7 +125,7 @@ static int core_transient_directory(lua_State *L)
   directory->owner = 0;
   dql_setclass(L, DIRECTORY_TYPE);
   int error = make_directory(directory->path);
-  if (error) return dqn_push_os_error(L, parent_directory(), error);
+  if (error) return cannot_create(L, error);
   error = dqn_without_signals(start_remover, directory);
   if (error) {
     rmdir(directory->path);
@@ -134,7 +145,7 @@ static int core_temporary_directory(lua_State *L)
 {
   char path[PATH_MAX];
   int error = make_directory(path);
-  if (error) return dqn_push_os_error(L, parent_directory(), error);
+  if (error) return cannot_create(L, error);
   lua_pushstring(L, path);
   return 1;
 }
