@@ -8,7 +8,7 @@ local watchdog = require "spec.support.watchdog"
 -- @tparam[opt] string variables assignments in the shell's syntax
 -- @treturn string the program's output, including standard error
 return function(source, program, variables)
-  local place = scratch.new(os.getenv "TMPDIR" or "/tmp") -- /dev/shm may be mounted noexec
+  local place = scratch.new()
   scratch.write(place.path .. "/preload.c", "#define _GNU_SOURCE\n" .. source)
   scratch.write(place.path .. "/program.lua", program)
   local output = scratch.run(place.path, "cc -O2 -shared -fPIC -o preload.so preload.c -ldl 2>&1")

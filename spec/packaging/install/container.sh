@@ -65,6 +65,12 @@ start_node() {
     eventually podman exec node luadqlite status
 }
 
+has_all_parts() {
+  podman exec node luadqlite --version | grep -F "libdqlite $(tools/libdqlite.sh version))" &&
+    podman exec node lua5.4 -e 'require "dqlite.tls_core"' &&
+    podman exec -i --workdir /usr/local/src/libdqlite node sha256sum -c <tools/libdqlite.sha256
+}
+
 sort_rows() {
   podman exec node luadqlite sql shop "CREATE TABLE t AS WITH RECURSIVE n (i) AS (VALUES (1) UNION ALL
     SELECT i + 1 FROM n LIMIT 65000) SELECT hex(randomblob(100)) AS a FROM n; CREATE INDEX i ON t (a)"
@@ -85,6 +91,7 @@ if grep -qx "FROM ${image##*/}" examples/kubernetes/Containerfile; then
   step 'the Containerfile' podman build --cgroup-parent "$cgroup/build" --pull=never -t dqlite \
     -f examples/kubernetes/Containerfile "$scratch/src"
   step 'its node starts with a read-only root' start_node
+  step 'it has TLS, the private libdqlite and its source' has_all_parts
   step 'it sorts 13 MB' sort_rows
   step 'it makes a backup' podman exec node luadqlite backup shop /var/lib/dqlite/shop.db
   step 'it restarts' restart_node
