@@ -82,8 +82,8 @@ describe("nginx connects", function()
   end)
 
   it_with_door("to an IPv6 address", function()
-    local port = core.unused_port "::1" or pending "this system has no IPv6"
-    local address = ("[::1]:%d"):format(port)
+    local unused = core.unused_port "::1" or pending "this system has no IPv6"
+    local address = ("[::1]:%d"):format(unused)
     local value, _, pooled = ask(door(address), address)
     assert.same({ 42, 7 }, { value, pooled })
   end)

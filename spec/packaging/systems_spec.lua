@@ -150,7 +150,7 @@ describe("the choice of suites", function()
 
   it("skips the node with an untested libdqlite, which is an error in the gate", function()
     local script = ("%s LD_PRELOAD=%s spec/suites.sh quick"):format(DRY_RUN,
-      package.searchpath("spec.live.app.new_version", package.cpath))
+      (package.cpath:match "[^;]+":gsub("%?", "spec/live/app/new_version")))
     local suites = run(script)
     assert.matches("SKIP the node and the command: libdqlite 1.19.0 .*`make libdqlite`", suites)
     assert.not_matches("spec/live/node", suites)
