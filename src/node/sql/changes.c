@@ -5,6 +5,10 @@
 #include "node/sql/commit.h"
 #include "node/sql/schema.h"
 
+#if SQLITE_VERSION_NUMBER < 3037000
+#error "The node needs SQLite 3.37 or newer. `make client` builds without it."
+#endif
+
 struct dqn_counts dqn_get_counts(const struct dqn_client *client)
 {
   int64_t total = sqlite3_total_changes64(client->db);
