@@ -19,6 +19,7 @@ local function allocate()
     cutoff = false, -- fail fast if an outage began before this time; false for never
     is_internal = true, -- the application will never see the connection
     is_read = false, -- it will not wait for the write lock
+    is_locking_read = false, -- it changes nothing, but needs that lock
     is_reported = false, -- the queue reports it to `on_event`
     may_repeat = true, -- retry if it was definitely not applied
     is_idempotent = false, -- also retry if it was partly applied

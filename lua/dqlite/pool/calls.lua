@@ -78,14 +78,15 @@ local function with_retries(call, opts)
   return call
 end
 
--- True if the statements will not wait for the write lock. A linearizable read does wait on a node
--- that cannot confirm its leadership.
-local function only_reads(pool, infos, opts)
+-- Records in a call whether its statements only read. A linearizable read needs the write lock on a
+-- node that cannot confirm its leadership.
+local function classify(pool, call, infos, opts)
   for i = 1, #infos do
-    if not infos[i].is_read then return false end
+    if not infos[i].is_read then return end
   end
-  return pool.slots.all_confirm
+  call.is_read = pool.slots.all_confirm
     or (type(opts) == "table" and opts.consistency or pool.settings.consistency) == "leader"
+  call.is_locking_read = not call.is_read
 end
 
 -- Checks out a connection for an attempt, within `acquire_timeout`. See checkout.lease.
@@ -155,7 +156,7 @@ local function run_alone(pool, call, err, reported, name, text, ...)
   local _, opts = ...
   local method = name == "atomic" and run_plan or Connection[name]
   with_retries(call, opts)
-  call.is_read = only_reads(pool, name == "atomic" and (...).infos or { examined[text] }, opts)
+  classify(pool, call, name == "atomic" and (...).infos or { examined[text] }, opts)
   if not reported then return run(pool, call, err, method, text, ...) end
   call.is_reported = true
   local ok, value, failure = pcall(run, pool, call, err, method, text, ...)
@@ -336,7 +337,7 @@ function shortcuts.pipeline(self, list, opts)
   if not batch then return nil, err end
   check_entries(batch)
   local call = with_retries(new_call(self, opts), opts)
-  call.is_read = only_reads(self, batch.infos, opts)
+  classify(self, call, batch.infos, opts)
   local results, failed = run(self, call, nil, run_pipeline, batch)
   for i, result in ipairs(call.doubt and results or {}) do
     if result.error then results[i] = { error = retry.final_error(result.error, call.doubt) } end
@@ -373,7 +374,8 @@ function shortcuts.script(self, text, opts)
   local list = script.read(text)
   check_independent(list)
   local call = with_retries(new_call(self, opts), opts)
-  call.may_repeat, call.is_read = call.once_more, only_reads(self, list, opts)
+  call.may_repeat = call.once_more
+  classify(self, call, list, opts)
   return run(self, call, nil, run_script, text, list, call_options.copy(opts))
 end
 

@@ -189,27 +189,39 @@ function Queue:close()
 end
 
 -- ---- extra connections ----
--- Writers keep their connections while they wait for the write lock. Reads need no lock, and its
--- holder may even be waiting for one of them. So while writers hold up a full pool, `max_size` may
--- be exceeded by one connection of each kind:
+-- The callers that fill a pool may be waiting for a read: a function for its own, and writers for
+-- that of the lock's holder. So `max_size` may then be exceeded by one connection of each kind:
 --
--- * "statement", for reads and for any call of the coroutine that holds the lock;
--- * "transaction", for read-only transactions, whose functions may themselves need the former.
---   Other reads borrow it while a slow one has the former.
+-- * "statement", for calls that wait for no other caller;
+-- * one for each level, for those that do, such as a read-only transaction. Whoever has it can
+--   wait only for a deeper level or a statement, which rules out a cycle. Statements borrow that of
+--   level 0 while a slow one has theirs.
+
+-- The caller's level is the number of its enclosing `with` and `transaction` calls. The holder of
+-- the write lock has negative levels to itself, since any other caller may be waiting for it.
+local function caller_level(pool)
+  local depth = pool.slots:held_by(loops.running())
+  return lock_holder(pool) == "caller" and -1 - depth or depth
+end
+
+-- Returns the kind of extra connection that a call may get, or false.
+local function extra_for(call, level)
+  if call.is_read or level < 0 then return call.is_internal and "statement" or level end
+  return call.is_locking_read and level > 0 and level
+end
 
 local function allows_extra(self)
   local pool = self.pool
   if lock_holder(pool) then return true end
-  local since = pool.slots:oldest_write()
+  local since = pool.slots:blocked_since()
   if since == math.huge then return false end
   since = math.min(since, self.rings.slot.next.began or since)
   return pool.slots.idle_count > 0 or pool.loop.now() - since >= LOCK_WAIT_SECONDS
 end
 
 local function may_borrow(self)
-  local slots = self.pool.slots
-  return slots.extra.statement
-    and self.pool.loop.now() - slots.extra_since.statement >= SLOW_READ_SECONDS
+  local slot = self.pool.slots.extra.statement
+  return slot and self.pool.loop.now() - slot.extra_since >= SLOW_READ_SECONDS
 end
 
 local function oldest_for(self, extra)
@@ -224,12 +236,12 @@ function Queue:has_waiting_read()
 end
 
 --- Returns the entry that is to get a released slot, if any.
--- @tparam string|false extra its kind, if it is an extra connection
+-- @tparam string|int|false extra its kind, if it is an extra connection
 function Queue:next_served(extra)
   local entry = self:oldest "slot"
   if not (entry and extra) then return entry end
   return allows_extra(self) and (oldest_for(self, extra)
-    or may_borrow(self) and oldest_for(self, "statement"))
+    or extra == 0 and may_borrow(self) and oldest_for(self, "statement"))
 end
 
 --- Gives the extra connections to reads that began to wait before these were allowed.
@@ -272,14 +284,16 @@ end
 -- ---- waiting ----
 
 -- Counts a queued call as waiting, or fails it if the backlog is full. Writers that hold up the
--- pool do not count against a read.
+-- pool do not count against a read, and a nested read or the holder of the lock is never refused.
 local function admit(self, entry, now, is_read)
   local pool, backlog = self.pool, self.pool.options.backlog
   local is_full = self.waiting >= backlog
     and not (is_read and self.waiting_reads < backlog and allows_extra(self))
   entry.waits_since, entry.in_backlog = now, is_read and "read" or "other"
   self.waiting, self.waiting_reads = self.waiting + 1, self.waiting_reads + (is_read and 1 or 0)
-  if not is_full or lock_holder(pool) == "caller" then return end
+  if not is_full then return end
+  local level = caller_level(pool)
+  if level < 0 or level > 0 and (is_read or entry.call.is_locking_read) then return end
   set_state(self, entry, "done")
   entry.err = pool.outage:error(MIN_OUTAGE_SECONDS) or pool_error(true, "all %d connections are in"
     .. " use, and %d calls are already waiting for one", pool.slots.max_size, self.waiting)
@@ -356,18 +370,17 @@ function Queue:take(call, now, sender)
   eviction.sweep(self.pool, now)
   if not slots:has_free() then reclaim_before_waiting(self, me, now) end
   if slots:has_free() then return slots:take_free(me) end
-  local is_holder = not sender and lock_holder(self.pool) == "caller"
-  local extra = is_holder and "statement"
-    or call.is_read and (call.is_internal and "statement" or "transaction")
-  local may_exceed = extra and allows_extra(self)
-  local kind = may_exceed and not is_holder and may_borrow(self) and "transaction" or extra
-  if may_exceed and not slots.extra[kind] then return slots:take_free(me, kind) end
-  if slots:held_by(me) >= slots.max_size + (may_exceed and 1 or 0) then
+  local level = sender and 0 or caller_level(self.pool)
+  local extra = extra_for(call, level)
+  if extra and allows_extra(self) then
+    local kind = extra == "statement" and may_borrow(self) and 0 or extra
+    if not slots.extra[kind] then return slots:take_free(me, kind) end
+  elseif level >= slots.max_size then
     return nil, deadlock_error(slots)
   end
   local entry, head = obtain(self), self.rings.slot
   entry.extra, entry.sender = extra, sender or false
-  push(is_holder and head.next or head, entry, call, now) -- the holder goes first
+  push(level < 0 and head.next or head, entry, call, now) -- the holder of the lock goes first
   if not sender then admit(self, entry, now, call.is_read) end
   local ok, raised = pcall(wait, self, entry, check_slot, sender)
   if not ok then

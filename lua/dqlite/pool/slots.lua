@@ -31,8 +31,8 @@ function slots.new(max_size, queue)
     max_size = max_size,
     queue = queue,
     size = 0, -- the number of slots
-    extra = { statement = false, transaction = false }, -- the slots taken beyond `max_size`
-    extra_since = { statement = 0, transaction = 0 }, -- when they last changed hands
+    extra = { statement = false, [0] = false }, -- the slots taken beyond `max_size`, by kind
+    extra_count = 0,
     extra_until = 0, -- until when a busy pool keeps their connections
     all = {}, -- the set of all slots
     idle = {}, -- idle slots, longest idle first; unused entries are false
@@ -74,23 +74,20 @@ end
 
 -- Returns how many more slots any caller may take.
 local function room(self)
-  local extra = self.extra
-  return self.max_size - self.size + self.idle_count + (extra.statement and 1 or 0)
-    + (extra.transaction and 1 or 0)
+  return self.max_size - self.size + self.idle_count + self.extra_count
 end
 
 -- Offers a released slot to the queue. Returns true if a caller has got it.
 local function hand_over(self, slot)
   slot.holder:release()
-  local extra = self.extra
-  local kind = extra.statement == slot and "statement"
-    or extra.transaction == slot and "transaction"
+  local kind = slot.extra
   local waiter = not self.closed and (kind or room(self) >= 0) and self.queue:next_served(kind)
   if waiter then self.queue:grant(waiter, self:reserve(slot, waiter.owner)) end
   if kind and waiter then
-    self.extra_since[kind] = self.loop.now()
+    slot.extra_since = self.loop.now()
   elseif kind then
-    extra[kind], self.extra_until = false, self.loop.now() + EXTRA_LINGER_SECONDS
+    self.extra[kind], self.extra_count, slot.extra = false, self.extra_count - 1, false
+    self.extra_until = self.loop.now() + EXTRA_LINGER_SECONDS
   end
   return waiter and true
 end
@@ -102,6 +99,7 @@ local function add(self, owner)
     -- Who has the slot, unless it is idle (dqlite.loop.holder).
     holder = setmetatable({ loop = self.loop, thread = false }, self.loop.Holder),
     waiter = false, -- the entry of the queue that it was reserved for, if any
+    extra = false, extra_since = 0, -- its kind if it is an extra one, and when it was last taken
     channel = false,
     conn = false, -- the connection object; false while it is checked out
     lease = false, -- that object's lease; false until the `init` hook has run
@@ -131,18 +129,23 @@ function Slots:has_free()
 end
 
 --- Reserves an idle or new slot for the coroutine `owner`. The caller must check for room.
--- @tparam[opt] string extra makes it the extra connection of this kind (see dqlite.pool.queue)
+-- @tparam[opt] string|int extra makes it the extra connection of this kind (dqlite.pool.queue)
 -- @treturn table the slot; if it has no `conn`, the caller must connect
 function Slots:take_free(owner, extra)
   local slot = self.idle_count > 0 and remove_idle(self, self.idle_count, owner) or add(self, owner)
-  if extra then self.extra[extra], self.extra_since[extra] = slot, self.loop.now() end
+  if not extra then return slot end
+  self.extra[extra] = slot -- first, because this may fail to allocate
+  self.extra_count, slot.extra, slot.extra_since = self.extra_count + 1, extra, self.loop.now()
   return slot
 end
 
---- Returns when the oldest call that needs the write lock began, or infinity if there is none.
-function Slots:oldest_write()
+--- Returns since when a connection may have been waiting for another caller, or infinity if none
+-- is. A write may wait for the lock. The function of `with` or `transaction` may wait for anything,
+-- and counts as having always done so.
+function Slots:blocked_since()
   local oldest = math.huge
   for slot in pairs(self.all) do
+    if slot.lease and slot.lease.is_scoped then return -math.huge end
     oldest = math.min(oldest, slot.channel and slot.channel.core:needs_lock_since() or oldest)
   end
   return oldest

@@ -129,9 +129,11 @@ local function params_of(self, key)
 end
 
 -- Called when a read finds the table missing: tries to create it, so that later reads succeed and
--- can be cached, then reads again. It does not wait for the write lock, which the application
--- itself may be holding in a transaction.
+-- can be cached, then reads again. It waits neither for the write lock nor for a connection to
+-- write on, since the application itself may be holding them in a transaction.
 local function read_first(self, params)
+  local slots = self.pool.slots
+  if not slots:has_free() and slots:blocked_since() < math.huge then return nil end
   entries.create(self.pool, 0)
   local opts = self.read_options and LEADER_READ or NO_OPTIONS
   local row, err = self.pool:fetchone(self.select, params, opts)
@@ -215,8 +217,9 @@ end
 -- @treturn dqlite.error|nil the error
 function Dict:get_keys(max_count)
   errors.check_self(self)
-  local keys, err = entries.call(self.pool, "fetchcol", KEYS,
-    { self.name, limit_of(max_count or 1024) }, options.new { blobs = "string" })
+  local keys, err = self.pool:fetchcol(KEYS, { self.name, limit_of(max_count or 1024) },
+    options.new { blobs = "string" })
+  if entries.is_missing(err) then return setmetatable({}, self.pool.settings.array_mt or nil) end
   if not keys then return nil, err end
   return keys
 end

@@ -92,7 +92,7 @@ live.each("the holder of the write lock", function(server)
           assert(conn:execute(WRITE, "holder"))
           if is_concurrent then saturate(tasks, opts.backlog or 4) end
           read_in_every_way()
-          assert.is_true(pool:stats().connects <= opts.max_size + 1)
+          assert.is_true(pool:stats().connects <= opts.max_size + 2)
         end, outside))
         for _, task in ipairs(tasks) do assert(task:wait()) end
         assert.equal(#tasks + 1, outside:fetchval "SELECT count(*) FROM t")
@@ -101,15 +101,12 @@ live.each("the holder of the write lock", function(server)
     end
   end
 
-  it("gets no extra connection before it has the lock, and never two", function()
+  it("gets an extra connection for `with` only once it has the lock", function()
     open { max_size = 1 }
     assert(pool:transaction(function(conn)
-      assert.equal("pool", select(2, read_on(pool)).kind)
+      live.fails("pool", pool:with(read_on))
       assert(write_on(conn))
-      assert(pool:with(function()
-        assert.equal("pool", select(2, read_on(pool)).kind)
-        return true
-      end))
+      assert.equal(0, pool:with(function() return read_on(pool) end))
     end, { mode = "deferred" }))
   end)
 

@@ -428,7 +428,7 @@ live.each("a pool", function(server)
     local function without_lock(_, fn) return pool:transaction(fn, { mode = "read" }) end
     for _, run in ipairs { pool.with, without_lock } do
       run(pool, function()
-        local err = live.fails("pool", pool:fetchval "SELECT 1")
+        local err = live.fails("pool", pool:execute "CREATE TABLE t (a)")
         assert.matches("none can be released", err.message, 1, true)
       end)
       assert.equal(1, pool:fetchval "SELECT 1")

@@ -217,10 +217,10 @@ live.each("reads that share a connection", function(server)
     open { max_size = 4, timeout = live.FOREVER }
     assert(pool:fetchval "SELECT b FROM t")
     local function nest(depth)
-      if depth == 0 then return live.fails("pool", pool:fetchval "SELECT b FROM t") end
+      if depth == 0 then return pool:fetchval "SELECT 7" end
       return pool:with(function() return nest(depth - 1) end)
     end
-    assert.matches("none can be released", nest(4).message)
+    assert.equal(7, nest(4))
   end)
 
   it("are repeated if their connection is lost", function()

@@ -460,7 +460,11 @@ describe("a pool with a leader", function()
     run("luv", { max_size = 1 }, function(pool)
       local opts = { max_age = 0.2, stale = 30 }
       assert.equal(1, read(pool, opts))
-      world:spawn(function() pool:with(function() sleep(3) end) end)
+      world:spawn(function()
+        local conn = assert(pool:acquire())
+        sleep(3)
+        conn:release()
+      end)
       for _, stream in ipairs(streams) do
         for _, text in ipairs { "PRAGMA data_version", "SELECT 1" } do
           stream.source:on(text, { fake.rows { columns = { "a" }, { 2 } } })

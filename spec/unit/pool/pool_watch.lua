@@ -23,13 +23,12 @@ end
 -- ---- who waits ----
 
 local function is_locked(pool)
-  return write_lock.holder(pool) or pool.slots:oldest_write() < math.huge
+  return write_lock.holder(pool) or pool.slots:blocked_since() < math.huge
 end
 
 -- A read that gets the extra connection is served out of turn.
 local function has_extra(self)
-  local extra = self.pool.slots.extra
-  return extra.statement or extra.transaction
+  return self.pool.slots.extra_count > 0
 end
 
 local function place_of(self, wait)

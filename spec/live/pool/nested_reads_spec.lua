@@ -1,0 +1,92 @@
+-- Functions that fill a pool can all read through it.
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local live = require "spec.support.live"
+
+local READ = "SELECT a FROM t"
+
+local function read(client) return client:fetchval(READ) end
+
+local function in_mode(mode)
+  return function(pool, fn) return pool:transaction(fn, { mode = mode }) end
+end
+
+local SCOPES = {
+  with = function(pool, fn) return pool:with(fn) end,
+  ["a read transaction"] = in_mode "read",
+  ["a deferred transaction"] = in_mode "deferred",
+  ["a write transaction"] = in_mode "immediate",
+}
+
+local function nest(pool, depth)
+  if depth == 0 then return read(pool) end
+  return pool:transaction(function() return nest(pool, depth - 1) end, { mode = "read" })
+end
+
+-- Each returns 7.
+local READS = {
+  fetchval = read,
+  cached = function(pool) return pool:fetchval(READ, {}, { max_age = 60 }) end,
+  pipeline = function(pool) return assert(pool:pipeline { { READ } })[1][1].a end,
+  atomic = function(pool) return assert(pool:atomic { { READ } })[1][1].a end,
+  script = function(pool) return assert(pool:script(READ)) and 7 end,
+  watch = function(pool) return pool:watch(READ)()[1].a end,
+  ["a new dictionary"] = function(pool) return select(2, pool:dict "d":get "key") or 7 end,
+  ["its keys"] = function(pool) return #assert(pool:dict "d":get_keys()) + 7 end,
+  linearizable = function(pool)
+    return pool:fetchval(READ, {}, { consistency = "linearizable" })
+  end,
+  transactions = function(pool) return nest(pool, 2) end,
+  ["another coroutine"] = live.is_concurrent and function(pool)
+    return dqlite.spawn(read, pool):wait()
+  end or nil,
+}
+
+live.each("a full pool", function(server)
+  local pool
+
+  local function open(opts)
+    assert(server:connect():execute "CREATE TABLE t AS SELECT 7 AS a")
+    pool = assert(dqlite.create_pool(server.address, server:options(opts)))
+  end
+
+  after_each(function() pool:close(0) end)
+
+  -- No caller reads until all connections are in use. Returns the largest size of the pool.
+  local function run(callers, scope, way)
+    local tasks, is_full, largest = {}, false, 0
+    local function inside()
+      is_full = is_full or eventually("the pool is full", function()
+        return is_full or pool:stats().in_use >= pool:stats().max_size
+      end)
+      local value, err = way(pool)
+      largest = math.max(largest, pool:stats().size)
+      return value, err
+    end
+    for i = 1, callers - 1 do tasks[i] = dqlite.spawn(scope, pool, inside) end
+    assert.same({ 7 }, { (assert(scope(pool, inside))) })
+    for _, task in ipairs(tasks) do assert.equal(7, (assert(task:wait()))) end
+    eventually("it has shrunk", function() return pool:stats().size <= pool:stats().max_size end)
+    return largest
+  end
+
+  for scope_name, scope in pairs(SCOPES) do
+    for name, way in pairs(READS) do
+      -- On an unguarded node, a linearizable read needs the write lock.
+      if name ~= "linearizable" or scope_name ~= "a write transaction" then
+        it(("serves a read inside %s: %s"):format(scope_name, name), function()
+          open { max_size = live.is_concurrent and 3 or 1 }
+          local largest = run(live.is_concurrent and 40 or 1, scope, way)
+          assert.is_true(largest <= pool:stats().max_size + (name == "transactions" and 4
+            or name == "linearizable" and 3 or 2))
+        end)
+      end
+    end
+
+    it(("serves a read inside %s despite `backlog` and `setup`"):format(scope_name), function()
+      local size = live.is_concurrent and 4 or 1
+      open { max_size = size, backlog = 0, setup = read }
+      assert.is_true(run(size, scope, read) <= size + 2)
+    end)
+  end
+end)
