@@ -34,7 +34,7 @@
 -- * "value": a value or an address cannot be sent, or the client certificate is unusable or revoked
 -- * "unsupported": the server or libdqlite does not support the operation
 -- * "exists": the node to be added is already a member
--- * "lost": the caller no longer holds a lock; only strict objects raise this
+-- * "lost": the caller no longer holds a lock; from `pool:lock` and from strict locks
 -- @table ErrorKind
 
 local codes = require "dqlite.error.codes"

@@ -181,7 +181,8 @@ end
 -- @tparam[opt=30] number opts.ttl seconds after which others may take it, unless it is renewed
 -- @tparam[opt=5] number opts.timeout seconds to wait, 0 for a single attempt
 -- @treturn dqlite.lock|any the lock; or what `fn` returns, and true if it returns nothing
--- @treturn "timeout"|dqlite.error|nil "timeout" if someone else holds it
+-- @treturn "timeout"|dqlite.error|nil "timeout" if someone else holds it. An error of kind "lost"
+-- if `fn` has succeeded, but the lock was no longer the caller's when it was to be released
 function Pool:lock(name, fn, opts)
   errors.check_self(self)
   self:bind()
@@ -366,6 +367,7 @@ end
 
 --- Closes the pool. Callers waiting for a connection get an error. The call waits up to `timeout`
 -- for the connections in use to be released, then aborts the rest. A second call waits again.
+-- It also waits for the functions of `lock`, which can use the pool until they end.
 -- Where it cannot wait, as in a luv callback, it returns at once and does that in the background.
 -- Outside luv's running loop this requires `timeout`: otherwise, it aborts them at once.
 -- @tparam[opt] number timeout seconds; default: the connections' `timeout`
@@ -385,7 +387,7 @@ end
 --- Returns true until the pool is closed.
 -- @treturn boolean
 function Pool:is_open()
-  return not self.slots.closed
+  return not self.slots.is_closing
 end
 
 function Pool:__tostring()

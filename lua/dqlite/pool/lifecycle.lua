@@ -10,6 +10,7 @@ local events = require "dqlite.config.events"
 local eviction = require "dqlite.pool.eviction"
 local fork = require "dqlite.util.fork"
 local listeners = require "dqlite.pool.listener"
+local lock_holders = require "dqlite.pool.lock_holders"
 local loops = require "dqlite.loop"
 local metrics = require "dqlite.pool.metrics"
 local new_slots = require "dqlite.pool.slots".new
@@ -91,7 +92,7 @@ end
 local function maintain(pool)
   local slots, now = pool.slots, pool.loop.now()
   slots:reclaim()
-  if slots.closed then return slots.size > 0 end
+  if slots.is_closing then return slots.size > 0 end
   if pool.loop.is_ending() then
     close_idle(pool)
     return has_connections(pool)
@@ -128,6 +129,7 @@ function lifecycle.open(Pool, cluster, settings, options, manager)
   }, Pool)
   pool.queue = queues.new(pool)
   pool.slots = new_slots(options.max_size, pool.queue)
+  pool.lock_holders = lock_holders.new(pool)
   pool.maintain = maintainer_of(pool)
   if options.min_size == 0 or loops.may_start_later(settings.loop) then return pool end
   lifecycle.bind(pool)
@@ -173,13 +175,20 @@ function lifecycle.use_settings(pool, settings)
   pool.settings = settings
 end
 
--- Waits for the connections in use to be released, and aborts those that are not.
+local function await_empty(pool, set, deadline)
+  if not (deadline and pool.loop.now() < deadline and loops.can_wait(pool.loop)) then return end
+  local _, kind, reason = set:wait_empty(deadline)
+  if kind == "misuse" then errors.misuse(reason) end
+end
+
+-- Waits until the deadline, if any, for the functions of locks to end and for the connections in
+-- use to be released. Then it aborts the connections that remain.
 local function finish_closing(pool, deadline)
   local slots = pool.slots
-  if slots.size > 0 and pool.loop.now() < deadline and loops.can_wait(pool.loop) then
-    local _, kind, reason = slots:wait_empty(deadline)
-    if kind == "misuse" then errors.misuse(reason) end
-  end
+  await_empty(pool, pool.lock_holders, deadline)
+  slots:close()
+  close_idle(pool)
+  await_empty(pool, slots, deadline)
   for slot in pairs(slots.all) do -- their users still return the slots
     if slot.channel then slot.channel:fail("closed", "the pool was closed") end
   end
@@ -191,13 +200,13 @@ end
 -- @tparam[opt] number timeout seconds
 function lifecycle.close(pool, timeout)
   if fork.is_inherited(pool.process) then return pool.slots:close_inherited() end
-  pool.slots:close()
+  local slots, loop, seconds = pool.slots, pool.loop, timeout or pool.settings.timeout
+  slots:close(not pool.lock_holders:is_empty())
   close_idle(pool)
   pool.cache = false
-  if pool.slots.size == 0 or timeout == 0 then return finish_closing(pool, -math.huge) end
-  local loop = pool.loop
-  local finish = coroutines.bind(finish_closing, pool,
-    loop.now() + (timeout or pool.settings.timeout))
+  if slots.closed and slots.size == 0 or timeout == 0 then return finish_closing(pool) end
+  if pool.lock_holders:defer_close(seconds) then return end
+  local finish = coroutines.bind(finish_closing, pool, loop.now() + seconds)
   -- If the loop is not known to be running, only a timeout shows that it will run again.
   local may_defer = loop.background and not loop.is_blocking and (timeout or loop.is_running())
   if loops.can_wait(loop) or not may_defer then return finish() end

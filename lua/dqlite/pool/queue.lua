@@ -183,7 +183,7 @@ function Queue:flush(kind)
   return self:flush(kind)
 end
 
---- Wakes all queued calls, which then find the pool closed.
+--- Wakes all queued calls, which then ask again whether the pool still serves them.
 function Queue:close()
   for kind in pairs(self.rings) do self:flush(kind) end
 end
@@ -263,6 +263,8 @@ end
 function queues.closed_error()
   return pool_error(false, "the pool is closed")
 end
+
+Queue.closed_error = queues.closed_error
 
 local function deadlock_error(slots)
   return pool_error(false, "all connections (%d) are in use here, and none can be released while"
@@ -366,7 +368,9 @@ end
 -- @treturn table|nil the error
 function Queue:take(call, now, sender)
   local slots, me = self.pool.slots, loops.running()
-  if slots.closed then return nil, queues.closed_error() end
+  if slots.is_closing and not self.pool.lock_holders:admits_caller() then
+    return nil, queues.closed_error()
+  end
   eviction.sweep(self.pool, now)
   if not slots:has_free() then reclaim_before_waiting(self, me, now) end
   if slots:has_free() then return slots:take_free(me) end
@@ -387,6 +391,7 @@ function Queue:take(call, now, sender)
     cancel(self, entry)
     error(raised, 0)
   end
+  if entry.state == "again" then return self:take(call, entry.loop.now(), sender) end -- see close
   local slot = entry.slot
   if not slot then return nil, entry.err or failure(self, entry) end
   recycle(self, entry)

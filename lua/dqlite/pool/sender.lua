@@ -204,7 +204,9 @@ end
 -- Under nginx this may yield.
 function Sender:is_available()
   local pool = self.pool
-  if pool.options.setup or pool.slots.closed or not loops.can_wait(pool.loop) then return false end
+  if pool.options.setup or pool.slots.is_closing or not loops.can_wait(pool.loop) then
+    return false
+  end
   return self.kind == "read" and self.exchange and self.exchange.conn
     or pool.loop.can_run_background()
     and (pool.slots:has_free() or pool.slots:held_by(loops.running()) == 0)

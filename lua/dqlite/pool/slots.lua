@@ -44,7 +44,8 @@ function slots.new(max_size, queue)
     all_confirm = true, -- every leader so far has confirmed writes that change nothing
     has_temporary = false, -- true once `init` or `setup` has created a temporary table or view
     used_count = 0,
-    closed = false,
+    is_closing = false, -- from `pool:close` on; only dqlite.pool.lock_holders still get slots
+    closed = false, -- nobody does
     has_leak = false, -- a connection was garbage-collected in use; its slot is not freed yet
     emptied = nil, -- set by `bind`; signalled when a closed pool has no slots left
   }, Slots)
@@ -188,7 +189,8 @@ end
 function Slots:attach(slot, conn, lifetime, allows_fast_path)
   local now = self.loop.now()
   slot.conn, slot.since, slot.expires_at, slot.uses = conn, now, now + lifetime, 0
-  slot.ready_seconds = allows_fast_path and core.IDLE_CHECK_SECONDS or -math.huge
+  slot.ready_seconds = allows_fast_path and not self.is_closing and core.IDLE_CHECK_SECONDS
+    or -math.huge
   self.has_group_commit = server_features.group_commit(conn)
   self.all_confirm = self.all_confirm and conn.core:confirms_leadership()
 end
@@ -367,14 +369,16 @@ end
 -- ---- closing ----
 
 --- Wakes all waiters and stops handing out slots.
-function Slots:close()
-  self.closed = true
+-- @tparam[opt] boolean has_lock_holders true if these still get slots, until the next call
+function Slots:close(has_lock_holders)
+  self.is_closing, self.closed = true, self.closed or not has_lock_holders
+  for slot in pairs(self.all) do slot.ready_seconds = -math.huge end -- turns the fast path off
   self.queue:close()
 end
 
 --- Closes the slots in a forked child. Only the descriptors are closed; nothing is sent.
 function Slots:close_inherited()
-  self.closed = true
+  self.is_closing, self.closed = true, true
   for slot in pairs(self.all) do
     if slot.channel then slot.channel:close() end
   end

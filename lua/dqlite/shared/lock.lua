@@ -151,6 +151,7 @@ local function take(self, listener, began, deadline)
     end
     was_late = left <= 0
     wait(self, listener, generation, err ~= nil, deadline)
+    if not (doubt or self.pool:is_open()) then return nil, self.pool.queue.closed_error() end
   end
 end
 
@@ -174,7 +175,7 @@ local function new_lock(pool, name, opts)
     spurious = 0, -- consecutive notifications that did not free the lock
     queue = nil, -- the pool's waiters for this lock; a strong reference, as the pool's is weak
     waiter = nil, -- this caller's entry in the queue
-    is_unlocked = false,
+    state = "held", -- "unlocking" from the first attempt to release it, and then "unlocked"
   }, Lock)
 end
 
@@ -193,20 +194,70 @@ local function pack(...)
   return { n = select("#", ...), ... }
 end
 
--- Returns the packed results of pcall. A failure to unlock does not replace the function's outcome.
+-- Deletes the lock's row. Returns whether the lock is known to have been lost, or nil and an error.
+-- Only the first attempt can tell, since one whose response was lost may have deleted the row.
+local function release(self)
+  if self.state == "unlocked" then return false end
+  local pool, params = self.pool, { self.key, self.mark, "dqlite.locks" }
+  local is_first, deadline = self.state == "held", self.loop.now() + pool.settings.timeout
+  self.state = "unlocking"
+  pool.lock_holders:add_user(self)
+  local done, err = pool:execute(DELETE, params)
+  local left = deadline - self.loop.now()
+  if retry.is_in_doubt(err) and left > 0 then
+    local doubt = retry.doubt_of(err)
+    is_first, done, err = false, pool:execute(DELETE, params, options.new { timeout = left })
+    err = err and retry.final_error(err, doubt)
+  end
+  if not (done or entries.is_missing(err)) then return nil, err end
+  self.state = "unlocked"
+  return is_first and not (done and done.rows_affected > 0)
+end
+
+-- A coroutine that is being closed cannot wait, so another one calls `fn(self)` for it.
+local function where_possible(fn, self)
+  if loops.can_wait(self.loop) then return fn(self) end
+  if self.loop.start then self.loop.start(coroutines.bind(fn, self)) end
+end
+
+-- ---- running a function with the lock ----
+
+local LOST = "the lock '%s' was lost while its function ran, so another caller may have held it at"
+  .. " the same time. The function has finished, and its work was not undone. Use a longer ttl, or"
+  .. " call lock:renew()"
+
+-- Releases the lock of a function that has ended. Returns true if it is known to have been lost.
+local function finish(self)
+  local ok, was_lost = coroutines.pcall(release, self)
+  self.pool.lock_holders:remove(self)
+  return ok and was_lost
+end
+
+local function finish_closed(self)
+  where_possible(finish, self)
+end
+
+-- Returns the packed results of pcall. A lost lock replaces only a success of the function, and a
+-- failure to unlock replaces nothing.
 local function hold(self, fn)
+  self.pool.lock_holders:add(self)
   local results = pack(coroutines.pcall(acquire, self))
-  if not (results[1] and results[2]) then return results end
+  if not (results[1] and results[2]) then
+    self.pool.lock_holders:remove(self)
+    return results
+  end
   results = pack(coroutines.pcall(fn, self))
-  coroutines.pcall(self.unlock, self)
-  return results
+  local has_succeeded = results[1] and not errors.is_failure(results[2], results[3])
+  if not (finish(self) and has_succeeded) then return results end
+  local message = LOST:format(errors.visible(self.name))
+  return pack(true, nil, errors.new { kind = "lost", message = message })
 end
 
 -- The coroutine may also end while it acquires or releases the lock, so all of that is covered.
 local function run_locked(self, fn)
   local monitor = self.loop.monitor_function
-  local results = monitor and monitor(coroutines.bind(self.unlock, self), hold, self, fn)
-    or cleanup.on_close(Lock.__close, hold, self, fn)
+  local results = monitor and monitor(coroutines.bind(finish, self), hold, self, fn)
+    or cleanup.on_close(finish_closed, hold, self, fn)
   if not results[1] then error(results[2], 0) end
   if results.n == 1 then return true end
   return unpack(results, 2, results.n)
@@ -238,6 +289,7 @@ end
 -- @treturn "lost"|dqlite.error|nil "lost" if the caller no longer holds the lock
 function Lock:renew()
   errors.check_self(self)
+  self.pool.lock_holders:add_user(self)
   return renew(self, self.pool, entries.IDEMPOTENT)
 end
 
@@ -250,6 +302,7 @@ end
 function Lock:transaction(fn, opts)
   errors.check_self(self)
   if type(fn) ~= "function" then return self.pool:transaction(fn) end -- raises
+  self.pool.lock_holders:add_user(self)
   local is_lost = false
   local function run(conn)
     local held, err = renew(self, conn)
@@ -268,21 +321,13 @@ end
 -- @treturn dqlite.error|nil the error; the lock then expires after its `ttl` at the latest
 function Lock:unlock()
   errors.check_self(self)
-  if self.is_unlocked then return true end
-  local params = { self.key, self.mark, "dqlite.locks" }
-  local done, err = self.pool:execute(DELETE, params, entries.IDEMPOTENT)
-  if not (done or entries.is_missing(err)) then return nil, err end
-  self.is_unlocked = true
+  local _, err = release(self)
+  if err then return nil, err end
   return true
 end
 
--- A coroutine that is being closed cannot wait, so another one unlocks for it.
 function Lock:__close()
-  if loops.can_wait(self.loop) then
-    self:unlock()
-  elseif self.loop.start then
-    self.loop.start(function() self:unlock() end)
-  end
+  where_possible(release, self)
 end
 
 classes.lock(Lock)

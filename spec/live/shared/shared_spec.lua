@@ -334,6 +334,23 @@ live.each("pool:lock", function(server)
     end)
   end
 
+  it("is not reported as lost if the response to its release is", function()
+    local lossy, lose = open_lossy(server)
+    local second
+    assert.is_true(lossy:lock("a", function()
+      lose("^DELETE", function() second = other:lock("a", NOW) end)
+    end))
+    assert.is_true(second:renew())
+  end)
+
+  it("is not reported as lost after a failed unlock by its function", function()
+    local lossy, lose = open_lossy(server)
+    assert.is_true(lossy:lock("a", function(lock)
+      lose("^DELETE", function() error("no retry", 0) end)
+      assert.has_error(function() lock:unlock() end, "no retry")
+    end))
+  end)
+
   it("is taken although an answer is lost", function()
     local lossy, lose = open_lossy(server)
     assert(pool:lock "creates the table")

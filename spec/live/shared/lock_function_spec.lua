@@ -1,0 +1,168 @@
+-- A function that holds a lock, while that lock is lost or its pool is closed.
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local live = require "spec.support.live"
+local raises = require "spec.support.raises"
+
+local NOW, LONG = { timeout = 0 }, { ttl = live.FOREVER, timeout = live.FOREVER }
+
+local function insert(client) return client:execute "INSERT INTO t VALUES (1)" end
+
+live.each("the function of a lock", function(server)
+  local pool, other
+
+  before_each(function()
+    pool = assert(dqlite.create_pool(server.address, server:options { max_size = 1 }))
+    other = assert(dqlite.create_pool(server.address, server:options()))
+    assert(other:execute "CREATE TABLE t (a)")
+  end)
+
+  after_each(function()
+    pool:close(0)
+    other:close(0)
+  end)
+
+  local function expire() assert(other:execute "UPDATE dqlite_dict SET expires = 1") end
+
+  local function take_over()
+    expire()
+    return assert(other:lock("a", NOW))
+  end
+
+  for name, lose in pairs {
+    ["another caller holds it"] = take_over,
+    ["another caller has held it"] = function() assert(take_over():unlock()) end,
+    ["its table is gone"] = function() assert(other:execute "DROP TABLE dqlite_dict") end,
+  } do
+    it("is reported to have run without the lock if " .. name, function()
+      local err = live.fails("lost", pool:lock("a", lose))
+      assert.matches("lock 'a' was lost while its function ran", err.message)
+      assert.same({ false, false }, { err.retryable, err.ambiguous })
+    end)
+  end
+
+  it("raises that on a strict pool, and leaves the other's lock alone", function()
+    raises("function ran", function() pool:strict():lock("a", take_over, NOW) end)
+    assert.same({ nil, "timeout" }, { pool:lock("a", NOW) })
+  end)
+
+  it("keeps its own failure", function()
+    assert.same({ nil, "mine" }, { pool:lock("a", function()
+      take_over():unlock()
+      return nil, "mine"
+    end) })
+    assert.has_error(function()
+      pool:lock("a", function() error(take_over() and "mine", 0) end)
+    end, "mine")
+  end)
+
+  it("succeeds if the lock has merely expired, or if it has unlocked it itself", function()
+    assert.is_true(pool:lock("a", expire))
+    assert.is_true(pool:lock("a", function(lock) return take_over() and lock:unlock() end))
+  end)
+
+  it("succeeds if the unlock fails", function()
+    assert.is_true(pool:lock("a", function() return pool:close(0) end, LONG))
+    assert.same({ nil, "timeout" }, { other:lock("a", NOW) })
+  end)
+
+  it("may close the pool, which takes effect when it has ended", function()
+    assert(pool:lock("a", function()
+      assert(pool:lock("b", function() return pool:close(live.FOREVER) end, LONG))
+      return insert(pool)
+    end, LONG))
+    assert.equal(0, pool:stats().size)
+    live.fails("pool", insert(pool))
+    assert(other:lock("a", NOW) and other:lock("b", NOW))
+  end)
+
+  if not live.is_concurrent then return end
+
+  -- Starts a function that goes on with `fn` once the pool is being closed.
+  local function start(name, fn)
+    local has_begun = false
+    local job = dqlite.spawn(pool.lock, pool, name, function(lock)
+      has_begun = true
+      eventually("the pool is being closed", function() return not pool:is_open() end)
+      return fn(lock)
+    end, LONG)
+    eventually("the function runs", function() return has_begun end)
+    return job
+  end
+
+  it("is awaited by close, and can use the pool until it ends", function()
+    local jobs = {}
+    for i = 1, 40 do
+      jobs[i] = start("job " .. i, function(lock)
+        assert(insert(pool) and lock:transaction(insert) and pool:fetch "SELECT * FROM t")
+        assert(dqlite.spawn(lock.renew, lock):wait())
+        assert(dqlite.spawn(lock.transaction, lock, insert):wait())
+        return pool:lock("nested " .. i, function() return i end)
+      end)
+    end
+    local second = dqlite.spawn(pool.close, pool, live.FOREVER)
+    assert(pool:close(live.FOREVER) and second:wait())
+    assert.same({ 0, 0, 120 }, { pool:stats().size,
+      other:fetchval "SELECT count(*) FROM dqlite_dict", other:fetchval "SELECT count(*) FROM t" })
+    for i, job in ipairs(jobs) do assert.equal(i, (job:wait())) end
+  end)
+
+  it("keeps the pool open for no other caller", function()
+    local waiter
+    local job = start("a", function()
+      live.fails("pool", waiter:wait())
+      for _, call in ipairs { insert, pool.acquire, function() return pool:fetch "SELECT 1" end,
+        function() return pool:lock("b", error) end } do
+        assert(insert(pool))
+        assert.equal("the pool is closed", select(2, dqlite.spawn(call, pool):wait()).message)
+      end
+    end)
+    waiter = dqlite.spawn(pool.lock, pool, "a", error, LONG)
+    eventually("the waiter has reserved its turn", function()
+      return other:fetchval "SELECT 1 FROM dqlite_dict WHERE dict = 'dqlite.turns'"
+    end)
+    assert(pool:close(live.FOREVER) and job:wait())
+    assert(other:lock("a", NOW))
+  end)
+
+  it("goes on waiting for a connection when the pool is closed, unlike others", function()
+    local conn
+    local job = dqlite.spawn(pool.lock, pool, "a", function(lock)
+      conn = assert(pool:acquire())
+      return lock:transaction(insert)
+    end, LONG)
+    eventually("it waits", function() return conn and pool:stats().waiting == 1 end)
+    local outsider = dqlite.spawn(pool.with, pool, insert)
+    eventually("both wait", function() return pool:stats().waiting == 2 end)
+    local closing = dqlite.spawn(pool.close, pool, live.FOREVER)
+    assert.equal("the pool is closed", select(2, outsider:wait()).message)
+    conn:release()
+    assert(job:wait())
+    assert(closing:wait())
+  end)
+
+  it("keeps its lock if it outlasts the timeout of close", function()
+    local is_closed = false
+    local job = start("a", function()
+      eventually("close has returned", function() return is_closed end)
+      return insert(pool)
+    end)
+    is_closed = pool:close(0.05)
+    live.fails("pool", job:wait())
+    assert.same({ nil, "timeout" }, { other:lock("a", NOW) })
+  end)
+
+  if rawget(coroutine, "close") and os.getenv "DQLITE_LOOP" == "luv" then
+    it("has its lock released before close returns, if its coroutine was closed", function()
+      local thread
+      coroutine.wrap(pool.lock)(pool, "a", function()
+        thread = coroutine.running()
+        coroutine.yield()
+      end, LONG)
+      eventually("the lock is held", function() return thread end)
+      assert(rawget(coroutine, "close")(thread))
+      pool:close(live.FOREVER)
+      assert(other:lock("a", NOW))
+    end)
+  end
+end)
