@@ -15,8 +15,9 @@ data.SCHEMA = ([[
 --- Keeps a server busy for a time that is proportional to its parameter.
 data.REPORT = "SELECT sum(a.id % b.id) FROM counters AS a, counters AS b WHERE a.id <= $1"
 
-function data.random_id()
-  return math.random(data.KEYS)
+--- Returns the id of any row, or of one of the first `rows`.
+function data.random_id(rows)
+  return math.random(rows or data.KEYS)
 end
 
 function data.random_key()

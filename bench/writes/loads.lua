@@ -3,14 +3,15 @@
 -- `last_error`, and the members' `cpu` seconds and peak `memory`. Except under nginx it also
 -- returns `fairness`: the slowest writer's count divided by the fastest writer's, and the number of
 -- writes that were `acknowledged`, including those outside the measurement.
+local data = require "bench.writes.data"
 local tpcb = require "bench.writes.tpcb"
 local with_nginx = require "bench.writes.with_nginx"
 local with_pgbench = require "bench.writes.with_pgbench"
 local with_writers = require "bench.writes.with_writers"
 
-local loads = { NAMES = { "put", "pool", "transaction", "dict:set", "dict:incr", "options:put",
-  "options:get", "pgbench", "95/5", "50/50", "reads", "beside-report", "beside-query",
-  "beside-database" } }
+local loads = { NAMES = { "put", "pool", "transaction", "hot-row", "dict:set", "dict:incr",
+  "options:put", "options:get", "pgbench", "95/5", "50/50", "reads", "beside-report",
+  "beside-query", "beside-database" } }
 
 local MAX_PROCESSES, DEFAULT_WRITERS = 4, 64
 
@@ -18,6 +19,13 @@ local function compare_options(operation)
   return { kinds = "dqlite", take_sample = with_writers, processes = 1, writers = { 128 },
     variants = { { label = "with options", operation = operation .. "+options" },
       { label = "default", operation = operation } } }
+end
+
+local function increments(rows)
+  return { take_sample = with_writers, variants = {
+    { label = "read and atomic", kinds = "dqlite", operation = "optimistic:" .. rows },
+    { kinds = "dqlite postgresql", operation = "transaction:" .. rows },
+  } }
 end
 
 local function tpcb_variant(label, kinds, operation, take_sample)
@@ -45,8 +53,8 @@ local DEFINITIONS = {
   put = { operation = "put", kinds = "dqlite etcd postgresql", take_sample = with_writers,
     writers = { 1, 4, 16, 64, 256 } },
   pool = { operation = "put", kinds = "dqlite etcd", take_sample = with_writers, processes = 1 },
-  transaction = { operation = "transaction", kinds = "dqlite postgresql",
-    take_sample = with_writers },
+  transaction = increments(data.KEYS),
+  ["hot-row"] = increments(1),
   ["dict:set"] = { operation = "set", kinds = "dqlite", take_sample = with_nginx, processes = 2 },
   ["dict:incr"] = { operation = "incr", kinds = "dqlite", take_sample = with_nginx, processes = 2 },
   ["options:put"] = compare_options "put",

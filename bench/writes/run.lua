@@ -22,7 +22,8 @@ local function read_options()
   parser:option("--checkout", "Also measure this built source tree. The shell, by default `sh -c`,"
     .. " runs its nodes."):args "2-3":count "*":argname { "<name>", "<dir>", "<shell>" }
   parser:option("--loads", "Default: all. put: single writes from up to four processes; pool: from"
-    .. " one; transaction: read a counter and write it; dict: in nginx; pgbench: its"
+    .. " one; transaction: read a counter and write it; hot-row: always the same counter;"
+    .. " dict: in nginx; pgbench: its"
     .. " transaction of five statements; options: a pool with and without a hook and limits. The"
     .. " others are those of make bench-mixed.")
     :args "+":choices(loads.NAMES)

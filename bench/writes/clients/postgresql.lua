@@ -80,8 +80,8 @@ function OPERATIONS.report(request, rows)
 end
 
 -- The row is locked, so a failure before the commit would be a bug in the benchmark.
-function OPERATIONS.transaction(request)
-  local id = data.random_id()
+function OPERATIONS.transaction(request, rows)
+  local id = data.random_id(rows)
   assert(execute(request, "begin"))
   assert(execute(request, "update", assert(execute(request, "select", id)) + 1, id))
   return execute(request, "commit")
