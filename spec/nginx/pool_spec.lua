@@ -57,6 +57,38 @@ describe("a pool in a request", function()
     assert.matches("was released", released)
   end)
 
+  it("serves the reads of forty read-only transactions, and of their threads", function()
+    assert.equal(80, inside [[
+      local function read() return assert(pool:fetchval "SELECT 1") end
+      local function report()
+        ngx.sleep(0.01)
+        return read() + select(2, ngx.thread.wait(ngx.thread.spawn(read)))
+      end
+      local threads, sum = {}, 0
+      for i = 1, 40 do
+        threads[i] = ngx.thread.spawn(pool.transaction, pool, report, { mode = "read" })
+      end
+      for i = 1, 40 do sum = sum + assert(select(2, ngx.thread.wait(threads[i]))) end
+      return sum]])
+  end)
+
+  it("is closed once the functions of its locks have ended or were killed", function()
+    assert.same({ 1, 0 }, { inside [[
+      local own, running = assert(dqlite.create_pool(where)), 0
+      local function job(lock)
+        running = running + 1
+        await(function() return not own:is_open() end)
+        return lock:transaction(function(conn) conn:execute "INSERT INTO t VALUES (NULL, 1)" end)
+      end
+      ngx.thread.spawn(own.lock, own, "finished", job)
+      local killed = ngx.thread.spawn(own.lock, own, "killed", job)
+      await(function() return running == 2 end)
+      assert(ngx.thread.kill(killed))
+      own:close(HOUR)
+      return pool:fetchval "SELECT count(*) FROM t",
+        (pool:fetchval "SELECT count(*) FROM dqlite_dict WHERE dict = 'dqlite.locks'")]] })
+  end)
+
   it("runs transactions, and repeats those that have lost their snapshot", function()
     local value, tries, kept = inside [[
       local tries = 0
