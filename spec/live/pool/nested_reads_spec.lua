@@ -89,4 +89,22 @@ live.each("a full pool", function(server)
       assert.is_true(run(size, scope, read) <= size + 2)
     end)
   end
+
+  if not live.is_concurrent then return end
+
+  it("does not lend the connections for nested transactions to slow reads", function()
+    local is_slow, tasks = false, {}
+    open { max_size = 1, setup = function()
+      eventually("the reads may go on", function() return not is_slow end)
+    end }
+    assert.equal(7, nest(pool, 3))
+    pool:with(function()
+      is_slow = true
+      for i = 1, 4 do tasks[i] = dqlite.spawn(read, pool) end
+      eventually("a read has borrowed a connection", function() return pool:stats().in_use >= 3 end)
+      assert.equal(3, pool:stats().size)
+      is_slow = false
+    end)
+    for _, task in ipairs(tasks) do assert.equal(7, (task:wait())) end
+  end)
 end)

@@ -141,6 +141,16 @@ live.each("the function of a lock", function(server)
     assert(closing:wait())
   end)
 
+  it("shares no connection with others, even one that was in use during close", function()
+    local conn
+    local job = start("a", function()
+      conn:release()
+      live.fails("pool", dqlite.spawn(insert, pool):wait())
+    end)
+    conn = assert(pool:acquire())
+    assert(pool:close(live.FOREVER) and job:wait())
+  end)
+
   it("keeps its lock if it outlasts the timeout of close", function()
     local is_closed = false
     local job = start("a", function()
