@@ -183,7 +183,8 @@ function atomic.mark_refused(plan, seconds)
 end
 
 --- Runs a list as a call of its own. As with any nested transaction, a list that was undone does
--- not fail the enclosing one.
+-- not fail the enclosing one, except in a migration, whose next statement may drop the data that
+-- the list should have copied.
 -- @return as Connection:atomic
 function atomic.perform(conn, plan)
   if not plan.infos[1] then return {} end
@@ -191,8 +192,10 @@ function atomic.perform(conn, plan)
   if not ready then return lifecycle.reject(conn, refused) end
   local results, err = run_in_group(conn, plan)
   lifecycle.leave(conn, err)
-  if err then return nil, err end
-  return results
+  if not err then return results end
+  local is_migrating = conn.level and conn.level.inspect
+  if is_migrating then lifecycle.fail_transaction(conn, err) end
+  return nil, err
 end
 
 --- See Connection:atomic.

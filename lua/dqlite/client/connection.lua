@@ -180,6 +180,7 @@ end
 
 --- Runs a list of statements as one transaction, which can share a commit with other writes. If a
 -- statement fails, nothing is applied. Inside a transaction, the list is a nested transaction.
+-- In a migration, however, its failure counts like that of any statement.
 -- @tparam {AtomicEntry,...} list entries as for `pipeline`. One with `required = true` fails with
 -- the name "DQLITE_CONSTRAINT_REQUIRED" unless it changes or returns a row
 -- @tparam[opt] PipelineOptions opts `timeout` covers the whole list

@@ -239,6 +239,35 @@ describe("dqlite.migrate", function()
     assert.equal(1, pool:fetchval "PRAGMA user_version")
   end)
 
+  for cause, entry in pairs {
+    ["a typo"] = { "INSERT INTO a SELECT m FROM a" },
+    ["a constraint"] = { "INSERT INTO a VALUES (1)" },
+    ["a required statement"] = { "DELETE FROM a WHERE n = 5", required = true },
+  } do
+    local first = "CREATE TABLE a (n UNIQUE); INSERT INTO a VALUES (1)"
+    local function ignore_failure(conn)
+      pcall(conn.atomic, conn, { { "INSERT INTO a VALUES (2)" }, entry })
+      conn:execute "DELETE FROM a"
+    end
+
+    it("fails if a function ignores that `atomic` failed on " .. cause, function()
+      local version, err = dqlite.migrate(pool, { first, ignore_failure })
+      assert.is_nil(version)
+      assert.equal(2, err.index)
+      assert.is_false((pcall(dqlite.migrate, pool:strict(), { first, ignore_failure })))
+      assert.same({ 1 }, pool:fetchcol "SELECT n FROM a")
+      assert.is_true(pool:transaction(ignore_failure)) -- not a migration
+    end)
+
+    it("rolls back only the nested transaction in which `atomic` failed on " .. cause, function()
+      assert.equal(2, dqlite.migrate(pool, { first, function(conn)
+        conn:transaction(ignore_failure)
+        conn:execute "INSERT INTO a VALUES (3)"
+      end }))
+      assert.same({ 1, 3 }, pool:fetchcol "SELECT n FROM a ORDER BY n")
+    end)
+  end
+
   it("waits until the database is restored", function()
     assert(pool:execute "CREATE TABLE dqlite_restoring (id TEXT, step INTEGER)")
     attempts.with_growing_timeout(0.5, function(timeout)
