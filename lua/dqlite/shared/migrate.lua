@@ -128,19 +128,25 @@ function Step:run_body(conn, body)
   return true
 end
 
--- With foreign keys off, nothing has enforced them so far. A reference to a missing table is an
--- error only at the end of the run, since a later migration may create that table.
-function Step:check_keys(conn, dangling_before, is_last)
-  if self.orphans then
-    local orphans, err = checks.count_orphans(conn)
-    if not orphans then return nil, err end
-    local violation = checks.find_new(self.orphans, orphans)
-    if violation then return refuse("%s", violation) end
-  end
+-- With foreign keys off, nothing has enforced them so far.
+function Step:check_orphans(conn)
+  if not self.orphans then return true end
+  local orphans, err = checks.count_orphans(conn)
+  if not orphans then return nil, err end
+  local violation = checks.find_new(self.orphans, orphans)
+  if violation then return refuse("%s", violation) end
+  return true
+end
+
+-- A reference to a missing table is an error only at the end of the run, since a later migration
+-- may create that table. `old` has those from before the run, and `before` those from before this
+-- migration.
+function Step:check_dangling(conn, old, before, pending)
   local dangling, err = checks.count_dangling(conn)
   if not dangling then return nil, err end
-  local own = checks.find_new(dangling_before, dangling)
-  local of_run = is_last and checks.find_new(self.job.dangling, dangling)
+  local is_last = not pending[2]
+  local own = checks.find_new(before, dangling)
+  local of_run = is_last and checks.find_new(old, dangling)
   if of_run and own then
     return refuse("%s. Create that table, or remove the reference. To replace a table, rename the"
       .. " new one: references follow the old one if it is renamed", own)
@@ -151,7 +157,7 @@ function Step:check_keys(conn, dangling_before, is_last)
   local remaining = own or is_last and checks.find_new(checks.NO_VIOLATIONS, dangling)
   self.warning = remaining and ("%s: %s, unless a later migration repairs that")
     :format(self.migration.name, remaining)
-  return true
+  return checks.save_run(conn, old, dangling, not is_last and pending[#pending])
 end
 
 -- Applies the next pending migration.
@@ -164,12 +170,14 @@ function Step:apply(conn, history)
   if not pending[1] or pending[1] ~= self.migration then return history end
   local dangling, failed = checks.count_dangling(conn)
   if not dangling then return nil, failed end
-  job.dangling = job.dangling or dangling
+  local old, unread = checks.count_old(conn, dangling, history.applied)
+  if not old then return nil, unread end
   self.is_applying = true
   done, err = self:run_body(conn, self.migration.body)
   if not done then return nil, err end
   self.is_applying = false
-  done, err = self:check_keys(conn, dangling, not pending[2])
+  done, err = self:check_orphans(conn)
+  if done then done, err = self:check_dangling(conn, old, dangling, pending) end
   if not done then return nil, err end
   return history:save(conn, { self.migration })
 end
@@ -255,7 +263,6 @@ end
 local function new_job(pool, list, settings, warn)
   pool:bind()
   return { pool = pool, list = list, allows_newer = settings.allow_newer, warn = warn,
-    dangling = nil, -- the references to missing tables before the first migration
     deadline = pool.loop.now() + (settings.timeout or pool.settings.timeout) }
 end
 

@@ -7,7 +7,7 @@ local migration_text = require "dqlite.shared.migration_text"
 local request = require "dqlite.client.request"
 local sql = require "dqlite.client.statement_info"
 
-local concat, ipairs, tonumber = table.concat, ipairs, tonumber
+local concat, ipairs, pairs, tonumber = table.concat, ipairs, pairs, tonumber
 local READ_OPTIONS = require "dqlite.shared.migration_history".READ_OPTIONS
 
 local checks = {}
@@ -120,6 +120,73 @@ function checks.find_new(before, after)
   for _, row in ipairs(after.rows) do
     if row.count > (before.counts[row.id] or 0) then return errors.visible(row.what) end
   end
+end
+
+-- ---- references to missing tables in an unfinished run ----
+
+-- The table exists only while an unfinished run has changed the number of such references. It is
+-- separate from `dqlite_migrations`, in which 3.0.0 tolerates no other column or row.
+local CREATE_RUN = [[
+CREATE TABLE main.dqlite_migration_run (
+  missing_table TEXT NOT NULL,
+  old_count INTEGER NOT NULL, -- how many tables referred to it before the run
+  last_version TEXT NOT NULL -- the run is finished once this migration is in the history
+)]]
+local HAS_RUN = "SELECT count(*) FROM main.sqlite_schema WHERE name = 'dqlite_migration_run'"
+local READ_RUN = "SELECT missing_table, old_count, last_version FROM main.dqlite_migration_run"
+local RECORD_RUN = "INSERT INTO main.dqlite_migration_run VALUES (?, ?, ?)"
+local DROP_RUN = "DROP TABLE IF EXISTS main.dqlite_migration_run"
+
+local function read_run(conn)
+  local found, err = conn:fetchval(HAS_RUN)
+  if not found then return nil, err end
+  if tonumber(found) == 0 then return {} end
+  return conn:fetch(READ_RUN, {}, READ_OPTIONS)
+end
+
+--- Counts the references to missing tables that are older than the run, which an earlier call or
+-- another program may have begun.
+-- @tparam table conn
+-- @tparam table dangling the present ones, from `count_dangling`
+-- @tparam table applied the applied migrations, by version
+-- @treturn table|nil for `find_new` and `save_run`
+-- @treturn dqlite.error|nil
+function checks.count_old(conn, dangling, applied)
+  local rows, err = read_run(conn)
+  if not rows then return nil, err end
+  local counts = {}
+  for id, count in pairs(dangling.counts) do counts[id] = count end
+  for _, row in ipairs(rows) do
+    if not applied[row.last_version] then counts[row.missing_table] = row.old_count end
+  end
+  return { counts = counts, is_recorded = rows[1] ~= nil }
+end
+
+local function list_changes(old, dangling, version)
+  local rows = {}
+  for id, count in pairs(old.counts) do
+    if count ~= (dangling.counts[id] or 0) then rows[#rows + 1] = { id, count, version } end
+  end
+  for id in pairs(dangling.counts) do
+    if not old.counts[id] then rows[#rows + 1] = { id, 0, version } end
+  end
+  return rows
+end
+
+--- Records what `count_old` needs, in a migration's transaction. Returns nil and an error on
+-- failure.
+-- @tparam table conn
+-- @tparam table old from `count_old`
+-- @tparam table dangling from `count_dangling`, after the migration
+-- @tparam[opt] table last the last migration that is still pending
+function checks.save_run(conn, old, dangling, last)
+  local rows = last and list_changes(old, dangling, last.version) or {}
+  if not (rows[1] or old.is_recorded) then return true end
+  local done, err = conn:execute(DROP_RUN)
+  if not (done and rows[1]) then return done, err end
+  done, err = conn:execute(CREATE_RUN)
+  if not done then return nil, err end
+  return conn:executemany(RECORD_RUN, rows)
 end
 
 return checks

@@ -5,6 +5,8 @@ local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
+local migration_list = require "dqlite.shared.migration_list"
+local migrations = require "dqlite.shared.migrate"
 local patient = require "spec.support.patient"
 local raises = require "spec.support.raises"
 local scratch = require "spec.support.scratch"
@@ -151,11 +153,59 @@ describe("dqlite.migrate", function()
       local list = { "CREATE TABLE a (n REFERENCES b)", "SELECT 1" }
       local db = dqlite.temporary()
       io.stderr:write(select(2, dqlite.migrate(db, list)).message, "\n")
-      list[2] = "ALTER TABLE a RENAME TO c"
+      dqlite.migrate(db, list, { baseline = 2 }) -- ends the run
+      list[3] = "ALTER TABLE a RENAME TO c"
       print(dqlite.migrate(db, list))]]
     assert.matches("^dqlite: migration 1: a would refer to the missing table b, unless[^\n]*\n"
       .. "migration 2: a would refer to the missing table b, because of an earlier[^\n]*\n"
-      .. "dqlite: migration 2: c would refer[^\n]*\n2\n$", output)
+      .. "dqlite: migration 3: c would refer[^\n]*\n3\n$", output)
+  end)
+
+  -- Migrates without printing warnings. Returns the error's message, or nil.
+  local function refusal_of(list, opts)
+    local _, err = migrations.update(pool, migration_list.convert(list), opts or {}, function() end)
+    return err and err.message
+  end
+
+  local DANGLING = "CREATE TABLE a (n REFERENCES b)"
+  local PARENT = "CREATE TABLE b (n INTEGER PRIMARY KEY)"
+
+  it("repeats the refusal of such a reference until a migration repairs it", function()
+    local list = { DANGLING, "SELECT 2" }
+    local refusal = refusal_of(list)
+    assert.matches("^migration 2: a would refer to the missing table b", refusal)
+    assert.equal(refusal, refusal_of(list))
+    assert.is_nil(refusal_of { DANGLING }) -- nothing is pending
+    assert.is_nil(refusal_of(list, { baseline = 1 }))
+    assert.equal(refusal, refusal_of(list))
+    list[3], list[4] = "ALTER TABLE a RENAME TO c", "SELECT 4"
+    for _ = 1, 2 do assert.matches("^migration 4: c would refer", refusal_of(list)) end
+    list[5] = "PRAGMA foreign_keys = OFF; " .. PARENT .. "; PRAGMA foreign_keys = ON"
+    assert.is_nil(refusal_of(list))
+    assert.same({ "b", "c" }, tables())
+  end)
+
+  it("remembers such a reference if the run stops for another reason", function()
+    assert.matches("syntax error", refusal_of { DANGLING, "SELEC 2" })
+    assert.matches("missing table b", refusal_of { DANGLING, "SELECT 2" })
+  end)
+
+  it("accepts a repair by hand, and references that the run has not made", function()
+    assert(pool:execute "CREATE TABLE earlier (n REFERENCES b)")
+    local list = { DANGLING, "SELECT 2" }
+    assert.matches("missing table b", refusal_of(list, { baseline = "none" }))
+    assert(pool:script "DROP TABLE a; CREATE TABLE later (n REFERENCES c)")
+    assert.is_nil(refusal_of(list))
+    assert.same({ "earlier", "later" }, tables())
+  end)
+
+  it("lets a run replace or drop a table that has an old reference", function()
+    assert(pool:execute(DANGLING))
+    local list = { "DROP TABLE a", DANGLING }
+    assert.is_nil(refusal_of(list, { baseline = "none" }))
+    list[3] = "DROP TABLE main.a"
+    assert.is_nil(refusal_of(list))
+    assert.same({}, tables())
   end)
 
   it("does not leave rows that refer to missing ones", function()
