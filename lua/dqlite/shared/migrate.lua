@@ -40,6 +40,22 @@ local NEEDS_NO_KEYS = errors.new {
   retryable = true,
 }
 
+-- What to do when foreign keys stop a migration.
+local MERGE = ". If a later migration does that, move those statements into this one, and keep the"
+  .. " later one even if it is then empty"
+local REMEDIES = {
+  orphans = "Update those rows in this migration, or keep the rows that they refer to; with foreign"
+    .. " keys off, no ON DELETE or ON UPDATE action runs" .. MERGE,
+  enforced = "Make every row refer to an existing row by the end of this migration, and begin it"
+    .. " with PRAGMA defer_foreign_keys = ON if that takes several statements" .. MERGE,
+  mismatch = "In this migration, correct the reference, or give the referenced columns a primary"
+    .. " key or a unique index" .. MERGE,
+  dangling = "To replace a table, rename the new one: references follow the old one if it is"
+    .. " renamed. Otherwise, create that table or remove the reference in this migration",
+  earlier = "Add a migration that replaces each referring table with a copy whose reference is"
+    .. " correct or, if the missing table should exist, one that creates it",
+}
+
 local Step = {}
 Step.__index = Step
 
@@ -58,10 +74,17 @@ local function new_step(job)
   }, Step)
 end
 
+-- Returns the message of an error, with a remedy if it is one of SQLite's about foreign keys.
+local function with_remedy(err)
+  local remedy = err.raw == "FOREIGN KEY constraint failed" and REMEDIES.enforced
+    or (err.raw or ""):find "^foreign key mismatch" and REMEDIES.mismatch
+  return remedy and ("%s. %s"):format(err.message, remedy) or err.message
+end
+
 local function name_in(err, migration, line)
   if not errors.is_error(err) then return err end
   local place = line and ("%s, line %d"):format(migration.name, line) or migration.name
-  return errors.with(err, { message = ("%s: %s"):format(place, err.message) })
+  return errors.with(err, { message = ("%s: %s"):format(place, with_remedy(err)) })
 end
 
 -- Runs before each attempt's transaction: turns foreign keys off if an earlier attempt found that
@@ -133,9 +156,12 @@ function Step:check_orphans(conn)
   if not self.orphans then return true end
   local orphans, err = checks.count_orphans(conn)
   if not orphans then return nil, err end
-  local violation = checks.find_new(self.orphans, orphans)
-  if violation then return refuse("%s", violation) end
-  return true
+  local violation, parent = checks.find_new(self.orphans, orphans)
+  if not violation then return true end
+  local dangling, failed = checks.count_dangling(conn)
+  if not dangling then return nil, failed end
+  if not dangling.counts[parent] then return refuse("%s. %s", violation, REMEDIES.orphans) end
+  return refuse("%s, because that table is missing. %s%s", violation, REMEDIES.dangling, MERGE)
 end
 
 -- A reference to a missing table is an error only at the end of the run, since a later migration
@@ -148,11 +174,9 @@ function Step:check_dangling(conn, old, before, pending)
   local own = checks.find_new(before, dangling)
   local of_run = is_last and checks.find_new(old, dangling)
   if of_run and own then
-    return refuse("%s. Create that table, or remove the reference. To replace a table, rename the"
-      .. " new one: references follow the old one if it is renamed", own)
+    return refuse("%s. %s", own, REMEDIES.dangling)
   elseif of_run then
-    return refuse("%s, because of an earlier migration of this run. Add one that creates that"
-      .. " table or removes the reference", of_run)
+    return refuse("%s, because of an earlier migration. %s", of_run, REMEDIES.earlier)
   end
   local remaining = own or is_last and checks.find_new(checks.NO_VIOLATIONS, dangling)
   self.warning = remaining and ("%s: %s, unless a later migration repairs that")

@@ -77,7 +77,7 @@ local DANGLING = ([[SELECT lower(k."table") AS id, count(DISTINCT child.name) AS
   AS what FROM %s AND NOT %s GROUP BY 1]]):format(KEYS, HAS_PARENT)
 local ORPHANS = [[SELECT printf('%Q %Q', "table", parent) AS id, count(*) AS count,
   printf('rows of %s would refer to missing rows of %s (%d%s)', "table", parent, count(*),
-    ', the first with rowid ' || min(rowid)) AS what
+    ', the first with rowid ' || min(rowid)) AS what, lower(parent) AS parent_id
   FROM temp.pragma_foreign_key_check GROUP BY 1]]
 
 --- True if a statement turns foreign keys off, or drops a table that one refers to. DROP TABLE
@@ -115,10 +115,13 @@ end
 
 checks.NO_VIOLATIONS = { rows = {}, counts = {} }
 
---- Returns the description of a kind of violation that has become more frequent, or nil.
+--- Returns the description of a kind of violation that has become more frequent, or nil. For
+-- orphans, the second result is the id that `count_dangling` would give their parent table.
 function checks.find_new(before, after)
   for _, row in ipairs(after.rows) do
-    if row.count > (before.counts[row.id] or 0) then return errors.visible(row.what) end
+    if row.count > (before.counts[row.id] or 0) then
+      return errors.visible(row.what), row.parent_id
+    end
   end
 end
 

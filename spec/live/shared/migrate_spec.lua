@@ -215,7 +215,7 @@ describe("dqlite.migrate", function()
     }
     local _, err = dqlite.migrate(pool, list)
     assert.equal("migration 2: rows of bookings would refer to missing rows of rooms (2, the first"
-      .. " with rowid 1)", err.message)
+      .. " with rowid 1)", err.message:match "^[^.]*")
     assert.same({ 1, 2 }, pool:fetchcol "SELECT id FROM rooms")
     -- some were there before: only more of them are refused
     assert(pool:with(function(conn)
@@ -224,6 +224,58 @@ describe("dqlite.migrate", function()
     assert.matches("(3, the first", select(2, dqlite.migrate(pool, list)).message, 1, true)
     list[2] = ways.text
     assert.equal(2, dqlite.migrate(pool, list))
+  end)
+
+  describe("has a remedy that works", function()
+    local first = BOOKINGS:format "ON DELETE CASCADE"
+    local renumber, follow = "UPDATE rooms SET id = id + 10", "UPDATE bookings SET room = room + 10"
+
+    local function assert_works(list, rooms)
+      assert.is_nil(refusal_of(list))
+      assert.same(rooms, pool:fetchcol "SELECT room FROM bookings")
+      assert.same({}, pool:fetch "PRAGMA foreign_key_check")
+      assert.truthy(pool:execute "INSERT INTO bookings SELECT id FROM rooms")
+    end
+
+    for cause, case in pairs {
+      rows = { "PRAGMA foreign_keys = OFF; " .. renumber, follow, "Update those rows", { 11, 11 } },
+      table = { table.concat(REPLACE, ";", 1, 3), REPLACE[4], "create that table", { 1, 1 } },
+      index = { ways.text:gsub(" PRIMARY KEY", ""), "CREATE UNIQUE INDEX ids ON rooms (id)",
+        "unique index", { 1, 1 } },
+    } do
+      it("if only the next migration provides the " .. cause, function()
+        local refusal = refusal_of { first, case[1], case[2] }
+        assert.matches(case[3] .. ".*move those statements into this one", refusal)
+        assert.equal(refusal, refusal_of { first, case[1], case[2] })
+        assert_works({ first, case[1] .. ";" .. case[2], "" }, case[4])
+      end)
+    end
+
+    for _, timing in ipairs { "IMMEDIATE", "DEFERRED" } do
+      it("if SQLite enforces a key that is " .. timing, function()
+        local schema = BOOKINGS:format("DEFERRABLE INITIALLY " .. timing)
+        local pragma = refusal_of { schema, renumber, follow }:match "PRAGMA [%w_]+ = %w+"
+        assert_works({ schema, pragma .. ";" .. renumber .. ";" .. follow, "" }, { 11, 11 })
+      end)
+    end
+
+    it("if the old table is renamed first", function()
+      local wrong = table.concat(RENAME_FIRST, ";")
+      assert.matches("rename the new one", refusal_of { first, wrong })
+      assert_works({ first, ways.text }, { 1, 1 })
+      assert(pool:execute "DELETE FROM bookings")
+      assert.matches("rename the new one", refusal_of { first, ways.text, wrong })
+      assert_works({ first, ways.text, ways.text }, {})
+    end)
+
+    it("if an applied migration has done that", function()
+      local list = { first .. "; DELETE FROM bookings", table.concat(RENAME_FIRST, ";"),
+        "INSERT INTO rooms VALUES (1)" }
+      assert.matches("Add a migration that replaces each referring table", refusal_of(list))
+      list[4] = [[CREATE TABLE new (room REFERENCES rooms); INSERT INTO new SELECT * FROM bookings;
+        DROP TABLE bookings; ALTER TABLE new RENAME TO bookings]]
+      assert_works(list, {})
+    end)
   end)
 
   -- ---- double quotes ----
