@@ -27,6 +27,7 @@ local searches = {}
 
 local STAGGER_SECONDS = 0.025 -- the delay before the next node is tried in parallel
 local MAX_IN_FLIGHT = 10 -- nodes being tried at once
+local LIMIT_CHECK_SECONDS = 1 -- how often a waiting caller checks the loop's `wait_limit`
 
 -- The pause between two requests to a node. While the node responds, the pause grows by
 -- PAUSE_GROWTH per second of searching: slowly, since most elections end within a second and all
@@ -51,6 +52,19 @@ local active = setmetatable({}, { __mode = "k" }) -- cluster -> its search
 
 -- ---- ending a search ----
 
+local function is_abandoned(waiter)
+  return waiter.cond.is_abandoned and waiter.cond:is_abandoned()
+end
+
+-- True if nginx has discarded all callers, so that the search would only delay a worker's exit.
+local function delays_exit(self)
+  if not self.loop.is_ending() then return false end
+  for _, waiter in ipairs(self.waiters) do
+    if not is_abandoned(waiter) then return false end
+  end
+  return true
+end
+
 local function disconnect(node)
   if node.probe then node.probe:close() end
   if node.channel then node.channel:close() end
@@ -72,8 +86,7 @@ local function succeed(self, node, channel, members)
   self.cluster:found(node.name, members)
   self.leader = node.name
   for _, waiter in ipairs(self.waiters) do
-    local cond = waiter.cond
-    if waiter.wants_channel and not (cond.is_abandoned and cond:is_abandoned()) then
+    if waiter.wants_channel and not is_abandoned(waiter) then
       waiter.channel = channel
       return finish(self)
     end
@@ -250,7 +263,7 @@ local function run(self)
     local now, node, due = self.loop.now(), next_node(self)
     if now - self.ran_at > STALL_SECONDS then self.resumed_at = now end
     self.ran_at = now
-    if now >= self.deadline then return finish(self, no_leader.error(self)) end
+    if now >= self.deadline or delays_exit(self) then return finish(self, no_leader.error(self)) end
     if due <= now then
       node.in_flight, node.sent_at, self.pending = true, now, self.pending + 1
       self.next_start = now + STAGGER_SECONDS
@@ -342,8 +355,10 @@ local function wait(waiter, list, first)
     if self.is_shared then active[self.cluster] = self end
     start(self, run)
   end
-  while not self.is_over and loop.now() < waiter.deadline do
-    local _, kind, reason = waiter.cond:wait(waiter.deadline)
+  local began = loop.now()
+  while not self.is_over and loop.now() < math.min(waiter.deadline, began + loop.wait_limit()) do
+    local wake_at = math.min(waiter.deadline, loop.now() + LIMIT_CHECK_SECONDS)
+    local _, kind, reason = waiter.cond:wait(wake_at)
     if kind == "misuse" then errors.misuse(reason) end
   end
 end

@@ -3,7 +3,7 @@
 
 local Holder = require "dqlite.loop.holder"
 
-local pairs, rawset = pairs, rawset
+local huge, pairs, rawset = math.huge, pairs, rawset
 
 local function nothing() end
 
@@ -24,6 +24,7 @@ local DEFAULTS = {
   is_over = never,
   is_running = never,
   is_ending = never,
+  wait_limit = function() return huge end,
   is_lost = never,
   lacks_timer = never,
   is_per_request = never,

@@ -21,12 +21,19 @@ local now = core.now
 local nginx = { name = "nginx", speaks_tls = true, Holder = Holder }
 
 local MAX_WAIT_SECONDS = 86400
+local SHUTDOWN_WAIT_SECONDS = 5 -- enough for most failovers, and a lock's default timeout
 
 --- Returns the time in seconds on a monotonic clock.
 nginx.now = now
 
 --- Returns true if this worker is shutting down. It exits once all its requests and timers end.
 nginx.is_ending = ngx.worker.exiting
+
+--- Returns for how many seconds in all the caller may wait for a lock or a leader, whatever its
+-- timeout. Only timers are limited, and only during shutdown: a request has a client to answer.
+function nginx.wait_limit()
+  return nginx.is_ending() and phases.current() == "timer" and SHUTDOWN_WAIT_SECONDS or math.huge
+end
 
 --- Returns nil if the caller can yield to nginx, or else the reason: the phase has no cosockets, or
 -- a C function is on the stack. nginx does not check for the latter itself; yielding there would

@@ -262,9 +262,15 @@ function Cache:invalidate()
   self.written_at = self.pool.loop.now()
 end
 
---- True if the cache has a connection or is opening one.
+--- True if the cache has a connection, idle or in use.
 function Cache:is_connected()
-  return self.dedicated.channel ~= false or self.checking_since ~= false
+  return self.reader and self.reader.channel:is_open()
+end
+
+--- Closes the cache's connection if it is idle, or if nginx has discarded the caller that used it.
+function Cache:close_idle()
+  self.dedicated:close()
+  if self.reader and self.reader.channel:was_left() then self.reader.channel:close() end
 end
 
 -- ---- storing and looking up results ----

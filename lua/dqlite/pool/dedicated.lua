@@ -20,8 +20,11 @@ end
 
 --- Keeps a channel, in place of any that another caller has left in the meantime.
 function Dedicated:put(channel)
+  local pool = self.pool
   self:close()
-  if self.pool:is_open() then self.channel = channel else channel:close() end
+  if not pool:is_open() then return channel:close() end
+  self.channel = channel
+  channel.loop.every_tick(pool.maintain) -- it may have stopped while the channel was taken out
 end
 
 --- Closes the channel, unless a caller has taken it out.

@@ -49,7 +49,7 @@ local function warm_up(pool, deadline)
 end
 
 local function close_idle(pool)
-  if pool.cache then pool.cache.dedicated:close() end
+  if pool.cache then pool.cache:close_idle() end
   if pool.listener then pool.listener.dedicated:close() end
   eviction.drop_all(pool)
 end

@@ -176,7 +176,9 @@ function Outage:limit(call)
   if not (self.since or failover and failover.silent_since) then return deadline end
   local now = self.loop.now()
   update(self, now)
-  if not (self.since and cutoff) then return deadline end
+  if not self.since then return deadline end
+  deadline = math.min(deadline, self.since + self.loop.wait_limit())
+  if not cutoff then return deadline end
   local since = self.pool.cluster:share_outage(self.since, self.searched_until)
   -- What other processes know may be stale, so it applies only after a short search of our own.
   local earliest = math.min(deadline, self.since + PROBE_SECONDS)

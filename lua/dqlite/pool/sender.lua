@@ -136,6 +136,7 @@ local function check_out_and_serve(self, exchange)
   records.limit_wait(call, pool, pool.loop.now())
   local conn, err = checkout.lease(pool, slot, call)
   if not conn then
+    if pool.loop.is_ending() then return false end -- the callers may have a longer `wait_limit`
     if entry.state == "queued" then queue:finish(entry, "done", nil, err) end
     return pool.loop.now() >= call.acquire_by
   end

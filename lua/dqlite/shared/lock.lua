@@ -143,6 +143,7 @@ local function take(self, listener, began, deadline)
     local is_taken, err = try(self, began, deadline)
     if is_taken then return true end
     doubt = err and (doubt or retry.doubt_of(err)) -- without an error, another caller has the lock
+    deadline = math.min(deadline, began + self.loop.wait_limit())
     local left = deadline - self.loop.now()
     if err and not (err.retryable or err.ambiguous)
       or left <= 0 and (was_late or not (err and err.ambiguous)) then
