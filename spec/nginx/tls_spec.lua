@@ -112,7 +112,9 @@ local function begin(count)
   made = tls.usual_certificates()
   members = cluster.start { nodes = count, latency = nginx_cluster.STEADY }
   local leader = members:leader().address
+  made:issue("numeric", "ca", "127.0.0.1")
   local wanted = {
+    numeric = { to = leader, shows = "numeric" },
     good = { to = leader, shows = "node" },
     modern = { to = leader, shows = "node", protocols = "TLSv1.3" },
     strange = { to = leader, shows = "stranger" },
@@ -140,6 +142,36 @@ describe("TLS under nginx", function()
 
   it("accepts a server that is verified", function()
     assert.equal("42", run "return h.ask(h.proxies.good, { server_name = 'node.test' })")
+  end)
+
+  it("migrates with a blocking pool at each start and reload", function()
+    local own = start_nginx()
+    finally(function() own:stop() end)
+    own.opts.lua.spec_start = ([[
+      local h, ca = require "spec_helpers", %q
+      local function migrate(proxy, tls)
+        local opts = h.options(tls, { loop = "blocking", database = "startup" })
+        function opts.translate() return h.proxies[proxy] end
+        local pool, err = h.dqlite.create_pool(h.proxies[proxy], opts)
+        if not pool then return h.describe(nil, err) end
+        h.dqlite.migrate(pool:strict(), { "CREATE TABLE t AS SELECT 7" })
+        return tostring(pool:close())
+      end
+      return table.concat({
+        migrate("demanding", { ca = ca, server_name = "node.test", cert = h.cert, key = h.key }),
+        migrate("numeric", { ca = ca }),
+        migrate("strange", { verify = false }),
+        migrate("strange", { ca = ca, server_name = "node.test" }),
+        migrate("good", { server_name = "node.test" }),
+      }, "\n")]]):format(made:path "ca")
+    for _ = 1, 3 do
+      own:reload()
+      assert.matches("^true\ntrue\ntrue\n.*not trusted.*\n.*not trusted: the option tls%.ca",
+        (run("return require 'spec_start'", own)))
+      assert.equal("7", run([[return h.connect(h.proxies.good, { server_name = "node.test" },
+        { database = "startup" }):fetchval "SELECT * FROM t"]], own))
+    end
+    assert.same({}, own:errors())
   end)
 
   it("works while all timers are taken", function()
@@ -417,8 +449,8 @@ describe("TLS under nginx", function()
       local function raised(source) return (run(source):match "^raised spec:%d+: (.*)") end
       assert.matches("'tls' and 'dial' cannot be used together", raised [[
         h.dqlite.connect("127.0.0.1:1", { tls = true, dial = print })]])
-      assert.matches("'tls' is unsupported here", raised [[
-        h.dqlite.connect("127.0.0.1:1", { tls = true, loop = "blocking" })]])
+      assert.matches("'tls.ca' is unsupported in nginx", raised [[
+        h.dqlite.connect("127.0.0.1:1", { tls = { ca = "ca.pem" } })]])
       assert.matches("create another cluster", raised [[
         h.dqlite.cluster("127.0.0.1:1", { tls = true }):connect { tls = { verify = false } }]])
       assert.matches("create another cluster", raised [[

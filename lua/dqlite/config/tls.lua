@@ -96,17 +96,17 @@ end
 
 -- ---- turning the `tls` option into connection settings ----
 
-local UNSUPPORTED = "option 'tls' is unsupported %s: in nginx it works only in requests and timers,"
-  .. " without the 'loop' option"
+local UNSUPPORTED = "option 'tls' is unsupported with this loop: in nginx's init phase, set"
+  .. ' loop = "blocking" and tls.ca'
 local NO_CA = "option 'tls.ca' is unsupported in nginx: specify the file with the"
-  .. " lua_ssl_trusted_certificate directive"
+  .. ' lua_ssl_trusted_certificate directive, or set loop = "blocking" for work at startup'
 
 --- Raises if the settings require TLS but the event loop cannot provide it.
 -- @tparam table settings from dqlite.config.options
 -- @tparam table loop
 function tls.check_loop(settings, loop)
-  if settings.tls and ngx and not loop.speaks_tls then
-    errors.misuse(UNSUPPORTED:format "with this loop")
+  if settings.tls and loops.is_nginx(settings.loop) and not loop.speaks_tls then
+    errors.misuse(UNSUPPORTED)
   end
 end
 
@@ -141,7 +141,7 @@ local function normalize(given)
   }
 end
 
---- Loads the C module for TLS outside nginx. Raises if it is not installed.
+--- Loads the C module for TLS on loops other than nginx's. Raises if it is not installed.
 function tls.load()
   local missing = loop_tls.load()
   if missing then errors.misuse("option 'tls': " .. missing) end
@@ -149,10 +149,8 @@ end
 
 -- Raises if TLS is unavailable with this event loop, or if nginx cannot honour the options.
 local function check_available(given, loop)
-  if not ngx then
+  if not loops.is_nginx(loop) then
     tls.load()
-  elseif not loops.is_nginx(loop) then
-    errors.misuse(UNSUPPORTED:format "here")
   elseif given ~= true and given.ca then
     errors.misuse(NO_CA)
   end
@@ -239,11 +237,11 @@ local function dns_name_of(address)
   return is_name(host) and host or nil
 end
 
--- Returns the host of an address if it is an IP address. Returns nil under nginx, which cannot
+-- Returns the host of an address if it is an IP address. Returns nil on nginx's loop, which cannot
 -- match an IP address against a certificate.
-local function ip_of(address)
+local function ip_of(address, loop)
   local kind, host = core.parse_address(address)
-  if ngx or kind ~= "tcp" then return nil end
+  if loops.is_nginx(loop) or kind ~= "tcp" then return nil end
   host = host:gsub("%%.*", "") -- strip the IPv6 zone
   return ip.parse(host) and host or nil
 end
@@ -262,7 +260,7 @@ function tls.for_address(settings, address, name)
   local given = settings.tls
   if not given then return false end
   local server_name = given.server_name or dns_name_of(address) or dns_name_of(name)
-    or ip_of(address) or ip_of(name)
+    or ip_of(address, settings.loop) or ip_of(name, settings.loop)
   if given.verify and not server_name then
     return nil, errors.caused_by("server_name", NO_SERVER_NAME:format(address),
       ": set the option tls.server_name to a name in the certificate")
