@@ -144,8 +144,8 @@ describe("a pool in a request", function()
       return own:stats(), own:metrics { app = "spec" }]]
     assert.same({ 4, 4, 1, 1, 2 }, { stats.acquires, stats.queries, stats.query_errors,
       stats.connects, stats.max_size })
-    assert.matches('dqlite_pool_queries_total{app="spec"} 4', text, 1, true)
-    assert.matches('dqlite_pool_max_connections{app="spec"} 2', text, 1, true)
+    assert.matches('dqlite_pool_queries_total{app="spec",worker="%d"} 4', text)
+    assert.matches('dqlite_pool_max_connections{app="spec",worker="%d"} 2', text)
   end)
 
   it("returns an error once it is closed", function()

@@ -128,6 +128,26 @@ describe("a reload of nginx", function()
     await_exit()
   end)
 
+  it("keeps one series of metrics for each worker", function()
+    local function labels_of(run, given)
+      return run(("return pool:metrics(%s)"):format(given)):match "\ndqlite_pool_queries_total(%S*)"
+    end
+    assert.equal("", labels_of(inside, ""))
+    for _ = 1, 2 do
+      server:reload { workers = 2 }
+      eventually("the old workers have exited", function() return #server:processes() == 2 end)
+      local series = {}
+      for i, pid in ipairs(server:workers()) do
+        local conn = server:connection(pid)
+        series[i] = labels_of(nginx_cluster.inside(server, conn), "{ app = 'a' }")
+        conn:close()
+      end
+      table.sort(series)
+      assert.same({ '{app="a",worker="0"}', '{app="a",worker="1"}' }, series)
+    end
+    assert.equal('{worker="own"}', labels_of(inside, "{ worker = 'own' }"))
+  end)
+
   it("lets a timer finish its work in the old worker", function()
     inside(PRELUDE .. [[ngx.timer.at(HOUR, function()
       db:lock("free", function() db:dict "d":set("flushed", true) end)

@@ -47,6 +47,12 @@ function phases.is_first_worker()
   return not phases.current() or ngx.worker.id() == 0
 end
 
+--- Returns the number of this worker, which its successor inherits after a reload or a crash.
+-- @treturn int|nil nil unless this is one of several nginx workers
+function phases.worker_number()
+  return ngx and ngx.worker.count() > 1 and ngx.worker.id() or nil
+end
+
 --- Returns true if a blocking call would hold up requests.
 function phases.is_serving()
   local phase = phases.current()

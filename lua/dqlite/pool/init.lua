@@ -358,7 +358,8 @@ function Pool:stats()
   return stats
 end
 
---- Returns the pool's stats in Prometheus text format.
+--- Returns the pool's stats in Prometheus text format. If nginx has several workers, each sample
+-- has the label `worker`, which defaults to `ngx.worker.id()`.
 -- @tparam[opt] {[string]=any} labels labels to add to every sample
 -- @treturn string
 function Pool:metrics(labels)

@@ -2,9 +2,10 @@
 -- @module dqlite.pool.metrics
 
 local core = require "dqlite.core"
+local phases = require "dqlite.nginx.phases"
 local prometheus = require "dqlite.util.prometheus"
 
-local ipairs, setmetatable = ipairs, setmetatable
+local ipairs, pairs, setmetatable = ipairs, pairs, setmetatable
 
 local metrics = {}
 
@@ -43,12 +44,20 @@ function Counters:snapshot()
   return copy
 end
 
+-- Each nginx worker has its own counters, and a scrape may reach any worker. In a single series,
+-- they would seem to fall, which Prometheus takes for a restart.
+local function with_worker(labels)
+  local all = { worker = phases.worker_number() }
+  for name, value in pairs(labels or {}) do all[name] = value end
+  return all
+end
+
 --- Formats the stats() of a pool in Prometheus' text format.
 -- @tparam table stats
 -- @tparam[opt] table labels labels to add to every sample
 -- @treturn string
 function metrics.text(stats, labels)
-  local writer = prometheus.writer(labels)
+  local writer = prometheus.writer(with_worker(labels))
   for _, state in ipairs { "idle", "in_use", "connecting" } do
     writer:add("dqlite_pool_connections", "Connections in the pool, by state.", stats[state],
       { state = state })
