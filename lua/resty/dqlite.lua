@@ -106,7 +106,7 @@ end
 local function acquire(self)
   if self.conn then return true end
   local conn, err = keepalive.acquire(self.pool, self.connect_ms / 1000)
-  self.conn, self.has_run = conn, { inserts = false, counts = false }
+  self.conn, self.has_run = conn, { inserts = false, counts = false, alters = false }
   return conn, err
 end
 
@@ -221,6 +221,17 @@ local function check(self, text, ...)
   return info, n
 end
 
+-- Keeps a PRAGMA without a lasting effect from pinning the connection, which would then neither
+-- follow the leader nor be reused. Foreign keys are on by default.
+local function note_setting(self, info)
+  local session, has_run = self.conn.core, self.has_run
+  local _, in_transaction = session:transaction()
+  local is_default = info.sets_foreign_keys and not info.disables_foreign_keys
+  local is_transient = info.lasts_for_transaction and in_transaction
+  has_run.alters = has_run.alters or not (is_default or is_transient)
+  if not has_run.alters then session:clear_altered() end
+end
+
 -- Finishes a statement: releases the connection unless later statements need it, and returns the
 -- result or the error in lua-resty-mysql's format.
 local function finish(self, name, info, result, err)
@@ -229,6 +240,7 @@ local function finish(self, name, info, result, err)
     local has_run = self.has_run
     has_run.inserts = has_run.inserts or result and info.inserts
     has_run.counts = has_run.counts or result and info.counts
+    if info.alters then note_setting(self, info) end
     release_if_clean(self)
   end
   if result == nil then return fail(self, err) end
@@ -253,8 +265,8 @@ function resty.new()
     conn = nil, -- the dedicated connection, if any
     -- Three more fields are added on demand, since a small table is faster to create. `is_pinned`
     -- is true while `conn` has a transaction or a setting that later statements need. `has_run`
-    -- records whether last_insert_rowid() and changes() are meaningful on `conn`. `sent` is the
-    -- statement from `send_query` whose response has not been read yet.
+    -- records whether last_insert_rowid() and changes() are meaningful on `conn`, and whether it
+    -- was altered. `sent` is the statement from `send_query` whose response has not been read yet.
   }, resty)
 end
 

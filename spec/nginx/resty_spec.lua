@@ -335,6 +335,15 @@ describe("resty.dqlite, on one node,", function()
         return db:query "PRAGMA cache_size", (db:query "SELECT a FROM mine")]])
     end)
 
+    it("is not kept for a PRAGMA without a lasting effect", function()
+      assert.same({ "0 1 1 0", "0" }, in_use [["PRAGMA foreign_keys = ON", "BEGIN",
+        "PRAGMA defer_foreign_keys = ON", "COMMIT"]])
+      for _, first in ipairs { "foreign_keys = OFF", "cache_size = 7", "defer_foreign_keys = 1" } do
+        assert.same({ "1 1", "0" },
+          in_use(('"PRAGMA %s", "PRAGMA foreign_keys = 1"'):format(first)))
+      end
+    end)
+
     it("is needed for functions that tell about earlier statements", function()
       local got = run [[
         db = support.open()
