@@ -10,7 +10,7 @@
 -- SQLite keeps some state for each connection: the transaction, `changes`, `last_insert_rowid` and
 -- the last error. Here it is kept for each request under nginx, for each coroutine under luv and
 -- cqueues, and otherwise once for the program. All requests in a worker can therefore share one
--- database object.
+-- database object. A PRAGMA belongs to the object, and so applies to all of them.
 -- @module dqlite.lsqlite3
 
 local classes = require "dqlite.util.class"
@@ -20,6 +20,7 @@ local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
 local connection_state = require "dqlite.lsqlite3.connection_state"
+local new_pools = require "dqlite.lsqlite3.pools"
 local numbers = require "dqlite.util.number"
 local pool_options = require "dqlite.config.pool_options"
 local sql = require "dqlite.client.statement_info"
@@ -223,7 +224,7 @@ function Database:isopen()
   return not self.closed
 end
 
-local databases = {} -- database name -> its pool, and how many objects use it
+local databases = {} -- database name -> its pools, and how many objects use them
 
 --- Closes the database object. The caller's open transaction, if any, is rolled back. Closing the
 -- last object for a database closes the connections. Under nginx they are kept for the next request
@@ -234,10 +235,11 @@ function Database:close()
   local database = databases[self.name]
   connection_state.of(self):release()
   self.closed = true
+  self.settings:close()
   database.users = database.users - 1
   if database.users == 0 and not self.pool.loop.is_per_worker then
     databases[self.name] = nil
-    self.pool:close(0)
+    database.pools:close()
   end
   return lsqlite3.OK
 end
@@ -290,8 +292,8 @@ local function memory_name()
   return ("memory-%013x"):format(math.floor(core.random() * 2 ^ 52))
 end
 
---- Opens a database. The nodes are contacted when the first statement runs. All objects for one
--- database share a pool.
+--- Opens a database. The nodes are contacted when the first statement runs. Objects with the same
+-- database and PRAGMAs share a pool.
 -- @tparam string name the database name
 -- @tparam[opt] int flags OPEN_READONLY is refused; the others have no effect
 -- @treturn[nodiscard] Database
@@ -303,11 +305,12 @@ function lsqlite3.open(name, flags)
   end
   if name == ":memory:" then name = memory_name() end
   databases[name] = databases[name]
-    or { pool = new_pool(name), users = 0, accepted = setmetatable({}, WEAK) }
+    or { pools = new_pools(new_pool(name)), users = 0, accepted = setmetatable({}, WEAK) }
   databases[name].users = databases[name].users + 1
   return setmetatable({
     name = name,
-    pool = databases[name].pool,
+    pool = databases[name].pools.base, -- determines the loop; statements use `settings.pool`
+    settings = databases[name].pools:new_settings(),
     accepted = databases[name].accepted, -- statement info -> true once the server has compiled it
     -- Transaction and error state, keyed by coroutine (on the blocking loop, by this object).
     states = setmetatable({}, WEAK),

@@ -72,6 +72,25 @@ describe("dqlite.lsqlite3 in requests", function()
     assert.same({ 1, 101, 0 }, { first.results() })
   end)
 
+  it("keeps a PRAGMA for later requests", function()
+    inside [[kept.db:exec "PRAGMA foreign_keys = OFF"]]
+    assert.equal(0, inside [[return kept.db:urows "PRAGMA foreign_keys"()]])
+  end)
+
+  it("opens no connections for PRAGMAs that each request repeats on a new object", function()
+    inside [[kept.dials = 0
+      kept.sqlite3.configure(where, { init = function() kept.dials = kept.dials + 1 end })]]
+    local request = [[
+      local db = kept.sqlite3.open "tuned"
+      db:exec "PRAGMA foreign_keys = OFF; PRAGMA secure_delete = 0; PRAGMA cache_size = 7"
+      local size = db:urows "PRAGMA cache_size"()
+      db:close()
+      collectgarbage()
+      return kept.dials, size]]
+    inside(request)
+    assert.same({ inside(request), 7 }, { inside(request) })
+  end)
+
   it("keeps the connections of a database that each request opens and closes", function()
     local dials = inside [[
       local db = kept.sqlite3.open "other"

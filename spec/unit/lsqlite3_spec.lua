@@ -66,11 +66,23 @@ describe("dqlite.lsqlite3", function()
     assert.equal("no such table: t", db:errmsg())
   end)
 
-  it("forgets a PRAGMA together with its connection", function()
-    assert.equal(lsqlite3.OK, db:exec "PRAGMA foreign_keys = OFF")
+  it("repeats a PRAGMA on the next connection, and runs nothing without it", function()
+    local OFF = "PRAGMA foreign_keys = OFF"
+    server:sequence(OFF, { "close" })
+    assert.equal(lsqlite3.OK, db:exec(OFF))
     server:on("DELETE FROM t", { "close" })
     assert.equal(lsqlite3.IOERR, db:exec "DELETE FROM t")
+    server:on(OFF, { "close" })
+    assert.same({ lsqlite3.IOERR, true }, { db:exec(INSERT), db:last_error().retryable })
+    server:on(OFF)
     assert.equal(lsqlite3.OK, db:exec(INSERT))
+  end)
+
+  it("fails a PRAGMA in a lost transaction", function()
+    db:exec "BEGIN"
+    server:roll_back_on("DELETE FROM t", { "close" })
+    db:exec "DELETE FROM t"
+    assert.equal(lsqlite3.IOERR, db:exec "PRAGMA foreign_keys = OFF")
   end)
 
   it("refuses several statements where one is expected, also in a transaction", function()

@@ -52,9 +52,9 @@ end
 
 local TRUE_WORDS = set_of "on yes true"
 
--- Interprets the value of a PRAGMA as SQLite does: only the lowest byte of a 32-bit integer counts,
--- and negative numbers and unrecognized words mean "off".
-local function is_on(value)
+--- Interprets the value of a PRAGMA as SQLite does: only the lowest byte of a 32-bit integer
+-- counts, and negative numbers and unrecognized words mean "off".
+function statement_info.is_on(value)
   local number = tonumber(value:match "^0x%x+" or value:match "^%d+" or 0)
   return TRUE_WORDS[value] or number < 2 ^ 31 and number % 256 ~= 0
 end
@@ -195,7 +195,7 @@ local function examine(text, scanned)
     wide = (scanned.star or scanned.wide) and yields ~= false,
     -- Uses temporary files, so dqlite.client.preflight sets temp_store to MEMORY first.
     temporary = effect == "define" and (scanned.temporary or scanned.verb == "VACUUM"),
-    disables_foreign_keys = sets_foreign_keys(scanned) and not is_on(scanned.value),
+    disables_foreign_keys = sets_foreign_keys(scanned) and not statement_info.is_on(scanned.value),
     sets_foreign_keys = sets_foreign_keys(scanned),
     lasts_for_transaction = scanned.pragma == "defer_foreign_keys", -- and no longer
     limits_pages = scanned.pragma == "max_page_count" and scanned.setter,

@@ -1,8 +1,7 @@
 --- Emulates the state that SQLite keeps per connection: the transaction, the change counters and
 -- the last error. There is one such state per nginx request or coroutine (see @{dqlite.lsqlite3}).
--- Statements run on any pooled connection, except while a transaction, a PRAGMA or a temporary
--- table requires one connection to be kept ("pinned").
--- @{dqlite.lsqlite3} says to whom it belongs here.
+-- Statements run on any pooled connection, except while a transaction or a temporary table requires
+-- one connection to be kept ("pinned"). PRAGMAs belong to the database object instead.
 -- @module dqlite.lsqlite3.connection_state
 
 local classes = require "dqlite.util.class"
@@ -13,6 +12,7 @@ local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
 local ngx = require "dqlite.util.platform".ngx
 local pool_slots = require "dqlite.pool.slots"
+local pragmas = require "dqlite.lsqlite3.pragmas"
 local sql = require "dqlite.client.statement_info"
 local unknown_ids = require "dqlite.client.last_insert_id".unknown
 
@@ -29,8 +29,7 @@ local MESSAGES = {
 
 local MAX_ATTEMPTS = 3 -- per statement, when pooled connections turn out to be lost
 
--- Database object -> true if the program itself has turned foreign keys on.
-local wants_foreign_keys = setmetatable({}, { __mode = "k" })
+local NO_STATEMENT = {} -- the info for a call that runs none of the program's statements
 
 local State = {}
 State.__index = State
@@ -50,11 +49,14 @@ function connection_state.of(db)
     key = loops.running()
   end
   states[key] = states[key] or setmetatable({
-    pool = db.pool,
     db = db,
+    settings = db.settings,
     is_per_coroutine = key ~= db,
     conn = false, -- the pinned connection, if any
     has_begun = false, -- a transaction is open on the pinned connection
+    has_temporary = false, -- the pinned connection may have temporary objects
+    defers_keys = false, -- it has defer_foreign_keys set for the next transaction
+    pragmas = db.settings.pool_pragmas, -- those in effect for this caller
     status = OK, -- of the last call: an error object, or OK, ROW or DONE
     runs = 0, -- how many statements it has run
     statements = {}, -- maps a statement shared by nginx requests to this request's copy
@@ -65,13 +67,17 @@ end
 
 -- ---- statements ----
 
--- Returns true if the connection cannot go back to the pool yet: a transaction is open, or it has a
--- PRAGMA or a temporary table, which other connections would not see. A transaction on a lost
--- connection counts as open until COMMIT or ROLLBACK, so that its remaining statements fail rather
--- than run in autocommit mode.
-local function must_stay_pinned(self, conn, info)
+-- Records what a statement has left on the connection. A transaction on a lost connection counts as
+-- open until COMMIT or ROLLBACK, so that its remaining statements fail rather than run in
+-- autocommit mode.
+local function note_effects(self, conn, info)
   if conn:is_open() or info.ends then self.has_begun = conn:in_transaction() end
-  return self.has_begun or conn:is_open() and conn.core:is_altered()
+  if info.alters then
+    self.has_temporary = self.has_temporary or info.kind == "define"
+    self.defers_keys = self.defers_keys or info.lasts_for_transaction
+  elseif self.defers_keys and (info.writes or info.ends) then
+    self.defers_keys = false
+  end
 end
 
 -- Calls a method on `self.conn`, first taking a connection from the pool if there is none. If a
@@ -82,14 +88,19 @@ local function call_pinned(self, info, method, ...)
   local result, err
   repeat
     local conn, failed = self.conn, nil
-    if not conn then conn, failed = self.pool:acquire() end
+    if not conn then
+      self.pragmas = self.settings.pool_pragmas
+      conn, failed = self.settings.pool:acquire()
+    end
     if not conn then return nil, failed end
     conn = classes.state_of(conn)
     self.conn = conn
     -- Lets the pool reclaim the connection if the coroutine dies.
     if self.is_per_coroutine then pool_slots.mark_scoped(conn.lease) end
     result, err = method(conn, ...)
-    if not must_stay_pinned(self, conn, info) then self:release() end
+    note_effects(self, conn, info)
+    local is_needed = self.has_begun or (self.has_temporary or self.defers_keys) and conn:is_open()
+    if not is_needed then self:release() end
     tries = tries - 1
   until result or tries == 0 or not (err.fatal and err.retryable)
   return result, err
@@ -165,6 +176,66 @@ local function query_with_own_counters(conn, info, self, ...)
   return result, failed
 end
 
+-- ---- PRAGMAs ----
+
+-- A failed statement may have ended the transaction. BEGIN succeeds only if it has.
+local function verify_transaction(conn)
+  local _, is_certain = conn.core:transaction()
+  if is_certain and conn:is_open() then return true end
+  local begun, err = conn:execute "BEGIN"
+  if begun then return conn:execute "ROLLBACK" end
+  if err.fatal then return nil, err end
+  return true
+end
+
+-- Brings `has_begun` up to date. Returns the error if the transaction's connection is lost.
+local function refresh_transaction(self)
+  if not self.has_begun then return nil end
+  local _, err = call_pinned(self, NO_STATEMENT, verify_transaction)
+  return err
+end
+
+-- Puts the object's PRAGMAs into effect for this caller, unless it is in a transaction. Returns the
+-- error, if any.
+local function adopt_pragmas(self)
+  refresh_transaction(self) -- the caller's statement reports a lost connection
+  if self.has_begun then return nil end
+  local record = self.settings.pragmas
+  self.settings:select_pool()
+  if self.conn then
+    local changes = pragmas.statements(record, self.pragmas)
+    local _, err = call_pinned(self, NO_STATEMENT, pragmas.apply, changes)
+    if err then return err end
+  end
+  self.pragmas = record
+end
+
+-- Runs a PRAGMA on the server, which may reject it, and then records it. The pool closes the
+-- altered connection when it is released.
+local function try_and_record(self, info, setting)
+  local result
+  local err = self.pragmas ~= self.settings.pragmas and adopt_pragmas(self)
+  if not err then result, err = call_pinned(self, info, pragmas.apply, { info.text }) end
+  if not result then return nil, err end
+  self.pragmas = pragmas.with(self.pragmas, setting, result)
+  self.settings:record(setting, result)
+  self.db.accepted[info] = not setting.is_limit
+  return result
+end
+
+-- Runs a PRAGMA that changes a setting. One that the server has accepted before is only recorded,
+-- so that a program which repeats it in each request opens no connections.
+local function set_pragma(self, info)
+  local setting, err = pragmas.parse(info.text)
+  err = err or refresh_transaction(self)
+  if err then return nil, err end
+  if info.sets_foreign_keys and self.has_begun then return {} end -- ignored, as in SQLite
+  if self.conn or not self.db.accepted[info] then return try_and_record(self, info, setting) end
+  self.settings:record(setting)
+  if not info.yields_rows then return {} end
+  return self:run("PRAGMA " .. setting.name), self:error()
+end
+
 -- ---- running a statement ----
 
 --- Runs a statement.
@@ -172,22 +243,25 @@ end
 -- @param ... parameters
 -- @treturn table|nil as for Connection:query, but without dqlite.null and booleans
 function State:run(text, ...)
-  local info = sql.examine(text)
+  local info, settings = sql.examine(text), self.settings
+  local is_setting = info.is_stateful and info.kind == "pragma" and not info.lasts_for_transaction
   local result, err
   self.runs = self.runs + 1
-  text = sql.locking_begin(info) or text
   if info.depends_on == "inserts" and not self.conn then self:last_insert_rowid() end -- or raise
-  if info.drops_table and not wants_foreign_keys[self.db] then
+  if self.pragmas ~= settings.pragmas and not is_setting then
+    self.status = adopt_pragmas(self) or OK
+    if self.status ~= OK then return nil end
+  end
+  if is_setting then
+    result, err = set_pragma(self, info)
+  elseif info.drops_table and self.pragmas.foreign_keys ~= "ON" then
     result, err = call_pinned(self, info, drop_table.run, text, ...)
   elseif info.depends_on and not info.problem then
     result, err = call_pinned(self, info, query_with_own_counters, info, self, ...)
   elseif self.conn or info.is_stateful then
-    result, err = call_pinned(self, info, Connection.query, text, ...)
+    result, err = call_pinned(self, info, Connection.query, sql.locking_begin(info) or text, ...)
   else
-    result, err = self.pool:query(text, ...)
-  end
-  if result and info.sets_foreign_keys and not self.has_begun then
-    wants_foreign_keys[self.db] = not info.disables_foreign_keys
+    result, err = settings.pool:query(text, ...)
   end
   self.status = err or OK
   -- SQLITE_ERROR means that the statement never ran, so the counters keep their values.
@@ -200,14 +274,14 @@ end
 -- @tparam string text
 -- @treturn table|nil the error
 function State:check(text)
-  local _, err = call_pinned(self, sql.examine(text), Connection.prepare, text)
+  local _, err = call_pinned(self, NO_STATEMENT, Connection.prepare, text)
   return err
 end
 
 --- Returns the pinned connection to the pool. An open transaction is rolled back.
 function State:release()
   if self.conn then self.conn:release() end
-  self.conn = false
+  self.conn, self.has_temporary, self.defers_keys = false, false, false
 end
 
 -- ---- the last error ----

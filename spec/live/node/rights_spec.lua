@@ -174,6 +174,15 @@ describe("certificates with rights #fts5 #rtree", function()
     assert.matches("the database name is malformed", send_bytes("web", open))
   end)
 
+  it("can set PRAGMAs through lsqlite3 with only the right to read", function()
+    local sqlite3 = require "dqlite.lsqlite3"
+    sqlite3.configure(address, options "web")
+    local db = keep(sqlite3.open "blog")
+    assert.equal(sqlite3.OK, db:exec "PRAGMA foreign_keys = OFF; PRAGMA query_only = OFF")
+    assert.equal(0, db:urows "PRAGMA foreign_keys"())
+    assert.equal(sqlite3.READONLY, db:exec "DELETE FROM posts")
+  end)
+
   it("can use a list with only the right to read", function()
     assert.equal(1, connect("web", "blog"):fetchval("SELECT 2 IN (?)", dqlite.list { 1, 2 }))
   end)

@@ -39,6 +39,10 @@ return {
   { "foreign keys cannot be turned off in a transaction", function(cell)
     return (cell.context.ending or cell.call.name == "atomic") and cell.statement.disables_keys
   end },
+  { "this PRAGMA cannot be repeated", function(cell)
+    local sql = cell.statement.sql
+    return cell.route.name == "lsqlite3" and (sql:find "^EXPLAIN" or sql:find "^PRAGMA temp%.")
+  end },
   { "attempt to write a readonly database", function(cell) -- BEGIN IMMEDIATE does
     return cell.call.name == "atomic" and cell.statement.sql:find "query_only"
   end },
