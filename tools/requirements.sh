@@ -11,13 +11,15 @@ need() { # NAME COMMAND...
   "${@:2}" >/dev/null 2>&1 || echo "$1"
 }
 
-has_header() { # FILE [CONDITION [PACKAGE]]
-  printf '#include <%s>\n#if !(%s)\n#error\n#endif\n' "$1" "${2:-1}" |
-    eval "$COMPILE $(${PKG_CONFIG:-pkg-config} --cflags "${3:-}") -w -E -"
+has_header() { # FILE [CONDITION]
+  printf '#include <%s>\n#if !(%s)\n#error\n#endif\n' "$1" "${2:-1}" | eval "$COMPILE -w -E -"
 }
 
-has_module() { # NAME
-  "$LUA_BIN" -e "require '$1'"
+# `make env` replaces the user's search paths, such as those of `luarocks --local`.
+need_module() { # NAME MODULE
+  local name="$1, for $lua_name"
+  ! "$LUA_BIN" -e "require '$2'" &>/dev/null || name+=', in its default path: the specs ignore LUA_PATH and LUA_CPATH'
+  need "$name" "$LUA_BIN" -E -e "require '$2'"
 }
 
 can_link() { # FLAG...
@@ -32,14 +34,17 @@ has_nginx() {
 
 for_any_build() {
   need 'a C compiler, with the headers of the C library and of Linux' has_header linux/aio_abi.h
-  need 'SQLite 3.37 or newer, with its headers' has_header sqlite3.h 'SQLITE_VERSION_NUMBER >= 3037000' sqlite3
-  need 'libuv 1.34 or newer, with its headers' has_header uv.h 'UV_VERSION_HEX >= 0x012200' libuv
+  need 'SQLite 3.37 or newer, with its headers' has_header sqlite3.h 'SQLITE_VERSION_NUMBER >= 3037000'
+  need 'libuv 1.34 or newer, with its headers' has_header uv.h 'UV_VERSION_HEX >= 0x012200'
   need pkg-config type "${PKG_CONFIG:-pkg-config}"
 }
 
+# Unlike the node, libdqlite finds these libraries through pkg-config.
 for_libdqlite() {
+  local name
+  for name in sqlite3 libuv liblz4; do COMPILE+=" $(${PKG_CONFIG:-pkg-config} --cflags $name 2>/dev/null)"; done
   for_any_build
-  need 'LZ4 1.7.1 or newer, with its headers' has_header lz4frame.h 1 liblz4
+  need 'LZ4 1.7.1 or newer, with its headers' has_header lz4frame.h
 }
 
 for_demo() {
@@ -53,16 +58,17 @@ for_demo() {
 for_test() {
   for_demo
   need 'OpenSSL 1.1.1 or newer, with its headers' has_header openssl/opensslv.h 'OPENSSL_VERSION_NUMBER >= 0x10101000'
-  need "argparse, for $lua_name" has_module argparse
-  need "busted 2.0 or newer, for $lua_name" has_module busted.core
-  need "luv 1.40 or newer, for $lua_name" has_module luv
-  need "CJSON, for $lua_name" has_module cjson
+  need_module argparse argparse
+  need_module 'busted 2.0 or newer' busted.core
+  need_module 'luv 1.40 or newer' luv
+  need_module CJSON cjson
   need 'the openssl command' type openssl
   need 'setpriv and setsid, from util-linux 2.33 or newer' setsid -w setpriv --pdeathsig KILL true
   need 'ps and pgrep, from procps' type ps pgrep
   need 'GNU coreutils' realpath -m .
   need 'GNU grep' grep -P . "$0"
   need 'find and cmp, from findutils and diffutils' type find cmp
+  need awk type awk
 }
 
 for_optional() {

@@ -111,6 +111,24 @@ describe("without apt", function()
       "0 passed" }, listed "test")
   end)
 
+  it("`make test` asks for awk, without which it would find no specs", function()
+    assert.matches("%* awk\n", run "hide awk; make requires-test")
+  end)
+
+  it("a module that is only in LUA_PATH does not count, since the specs replace that", function()
+    assert.matches("%* argparse, [^\n]*LUA_PATH", run [[
+      file=$(lua5.4 -e 'print(package.searchpath("argparse", package.path))')
+      cp $file $dir; echo 'error "absent"' >$dir/absent; mount --bind $dir/absent $file
+      LUA_PATH="$dir/?.lua;;" make requires-test]])
+  end)
+
+  it("a header that only pkg-config finds counts only for `make libdqlite`", function()
+    assert.matches("^found\n.*%* libuv", run [[
+      mkdir $dir/uv; cp /usr/include/uv.h $dir/uv; mount --bind /dev/null /usr/include/uv.h
+      printf '%s\n' Name: Description: Version: "Cflags: -I$dir/uv" >$dir/libuv.pc
+      export PKG_CONFIG_PATH=$dir; make requires-libdqlite && echo found; make requires-demo]])
+  end)
+
   it("the demo runs with an interpreter named lua", function()
     assert.matches("^Building.*No notes were lost", run [[
       hide 'apt*' 'dpkg*' 'lua*'; ln -s /usr/bin/lua5.4 $dir/bin/lua
