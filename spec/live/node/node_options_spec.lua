@@ -186,6 +186,7 @@ describe("dqlite.node", function()
     it("include IPv6 since 1.12", function()
       local made, err = make { address = "[::1]:0" }
       if node.features.ipv6 then
+        if not core.unused_port "::1" then pending "this system has no IPv6" end
         assert.is_true(made:start())
         assert.matches("^%[::1%]:%d+$", made.address)
         assert.equal(42, answer(made.address))
