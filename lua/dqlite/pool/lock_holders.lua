@@ -26,17 +26,18 @@ function holders.new(pool)
 end
 
 -- True if the running coroutine has this role for some lock, or any role if none is given.
-local function has_role(self, role)
+local function has_role(self, role, ignored)
   local me = loops.running()
-  for _, roles in pairs(self.roles) do
-    if roles[me] and roles[me] == (role or roles[me]) then return true end
+  for lock, roles in pairs(self.roles) do
+    if lock ~= ignored and roles[me] and roles[me] == (role or roles[me]) then return true end
   end
   return false
 end
 
 --- True if the pool still serves the running coroutine.
-function Holders:admits_caller()
-  return self.pool:is_open() or not self.pool.slots.closed and has_role(self)
+-- @tparam[opt] table awaited a lock that does not count, since the caller is only waiting for it
+function Holders:admits_caller(awaited)
+  return self.pool:is_open() or not self.pool.slots.closed and has_role(self, nil, awaited)
 end
 
 --- Records that the running coroutine is about to acquire a lock and to run its function.

@@ -126,7 +126,8 @@ local function wait(self, listener, generation, has_failed, deadline)
   if await_front(self, listener.lock_queues, deadline) then return end
   local pause = loops.jitter(self.has_reservation and RESERVED_PAUSE_SECONDS
     or math.min(MIN_PAUSE_SECONDS * self.tries, MAX_PAUSE_SECONDS))
-  if has_failed or self.is_behind then return sleep(self, pause, deadline) end
+  local is_closing = not self.pool:is_open() and self.pool.lock_holders:admits_caller(self)
+  if has_failed or self.is_behind or is_closing then return sleep(self, pause, deadline) end
   local next_poll = math.min(self.loop.now() + pause, deadline)
   if self.spurious > 1 then sleep(self, MIN_PAUSE_SECONDS * self.spurious, next_poll) end
   local is_notified = listener:wait(generation, next_poll)
@@ -152,7 +153,8 @@ local function take(self, listener, began, deadline)
     end
     was_late = left <= 0
     wait(self, listener, generation, err ~= nil, deadline)
-    if not (doubt or self.pool:is_open()) then return nil, self.pool.queue.closed_error() end
+    local may_continue = doubt or self.pool.lock_holders:admits_caller(self)
+    if not may_continue then return nil, self.pool.queue.closed_error() end
   end
 end
 

@@ -107,6 +107,24 @@ live.each("the function of a lock", function(server)
     for i, job in ipairs(jobs) do assert.equal(i, (job:wait())) end
   end)
 
+  it("can wait for a second lock while the pool is being closed", function()
+    local held = assert(other:lock("b", LONG))
+    local job = start("a", function()
+      local before = pool:stats().queries
+      assert.same({ nil, "timeout" }, { pool:lock("b", { timeout = 0.3 }) })
+      assert.is_true(pool:stats().queries - before < 40) -- it pauses between attempts
+      dqlite.spawn(function()
+        eventually("it has reserved its turn", function()
+          return other:fetchval "SELECT 1 FROM dqlite_dict WHERE dict = 'dqlite.turns'"
+        end)
+        held:unlock()
+      end)
+      return pool:lock("b", function() return insert(pool) end, LONG)
+    end)
+    assert(pool:close(live.FOREVER))
+    assert(job:wait())
+  end)
+
   it("keeps the pool open for no other caller", function()
     local waiter
     local job = start("a", function()
