@@ -140,13 +140,19 @@ function Slots:take_free(owner, extra)
   return slot
 end
 
+-- True during `with` or `transaction`, or a transaction on a connection from `acquire`.
+local function awaits_application(slot)
+  local lease = slot.lease
+  return lease and (lease.is_scoped or lease.acquired and slot.channel.core:transaction())
+end
+
 --- Returns since when a connection may have been waiting for another caller, or infinity if none
--- is. A write may wait for the lock. The function of `with` or `transaction` may wait for anything,
--- and counts as having always done so.
+-- is. A write may wait for the lock. The application may wait for anything, and counts as having
+-- always done so.
 function Slots:blocked_since()
   local oldest = math.huge
   for slot in pairs(self.all) do
-    if slot.lease and slot.lease.is_scoped then return -math.huge end
+    if awaits_application(slot) then return -math.huge end
     oldest = math.min(oldest, slot.channel and slot.channel.core:needs_lock_since() or oldest)
   end
   return oldest

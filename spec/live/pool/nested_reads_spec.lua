@@ -90,6 +90,21 @@ live.each("a full pool", function(server)
     end)
   end
 
+  for _, mode in ipairs { "read", "deferred" } do
+    for _, name in ipairs { "fetchval", "a new dictionary", "transactions" } do
+      it(("serves a read inside a %s transaction after `acquire`: %s"):format(mode, name),
+        function()
+          open { max_size = live.is_concurrent and 3 or 1 }
+          run(live.is_concurrent and 40 or 1, function(_, fn)
+            local conn = assert(pool:acquire())
+            local value, err = conn:transaction(fn, { mode = mode })
+            conn:release()
+            return value, err
+          end, READS[name])
+        end)
+    end
+  end
+
   if not live.is_concurrent then return end
 
   it("does not lend the connections for nested transactions to slow reads", function()
