@@ -43,6 +43,10 @@ local STATES = {
     kill_when(function() return db.cache.checking_since end, cached)]] },
   { "has lost a caller that was watching", "kill_when(is_listening, watch)" },
   { "has lost a caller that was waiting for a lock", "kill_when(is_listening, lock)" },
+  { "has lost a caller that was closing it", [[
+    assert(db:lock("free", function()
+      kill_when(function() return not db:is_open() end, function() db:close() end)
+    end))]] },
   { "has lost a caller that was searching for a leader", "kill_when(is_searching, cached)",
     is_down = true },
   { "is searching for a leader", [[

@@ -92,8 +92,8 @@ end
 local function maintain(pool)
   local slots, now = pool.slots, pool.loop.now()
   slots:reclaim()
-  if slots.is_closing then return slots.size > 0 end
-  if pool.loop.is_ending() then
+  if slots.closed then return slots.size > 0 end
+  if slots.is_closing or pool.loop.is_ending() then -- nginx may discard the caller of `close`
     close_idle(pool)
     return has_connections(pool)
   end
