@@ -82,7 +82,12 @@ describe("a pool in a worker of nginx", function()
       local threads = {
         spawn(ask, own), -- waits for its answer
         spawn(ask, own), -- waits for a connection
-        spawn(own.with, own, ask),
+        spawn(function() -- during `with`, the reads would get extra connections
+          local conn = assert(own:acquire())
+          local value, err = ask(conn)
+          conn:release()
+          return value, err
+        end),
         spawn(kept.block, 0.02), spawn(kept.block, 0.04),
       }
       for i = 1, 3 do results[i] = { select(2, ngx.thread.wait(threads[i])) } end
