@@ -204,25 +204,20 @@ for _, module in ipairs(public.modules) do read_module(module) end
 
 -- ---- local variables ----
 
-local find
-
-local function find_below(value, name, seen)
-  if type(value) ~= "table" or seen[value] then return find(value, name, seen) end
-  seen[value] = true
-  for _, each in next, value do
-    local found = find(each, name, seen)
-    if found then return found end
+-- Searches breadth first, since the modules that it reaches may use the same name.
+local function find_below(module, name)
+  local queue, seen = { module }, {}
+  local function add(value)
+    if type(value) ~= "table" and type(value) ~= "function" or seen[value] then return end
+    queue[#queue + 1], seen[value] = value, true
   end
-end
-
-function find(fn, name, seen)
-  if type(fn) ~= "function" or seen[fn] then return nil end
-  seen[fn] = true
-  for i = 1, 255 do
-    local each, value = debug.getupvalue(fn, i)
-    if not each then return nil end
-    local found = each == name and value or find_below(value, name, seen)
-    if found then return found end
+  for _, item in ipairs(queue) do
+    for _, value in next, type(item) == "table" and item or {} do add(value) end
+    for i = 1, type(item) == "function" and debug.getinfo(item, "u").nups or 0 do
+      local each, value = debug.getupvalue(item, i)
+      if each == name then return value end
+      add(value)
+    end
   end
 end
 
@@ -231,7 +226,7 @@ end
 -- @tparam table module
 -- @tparam string name
 function public.upvalue(module, name)
-  return find_below(module, name, {}) or error("no local variable " .. name .. " is used there", 2)
+  return find_below(module, name) or error("no local variable " .. name .. " is used there", 2)
 end
 
 -- ---- comparisons ----
