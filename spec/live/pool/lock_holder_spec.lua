@@ -77,6 +77,8 @@ live.each("the holder of the write lock", function(server)
   local function read_in_every_way()
     assert.same({ 0 }, { read_on(pool) })
     assert.same({ 0 }, { read_cached(pool) })
+    -- A shared read can return before its connection does, and `with` would then open another.
+    eventually("the extra connection is free", function() return pool.slots.extra_count == 0 end)
     assert.same({ 0 }, { pool:with(read_on) })
     assert.equal(20, (pool:dict "settings":get "tax"))
     if is_concurrent then assert.same({ 0 }, { dqlite.spawn(read_on, pool):wait() }) end
@@ -92,7 +94,7 @@ live.each("the holder of the write lock", function(server)
           assert(conn:execute(WRITE, "holder"))
           if is_concurrent then saturate(tasks, opts.backlog or 4) end
           read_in_every_way()
-          assert.is_true(pool:stats().connects <= opts.max_size + 2)
+          assert.is_true(pool:stats().connects <= opts.max_size + 1)
         end, outside))
         for _, task in ipairs(tasks) do assert(task:wait()) end
         assert.equal(#tasks + 1, outside:fetchval "SELECT count(*) FROM t")
