@@ -13,7 +13,8 @@ end
 local ADDRESS = "127.0.0.1:9001"
 
 local OPENING = frame("SERVER", { id = "1", address = ADDRESS })
-  .. frame("WELCOME", { heartbeat = 15000 }) .. frame("DB", {})
+  .. frame("SERVERS", { servers = {} })
+  .. frame("WELCOME", { heartbeat = 15000 }):rep(3) .. frame("DB", {})
 
 local Stream = {}
 Stream.__index = Stream

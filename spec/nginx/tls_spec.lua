@@ -476,11 +476,13 @@ describe("TLS under nginx", function()
   it("does not share a search with users who have other options", function()
     local SEARCHES = [[
       local where = { h.proxies.strange, h.proxies.choosy }
-      local function connect(tls)
-        return h.describe(h.dqlite.connect(where, h.options(tls, { timeout = %g })))
+      local function connect(tls, redirect)
+        local opts = h.options(tls, { timeout = %g, redirect = redirect })
+        return h.describe(h.dqlite.connect(where, opts))
       end
       local verified = ngx.thread.spawn(connect, { server_name = "other.test" })
-      local unverified = connect { verify = false }
+      assert(connect { verify = false }:find(h.proxies.strange .. " (open)", 1, true))
+      local unverified = connect({ verify = false }, { h.proxies.choosy })
       local _, first = ngx.thread.wait(verified)
       return first .. "\n" .. unverified]]
     local reasons = attempts.with_growing_timeout(0.5, function(seconds)

@@ -15,9 +15,7 @@ end
 
 -- The pool's own transactions count even on a former leader: they must finish to be retried.
 local function is_in_cluster(channel, pool)
-  local leader = pool.cluster.leader_name
-  return not leader or leader == channel.name or leader == channel.leader_name
-    or channel.observer == pool.observer
+  return pool.cluster:may_lead(channel) or channel.observer == pool.observer
 end
 
 --- Returns who has a transaction that holds the write lock.

@@ -210,22 +210,20 @@ end
 -- crash, never replicate, or mix the data of both. Nor may it be an existing member under a new id,
 -- since it replicates only under its original one.
 local function is_free(self, node)
-  local alias, leads
+  local alias
   local theirs, err = ask_node(self, node, function(channel, deadline)
     alias = find_alias(self, channel, node)
-    local told, failed = requests.identity(channel, deadline)
-    leads = told and told.leader and routes.is_self(channel, self.cluster.settings, told.leader)
-    return told, failed
+    return requests.identity(channel, deadline, self.cluster.settings)
   end)
   if not theirs then return nil, err end
   if alias then
     return refuse("value", node, "the address belongs to node %s (%s): if that node was replaced,"
       .. " remove it first", alias.id, errors.visible(alias.address))
   end
-  local cluster_id = requests.cluster_id(self.channel, self.deadline)
+  local cluster_id = self.channel.identity.cluster_id
   local ours = { members = self.nodes, cluster_id = cluster_id }
   local has_data = members.is_cluster(theirs.members)
-  if has_data and (leads or not identity.agree(ours, theirs, node.id))
+  if has_data and (theirs.leads or not identity.agree(ours, theirs, node.id))
     or cluster_id and theirs.cluster_id and identity.differ(ours, theirs) then
     return refuse("value", node, "the node belongs to another cluster%s. To add that machine, move"
       .. " its directory aside, and start it with an id other than 1",

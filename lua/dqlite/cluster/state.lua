@@ -4,6 +4,7 @@
 -- @module dqlite.cluster.state
 
 local addresses = require "dqlite.util.address"
+local admission = require "dqlite.leader.admission"
 local connector = require "dqlite.leader.connector"
 local endpoints = require "dqlite.leader.endpoints"
 local errors = require "dqlite.error"
@@ -15,10 +16,13 @@ local lists = require "dqlite.util.node_list"
 local loops = require "dqlite.loop"
 local shared_leader = require "dqlite.nginx.shared_leader"
 local no_leader = require "dqlite.leader.no_leader_error"
+local requests = require "dqlite.protocol.requests"
+local routes = require "dqlite.protocol.routes"
+local split = require "dqlite.leader.split"
 local stores = require "dqlite.store"
 local tls = require "dqlite.config.tls"
 
-local math, ipairs, pairs, setmetatable, type = math, ipairs, pairs, setmetatable, type
+local math, ipairs, next, pairs, setmetatable, type = math, ipairs, next, pairs, setmetatable, type
 
 local state = {}
 
@@ -26,7 +30,7 @@ local Cluster = {}
 Cluster.__name = "dqlite.cluster"
 state.class = Cluster
 
-local MEMBERS_TTL_SECONDS = 30 -- an older member list is fetched again
+local MEMBERS_TTL_SECONDS = 10 -- a pool in use fetches an older member list again
 
 --- Creates a cluster. Returns nil and an error of kind "value" for a malformed address.
 function state.new(where, settings, home)
@@ -44,6 +48,7 @@ function state.new(where, settings, home)
     failover = nil, -- dqlite.leader.failover; set on first use if the loop runs coroutines
     observer = events.of(settings) or events.none,
     leader_name = nil, -- the last known leader
+    leader_route = nil, -- the address at which it was reached, which may be a forwarded one
     changes = 0, -- incremented when a leader is found or lost; pools check it before each call
     deposed = {}, -- node name -> the value of `changes` when it lost leadership
     leaders = shared_leader.of(settings, where), -- the leader as known to all nginx workers
@@ -53,7 +58,9 @@ function state.new(where, settings, home)
     trusted = nil, -- the identity of the last leader (dqlite.leader.identity)
     own = nil, -- the identity in a local node's directory; no other cluster is ever used then
     recovery = nil, -- the `generation`, `cluster_id` and `members` of a recovered cluster
-    members_read_at = -math.huge,
+    heard = {}, -- an address of `listed` -> the identity that it last responded with
+    polls = admission.new_record(),
+    members_expire_at = math.huge,
     unsaved = false, -- `members` must be written to the store
     refresh_error = nil, -- the error of the last write to the store
     closed = false,
@@ -69,24 +76,14 @@ end
 
 -- ---- the nodes and the leader ----
 
--- Merges two lists of nodes. An entry of the second replaces one of the first with the same
--- address.
-local function merge(listed, members)
-  local nodes, indexes = {}, {}
-  for _, list in ipairs { listed or {}, members or {} } do
-    for _, each in ipairs(list) do
-      local index = indexes[each.address] or #nodes + 1
-      nodes[index], indexes[each.address] = each, index
-    end
-  end
-  return nodes
-end
-
 -- Rereads the store. Returns the error if that fails.
 local function read_store(self, settings)
   local list, err = endpoints.read_store(self.store, self.loop, settings.connect_timeout)
   if not list then return err end
-  self.listed, self.known = list, merge(list, self.members)
+  self.listed, self.known = list, lists.merge(list, self.members)
+  for name in pairs(self.heard) do
+    if not lists.find_address(list, name) then self.heard[name] = nil end
+  end
 end
 
 --- Returns the known nodes, after rereading the store if there is one.
@@ -107,21 +104,58 @@ function state.members(self)
   return self.known
 end
 
---- Returns the leader's name, if this process or another nginx worker knows it.
+--- Returns where the leader was reached, if this process or another nginx worker knows it.
 -- @local
 function Cluster:known_leader()
-  return self.leaders and self.leaders:current() or self.leader_name
+  return self.leaders and self.leaders:current() or self.leader_route
 end
 
---- True if a new connection should also fetch the member list. It does whenever the list could
--- reveal a node of another cluster. Otherwise it does when the list is out of date and is needed,
--- for failover detection or for refreshing the node store.
--- @treturn boolean
+-- Returns the entry of a list with this address, whether that is the advertised or the dialed one.
+local function find_node(self, list, name)
+  local found, settings = lists.find_address(list, name), self.settings
+  for _, each in ipairs(not found and settings.translate and list or {}) do
+    if routes.find(settings, each.address) == routes.find(settings, name) then return each end
+  end
+  return found
+end
+
+--- Returns the given address at which a member last responded, if it advertises another one. This
+-- is only a hint, since a load balancer may choose another member next time.
+-- @tparam string advertised
 -- @local
-function Cluster:wants_members()
-  if self.known[2] or self.own or self.recovery or self.leaders then return true end
-  if not self.failover and not self.settings.refresh then return false end
-  return self.loop.now() - self.members_read_at > MEMBERS_TTL_SECONDS
+function Cluster:alias_of(advertised)
+  local known = self:known_identity()
+  for name, theirs in pairs(self.heard) do
+    local is_alias = theirs.is_forwarded and theirs.address == advertised
+    if is_alias and (not known or identity.may_lead_to(known, theirs)) then return name end
+  end
+end
+
+--- True if an address was learned, while a given one has turned out to be forwarded.
+-- @local
+function Cluster:is_bypassed(name)
+  for _, theirs in pairs(self.heard) do
+    if theirs.is_forwarded then return not find_node(self, self.listed, name) end
+  end
+  return false
+end
+
+--- True if an identity lists an address, or the node that last responded there.
+-- @local
+function Cluster:is_listed_by(theirs, name)
+  local other = self.heard[name]
+  return name == theirs.name or find_node(self, theirs.members, name) ~= nil
+    or split.is_possible(other, theirs) and identity.is_listed(theirs.members, other)
+end
+
+--- Returns how many of the given addresses an identity does not list.
+-- @local
+function Cluster:count_unlisted(theirs)
+  local count = 0
+  for _, each in ipairs(self.listed or {}) do
+    if not self:is_listed_by(theirs, each.address) then count = count + 1 end
+  end
+  return count
 end
 
 --- Returns the identity of the cluster that this client knows, or nil. The ids in a store count if
@@ -132,12 +166,6 @@ function Cluster:known_identity()
   for _, each in ipairs(self.listed or {}) do
     if each.id and addresses.is_name(each.address) then return { members = self.listed } end
   end
-end
-
---- True if a node of another cluster would be recognized.
--- @local
-function Cluster:is_identified()
-  return identity.is_known(self:known_identity())
 end
 
 --- True if a node with this identity is known to belong to another cluster.
@@ -164,44 +192,23 @@ function Cluster:note_generation(generation, members)
   self.recovery = { generation = generation, members = members }
 end
 
--- Returns the error if a leader belongs to another cluster.
-local function check_identity(self, channel, members, deadline)
-  local before, theirs = self.trusted,
-    { members = members, cluster_id = channel.cluster_id, leader = channel.leader_name }
-  local err = identity.refusal(self, channel, theirs, deadline)
-  if err then return err end
-  if self.trusted ~= before then return check_identity(self, channel, members, deadline) end
-  local known = self:known_identity()
-  if known and not identity.differ(known, theirs) then
-    if not identity.is_known(theirs) and identity.is_known(known) then return nil end
-    theirs.cluster_id = theirs.cluster_id or known.cluster_id
-  end
-  self.trusted = theirs
-end
-
---- Accepts a new channel to a leader, or closes it if that node belongs to another cluster, or to
--- the one that a recovery has replaced.
--- @tparam table channel
--- @tparam[opt] table members the member list that the node reported
--- @tparam number deadline on the loop's clock
--- @treturn table|nil the channel
--- @treturn table|nil the members; or the error
+--- Records the identity with which a node has responded. Returns false if it must not be believed,
+-- because its address was learned from one cluster and has led to another. Addresses are learned
+-- from the known cluster, and from those to which the given addresses lead.
+-- @tparam table theirs
+-- @treturn boolean
 -- @local
-function Cluster:admit(channel, members, deadline)
-  if channel.generation == 0 and not (members or self.recovery) then return channel end
-  local generation, result = identity.check_generation(self, channel, deadline)
-  local before = self.recovery
-  local err = not generation and result
-    or members and check_identity(self, channel, members, deadline)
-  -- Another coroutine may have seen a later generation meanwhile.
-  if not err and self.recovery ~= before then return self:admit(channel, members, deadline) end
-  if err then
-    channel:close()
-    return nil, err
+function Cluster:observe(theirs)
+  local given, known = find_node(self, self.listed or {}, theirs.name), self.trusted or self.own
+  if known then split.recognize(self.polls.rivals, known, theirs) end
+  if given and (theirs.cluster_id or theirs.leader or lists.is_cluster(theirs.members)) then
+    self.heard[given.address] = theirs
   end
-  self.recovery = generation > 0 and { generation = generation, cluster_id = result,
-    members = members or { { address = channel.name } } } or nil
-  return channel, members
+  if given or known and identity.may_lead_to(known, theirs) then return true end
+  for _, source in pairs(self.heard) do
+    if identity.may_lead_to(source, theirs) then return true end
+  end
+  return not known and next(self.heard) == nil -- another nginx worker has learned the address
 end
 
 --- Records the member list that a node reported. The list is empty if the node has not joined a
@@ -209,43 +216,105 @@ end
 -- @tparam table members list of id, address, role
 -- @local
 function Cluster:learn(members)
-  if not lists.is_cluster(members) then return end
-  self.members_read_at = self.loop.now()
-  if lists.equal(self.members, members) then return end
-  self.members, self.known = members, merge(self.listed, members)
+  if not lists.is_cluster(members) or lists.equal(self.members, members) then return end
+  self.members, self.known = members, lists.merge(self.listed, members)
   self.unsaved = self.store and self.settings.refresh or false
 end
 
---- Records the member list of a node that may not be the leader, unless it may be from before a
--- recovery, or from a cluster that the client is not going to choose.
--- @tparam table theirs the identity of the node
+-- Records the member list of a follower, unless it may be from before a recovery, or from a cluster
+-- or a side that the client is not going to choose.
+local function learn_from(self, theirs)
+  local known = self:known_identity()
+  if self.recovery or self:is_foreign(theirs)
+    or split.is_possible(known, theirs) and split.count_omitted(known, theirs) > 0 then
+    return
+  end
+  local is_ours = identity.is_known(known) or not (self.listed and self.listed[2])
+    or self:count_unlisted(theirs) == 0
+  if is_ours then self:learn(theirs.members) end
+end
+
+-- A leader that tells less than the client knows, since it is not guarded, takes nothing away.
+local function trust(self, theirs)
+  local known, recovery = self:known_identity(), self.recovery
+  if theirs.is_guarded or not recovery then recovery = theirs end
+  self.recovery = (recovery.generation or 0) > 0 and { generation = recovery.generation,
+    cluster_id = recovery.cluster_id, members = theirs.members } or nil
+  if known and not identity.differ(known, theirs) then
+    if not identity.is_known(theirs) and identity.is_known(known) then return end
+    identity.inherit(theirs, known)
+  end
+  self.trusted = theirs
+end
+
+--- Checks the identity with which a node has responded. If it passes, the client adopts the node's
+-- member list, and the node itself if it is the leader.
+-- @tparam table theirs
+-- @tparam number deadline on the loop's clock
+-- @treturn table|nil the error if the node must not be believed
 -- @local
-function Cluster:learn_from(theirs)
-  local is_ours = self:is_identified() or not (self.listed and self.listed[2])
-    or identity.lists_given(self, theirs)
-  if is_ours and not self.recovery then self:learn(theirs.members) end
+function Cluster:admit(theirs, deadline)
+  if not self:observe(theirs) then
+    return admission.error(theirs, "it belongs to another cluster than the node that named it")
+  end
+  if not theirs.leads then return learn_from(self, theirs) end
+  local trusted, recovery = self.trusted, self.recovery
+  local err = admission.refusal(self, theirs, deadline)
+  if err then return err end
+  -- Another coroutine may have chosen a leader meanwhile.
+  if self.trusted ~= trusted or self.recovery ~= recovery then
+    return self:admit(theirs, deadline)
+  end
+  trust(self, theirs)
+  self.members_expire_at = self.loop.now() + MEMBERS_TTL_SECONDS
+  self:learn(theirs.members)
+  self:found(theirs)
+end
+
+--- Tests that an idle channel works, and uses that round trip to renew an expired member list.
+-- @tparam table channel
+-- @tparam number deadline on the loop's clock. Half of the time is left for reconnecting
+-- @treturn boolean false if the channel must not be used
+-- @local
+function Cluster:ping(channel, deadline)
+  local now = self.loop.now()
+  local renews = now >= self.members_expire_at
+  if renews then self.members_expire_at = now + MEMBERS_TTL_SECONDS end
+  channel:enter()
+  local response = channel:ping((now + deadline) / 2, renews and requests.identity, self.settings)
+  channel:leave()
+  if not response or renews and self:admit(response, deadline) then return false end
+  if self.unsaved then self:save() end
+  return true
 end
 
 -- Sets the known leader, and reports a change.
-local function set_leader(self, name)
+local function set_leader(self, name, route)
   local before = self.leader_name
-  self.leader_name = name
-  if self.leaders then self.leaders:changed(before, name) end
+  if self.leaders then self.leaders:changed(self.leader_route, route) end
+  self.leader_name, self.leader_route = name, route
   if before ~= name then self.observer:leader_changed(before, name) end
 end
 
---- Records that a node is the leader.
--- @tparam string name
--- @tparam[opt] table members the member list that it reported
+--- Records that the node with this identity is the leader.
 -- @local
-function Cluster:found(name, members)
+function Cluster:found(theirs)
+  local name = theirs.is_forwarded and theirs.address or theirs.name
   if self.failover then self.failover:confirm() end
   if self.leaders then self.leaders:end_outage() end
-  if self.leader_name ~= name then
-    self.changes = self.changes + 1
-    set_leader(self, name)
-  end
-  if members then self:learn(members) end
+  if self.leader_name == name and self.leader_route == theirs.name then return end
+  if self.leader_name ~= name then self.changes = self.changes + 1 end
+  set_leader(self, name, theirs.name)
+end
+
+--- Records that a connection has failed. The leader is forgotten if it was reached there before,
+-- unless the response confirms it, as that of a follower behind a load balancer does.
+-- @tparam string name
+-- @tparam[opt] table theirs the identity of the node, if it is to be believed
+-- @local
+function Cluster:note_miss(name, theirs)
+  local is_confirmed = theirs and (theirs.leads or theirs.leader == self.leader_name)
+  if self.leader_route == name and not is_confirmed then self:forget(name) end
 end
 
 --- Tells the other nginx workers about a period in which no leader was found.
@@ -266,7 +335,15 @@ end
 function Cluster:forget(name, is_deposed)
   self.changes = self.changes + 1
   if is_deposed then self.deposed[name] = self.changes end
-  if self.leader_name == name then set_leader(self, nil) end
+  if self.leader_name == name or self.leader_route == name then set_leader(self, nil) end
+end
+
+--- False if a channel is known to go to another node than this cluster's leader.
+-- @local
+function Cluster:may_lead(channel)
+  local leader = self.leader_name
+  if leader and leader ~= channel.name and leader ~= channel.leader_name then return false end
+  return not (channel.identity and self:is_foreign(channel.identity))
 end
 
 --- True if a channel goes to a node that is known to be no longer the leader.
@@ -274,15 +351,13 @@ end
 -- @tparam number since the value of `changes` when the channel was last known to reach the leader
 -- @local
 function Cluster:is_stale(channel, since)
-  local leader = self.leader_name
-  return leader and leader ~= channel.name and leader ~= channel.leader_name
-    or (self.deposed[channel.name] or since) > since
+  return not self:may_lead(channel) or (self.deposed[channel.name] or since) > since
 end
 
---- Invalidates the known leader and members, after a membership change.
+--- Invalidates the known leader, after a membership change.
 -- @local
 function Cluster:changed()
-  self.leader_name, self.members_read_at = nil, -math.huge
+  self.leader_name, self.leader_route = nil, nil
 end
 
 -- ---- the loop ----
@@ -343,10 +418,14 @@ end
 Cluster.reach = connector.channel
 
 --- Writes the members to the store. A failure does not fail the call; it is recorded in
--- `refresh_error`.
+-- `refresh_error`. A store keeps its forwarded addresses if the advertised ones do not work here.
 -- @local
 function Cluster:save()
   self.unsaved = false
+  local leader = self.trusted
+  if leader and leader.is_forwarded and not admission.identity_at(self, leader.address) then
+    return
+  end
   local _
   _, self.refresh_error = stores.write(self.store, self.members)
 end

@@ -2,7 +2,6 @@
 -- search (dqlite.leader.search).
 -- @module dqlite.leader.connector
 
-local channels = require "dqlite.protocol.channel"
 local cleanup = require "dqlite.util.cleanup"
 local core = require "dqlite.core"
 local coroutines = require "dqlite.util.coroutine"
@@ -22,57 +21,32 @@ local MAX_WAIT_SECONDS = 1 -- the longest wait for another caller's connect; tha
 
 local FINAL = searches.FINAL
 
--- The channels that are in their handshake. nginx gives no notice when it aborts a request, so each
+-- The probes that are in their handshake. nginx gives no notice when it aborts a request, so each
 -- new connection closes those whose requests have ended.
 local opening = setmetatable({}, { __mode = "k" })
 
-local function track_opening(channel)
+local function track_opening(probe)
   for other in pairs(opening) do
-    if other:was_left() then
+    if other.channel and other.channel:was_left() then
       opening[other] = nil
       other:close()
     end
   end
-  opening[channel] = true
-end
-
-local function open(cluster, name, address, settings, deadline)
-  local channel, err = channels.new(cluster.loop, address, settings, name)
-  if not channel then return nil, err end
-  if cluster.loop.is_per_worker then track_opening(channel) end
-  local opened, result, named = cleanup.on_close(channel.close, handshake.open, channel,
-    settings, deadline, cluster:wants_members())
-  if opening[channel] then opening[channel] = nil end
-  if not opened then return nil, result, named end
-  return cluster:admit(channel, result, deadline)
-end
-
-local function probe_node(cluster, name, address, settings, deadline)
-  local loop = cluster.loop
-  local probe = probes.new(settings, name, address, loop)
-  local named, is_self = cleanup.on_close(probe.close, probe.ask, probe,
-    math.min(deadline, loop.now() + settings.connect_timeout), cluster:wants_members())
-  if named and is_self then
-    return cluster:admit(probe:take(), probe.identity and probe.identity.members, deadline)
-  end
-  probe:close()
-  if not named then return nil, is_self end
-  return nil, errors.new { kind = "not_leader", message = "the node is not the leader" }, named
+  opening[probe] = true
 end
 
 -- Connects to one node. Returns a channel if it is the leader; otherwise nil, the error, and the
--- leader that the node names.
+-- node's identity if that is to be believed.
 local function dial(cluster, name, settings, opens, deadline)
   local address, refusal = routes.find(settings, name)
   if not address then return nil, refusal end
-  local channel, result, named = (opens and open or probe_node)(cluster, name, address, settings,
-    deadline)
-  if channel then
-    cluster:found(name, result)
-  elseif not FINAL[result.kind] and cluster.leader_name == name then
-    cluster:forget(name)
-  end
-  return channel, result, named
+  local probe = probes.new(settings, name, address, cluster.loop)
+  if cluster.loop.is_per_worker then track_opening(probe) end
+  local theirs, err = cleanup.on_close(probe.close, probe.try, probe, cluster, opens, deadline)
+  if opening[probe] then opening[probe] = nil end
+  if not err then return probe:take() end
+  probe:close()
+  return nil, err, theirs
 end
 
 -- True if the one address that was given is the only known node.
@@ -91,10 +65,10 @@ local function end_first(first)
 end
 
 local function dial_first(first, settings, opens, deadline)
-  local channel, result, named = dial(first.cluster, first.cluster.single_address, settings, opens,
+  local channel, err, theirs = dial(first.cluster, first.cluster.single_address, settings, opens,
     deadline)
-  first.err, first.named = not channel and result, named
-  return channel, result, named
+  first.err, first.theirs = not channel and err, theirs
+  return channel, err, theirs
 end
 
 -- Connects to the only known node while it is not known to be the leader. Only one caller tries at
@@ -109,16 +83,16 @@ local function dial_single(cluster, settings, opens, deadline)
     first[#first + 1] = cond
     local _, kind, reason = cond:wait(math.min(deadline, first.limit))
     if kind == "misuse" then errors.misuse(reason) end
-    if first.err and searches.TRANSIENT[first.err.kind] then return nil, first.err, first.named end
+    if first.err and searches.TRANSIENT[first.err.kind] then return nil, first.err, first.theirs end
     return dial(cluster, cluster.single_address, settings, opens, deadline)
   end
   first = { cluster = cluster, limit = loop.now() + MAX_WAIT_SECONDS }
   first_dials[cluster] = first
-  local ok, channel, result, named = coroutines.pcall(cleanup.on_close, end_first, dial_first,
+  local ok, channel, err, theirs = coroutines.pcall(cleanup.on_close, end_first, dial_first,
     first, settings, opens, deadline)
   end_first(first)
   if not ok then error(channel, 0) end
-  return channel, result, named
+  return channel, err, theirs
 end
 
 local function search(cluster, settings, opens, deadline, first, outage)
@@ -148,18 +122,18 @@ function connector.channel(cluster, settings, opens, deadline, outage)
   local refused = opens and core.database_refusal(settings.database)
   if refused then return nil, errors.new { kind = "value", message = refused } end
   if settings.direct then return handshake.direct(cluster.single_address, settings, deadline) end
-  local channel, err, named
+  local channel, err, theirs
   local leader = cluster.single_address and cluster:known_leader()
   if cluster.single_address and is_only_node(cluster, settings, leader) then
     if leader then
-      channel, err, named = dial(cluster, cluster.single_address, settings, opens, deadline)
+      channel, err, theirs = dial(cluster, cluster.single_address, settings, opens, deadline)
     elseif not searches.of(cluster) then
-      channel, err, named = dial_single(cluster, settings, opens, deadline)
+      channel, err, theirs = dial_single(cluster, settings, opens, deadline)
     end
     if not channel and err and not searches.TRANSIENT[err.kind] then return nil, err end
   end
   if not channel then
-    local first = err and { err = err, named = named }
+    local first = err and { err = err, theirs = theirs }
     channel, err = search(cluster, settings, opens, deadline, first, outage)
   end
   if not channel then return nil, err end

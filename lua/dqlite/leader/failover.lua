@@ -9,10 +9,10 @@
 -- Each cluster has one such object, which costs nothing while responses arrive in time.
 -- @module dqlite.leader.failover
 
+local admission = require "dqlite.leader.admission"
 local channels = require "dqlite.protocol.channel"
 local coroutines = require "dqlite.util.coroutine"
 local handshake = require "dqlite.protocol.handshake"
-local identity = require "dqlite.leader.identity"
 local loops = require "dqlite.loop"
 local probes = require "dqlite.leader.probe"
 local requests = require "dqlite.protocol.requests"
@@ -64,8 +64,8 @@ end
 -- True if any node names a different leader. A partitioned leader believes for a while that it
 -- still leads, so its own word is not enough.
 local function is_contradicted(round, leader)
-  for _, named in pairs(round.named) do
-    if named ~= "" and named ~= leader then return true end
+  for _, theirs in pairs(round.identities) do
+    if theirs.leader and theirs.leader ~= leader then return true end
   end
   return false
 end
@@ -78,16 +78,21 @@ local function is_waiting(self, channel, call)
 end
 
 local function may_be_answered(round, channel, call, now)
-  if round.named[channel.leader_name] then return now - call.overtaken_at < DRAIN_SECONDS end
+  for name, theirs in pairs(round.identities) do
+    if (theirs.address or name) == channel.leader_name then
+      return now - call.overtaken_at < DRAIN_SECONDS
+    end
+  end
   return now - round.began < Failover.OVERDUE_SECONDS -- its first poll may still be on its way
 end
 
-local function fail_overtaken(self, round, leader)
+local function fail_overtaken(self, round, theirs)
+  local leader = theirs.leader
   if is_contradicted(round, leader) then return end
   for channel, call in pairs(self.calls) do
     if channel.leader_name ~= leader and is_waiting(self, channel, call) then
       local now = self.loop.now()
-      if not call.overtaken_at then self.cluster:found(leader) end
+      if not call.overtaken_at then self.cluster:found(theirs) end
       call.overtaken_at = call.overtaken_at or now
       if not may_be_answered(round, channel, call, now) then
         channel:interrupt_for_new_leader(leader)
@@ -126,8 +131,8 @@ end
 -- Returns a channel to this node whose response should have arrived by now, and its call.
 local function find_silent(self, name)
   for channel, call in pairs(self.calls) do
-    local timeout = channel.leader_name == name and is_waiting(self, channel, call)
-      and channel:response_timeout()
+    local timeout = (channel.leader_name == name or channel.name == name)
+      and is_waiting(self, channel, call) and channel:response_timeout()
     if timeout and self.loop.now() - call.since > timeout then return channel, call end
   end
 end
@@ -165,6 +170,11 @@ local function pause(self, round)
   loops.pause(self.loop, loops.jitter(seconds))
 end
 
+local function is_ours(cluster, theirs, deadline)
+  if not cluster:observe(theirs) or cluster:is_foreign(theirs) then return false end
+  return not (theirs.leads and admission.refusal(cluster, theirs, deadline))
+end
+
 local add_node
 
 local function probe_once(self, round, probe)
@@ -174,22 +184,16 @@ local function probe_once(self, round, probe)
     self.silent_since = now - self.OVERDUE_SECONDS
   end
   self.probed_until = now + PROBE_SECONDS
-  local leader, is_self = probe:ask(now + PROBE_SECONDS, self.cluster:is_identified())
+  local theirs = probe:ask(now + PROBE_SECONDS)
+  local is_believed = theirs and not round.over and is_ours(self.cluster, theirs, self.probed_until)
   if round.over then return end
-  if leader and probe.identity and self.cluster:is_foreign(probe.identity) then
-    round.named[probe.name] = nil
-    return give_up_silent(self, round, probe.name)
-  end
-  round.named[probe.name] = leader
-  if not leader or leader == "" then return end
-  if not is_self then return add_node(self, round, leader) end
-  if self.cluster.recovery then
-    local is_current = identity.check_generation(self.cluster, probe.channel, now + PROBE_SECONDS)
-    if round.over or not is_current then return end
-  end
+  round.identities[probe.name] = is_believed and theirs or nil
+  if theirs and not is_believed then return give_up_silent(self, round, probe.name) end
+  if not (theirs and theirs.leader) then return end
+  if not theirs.leads then return add_node(self, round, theirs.leader) end
   self:confirm()
-  fail_overtaken(self, round, leader)
-  give_up_silent(self, round, leader)
+  fail_overtaken(self, round, theirs)
+  give_up_silent(self, round, theirs.leader)
 end
 
 local function probe_loop(self, round, probe)
@@ -225,7 +229,7 @@ local function begin(self)
     over = false,
     probes = {},
     known = {}, -- the set of node names being polled
-    named = {}, -- node name -> the leader that it names; "" for none
+    identities = {}, -- node name -> its last response, if that is to be believed
     count = 0,
   }
   self.round = round

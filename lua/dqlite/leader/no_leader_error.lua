@@ -6,7 +6,7 @@ local errors = require "dqlite.error"
 local lists = require "dqlite.util.node_list"
 local numbers = require "dqlite.util.number"
 
-local math, table, ipairs = math, table, ipairs
+local math, table, ipairs, pairs = math, table, ipairs, pairs
 
 local no_leader = {}
 
@@ -31,7 +31,7 @@ local function reasons(search, now)
       break
     end
     local status = node.status
-    if node.is_foreign and node.named then status = "it belongs to another cluster" end
+    if node.is_foreign then status = "it belongs to another cluster" end
     if node.in_flight and not (status and now - node.sent_at < SILENT_SECONDS) then
       status = ("no response for %s s"):format(numbers.format("%.1f", now - node.sent_at))
     end
@@ -40,25 +40,64 @@ local function reasons(search, now)
   return table.concat(list, "; ")
 end
 
+local function is_silent(node, now)
+  return node.in_flight and now - node.sent_at > SILENT_SECONDS
+end
+
+-- Returns the members that respond, by the address that they advertise. A node that has no data and
+-- is waiting to join lists only itself, and does not count.
+local function responding(search, now)
+  local nodes = {}
+  for _, node in ipairs(search.nodes) do
+    local theirs = node.identity
+    local waits = theirs and theirs.members[1] and not lists.is_cluster(theirs.members)
+    if node.responds and not (is_silent(node, now) or waits or node.is_foreign) then
+      nodes[theirs and theirs.is_forwarded and theirs.address or node.name] = node
+    end
+  end
+  return nodes
+end
+
 -- Returns the number of voters, how many of them respond, how many have not had time to respond
 -- yet, and whether any node's role is known. If no role is known, every node counts as a voter.
 local function count_voters(search, now)
-  local voters, answering, undecided, known = 0, 0, 0, false
+  local voters, answering, undecided, known, members = 0, 0, 0, false, responding(search, now)
   for _, node in ipairs(search.nodes) do known = known or node.role ~= nil end
   for _, node in ipairs(search.nodes) do
     if not known or node.role == "voter" then
       voters = voters + 1
-      local silent = node.in_flight and now - node.sent_at > SILENT_SECONDS
-      -- A node that has no data and is waiting to join lists only itself. It does not count as a
-      -- vote.
-      local waits = node.members and node.members[1] and not lists.is_cluster(node.members)
-      if node.responds and not (silent or waits or node.is_foreign) then
+      if members[node.name] then
         answering = answering + 1
+      elseif not node.status and not is_silent(node, now) then
+        undecided = undecided + 1
       end
-      if not node.status and not silent then undecided = undecided + 1 end
     end
   end
   return voters, answering, undecided, known
+end
+
+local function tie(search)
+  for _, node in ipairs(search.nodes) do
+    if node.cause == "tie" then return node.status end
+  end
+end
+
+local UNREACHABLE = "%s is unreachable from here: unless that node has just failed, give an address"
+  .. " for each node that works from here, such as its published port"
+
+-- Explains a search that has reached only followers. Those that do not vote know no leader.
+local function unreachable(search, now)
+  local members, _, voters = responding(search, now), count_voters(search, now)
+  for _, node in pairs(members) do
+    local theirs, leader = node.identity or {}, node.named and search.by_name[node.named]
+    local has_failed = leader and (leader.status or is_silent(leader, now))
+    if theirs.id and has_failed and not members[node.named] then
+      return UNREACHABLE:format("the leader's advertised address "
+        .. shorten(errors.visible(node.named)))
+    elseif theirs.is_forwarded and voters == 0 then
+      return UNREACHABLE:format "no voter responds, so the leader's advertised address"
+    end
+  end
 end
 
 local function quorum(search, now)
@@ -97,8 +136,9 @@ function no_leader.error(search, since)
     if node.local_error then return node.local_error end
   end
   local now = search.loop.now()
+  local verdict = tie(search) or unreachable(search, now) or quorum(search, now)
   return new_error(now - (since or search.outage_since or search.began),
-    quorum(search, now) .. "; " .. reasons(search, now))
+    verdict .. "; " .. reasons(search, now))
 end
 
 --- Returns the error for a leader that has stopped responding, before any search has begun.

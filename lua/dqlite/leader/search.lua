@@ -10,11 +10,9 @@
 -- @module dqlite.leader.search
 
 local addresses = require "dqlite.util.address"
-local channels = require "dqlite.protocol.channel"
 local cleanup = require "dqlite.util.cleanup"
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
-local handshake = require "dqlite.protocol.handshake"
 local lists = require "dqlite.util.node_list"
 local loops = require "dqlite.loop"
 local no_leader = require "dqlite.leader.no_leader_error"
@@ -40,7 +38,7 @@ local TICK_SECONDS, STALL_SECONDS = 0.2, 0.5
 
 -- The initial values of `node.due`, the time at which to try a node. All are in the past, so they
 -- only determine the order: lowest first.
-local PRIORITY = { leader = -5, voter = -4, unknown = -3, standby = -2, spare = -1 }
+local PRIORITY = { leader = -5, voter = -4, unknown = -3, standby = -2, spare = -1, bypassed = 0 }
 
 --- The kinds of errors that go away once a leader is elected.
 searches.TRANSIENT = { no_leader = true, not_leader = true }
@@ -65,37 +63,36 @@ local function delays_exit(self)
   return true
 end
 
-local function disconnect(node)
-  if node.probe then node.probe:close() end
-  if node.channel then node.channel:close() end
-  node.probe, node.channel = nil, nil
-end
-
 -- Ends the search. Safe to call again, to complete it after running out of memory.
 local function finish(self, err)
   if not self.is_over then self.is_over, self.err = true, err or false end
   if active[self.cluster] == self then active[self.cluster] = nil end
-  for _, node in ipairs(self.nodes) do disconnect(node) end
+  for _, node in ipairs(self.nodes) do
+    if node.probe then node.probe:close() end
+  end
   self.request_done:signal()
   for _, waiter in ipairs(self.waiters) do waiter.cond:signal() end
 end
 
 -- Ends the search successfully. The connection to the leader goes to the first waiting caller whose
 -- settings match; the others open their own connections.
-local function succeed(self, node, channel, members)
-  self.cluster:found(node.name, members)
+local function succeed(self, node)
   self.leader = node.name
   for _, waiter in ipairs(self.waiters) do
     if waiter.wants_channel and not is_abandoned(waiter) then
-      waiter.channel = channel
-      return finish(self)
+      waiter.channel = node.probe:take()
+      break
     end
   end
-  channel:close()
   finish(self)
 end
 
 -- ---- nodes ----
+
+-- If the given addresses are forwarded ports, those that the members advertise may lead nowhere.
+local function priority_of(self, name, role)
+  return PRIORITY[role and self.cluster:is_bypassed(name) and "bypassed" or role or "unknown"]
+end
 
 -- Returns the node with this name or address, adding it if it is new; nil if there are too many.
 local function node_of(self, name, role)
@@ -109,18 +106,18 @@ local function node_of(self, name, role)
     role = role, -- nil if it is not known
     address = address, -- the address to dial
     refusal = refusal, -- the error if dialling it is not allowed
-    due = address and PRIORITY[role or "unknown"] or math.huge, -- when to try it next
+    due = address and priority_of(self, name, role) or math.huge, -- when to try it next
     pause = MIN_PAUSE_SECONDS, -- the current backoff in seconds
     opens = true, -- the next request opens the database
-    channel = nil, -- the channel of a request that opens the database, while in flight
-    probe = nil, -- a dqlite.leader.probe, for requests that only ask who the leader is
+    probe = address and probes.new(self.settings, name, address, self.loop),
     in_flight = false,
     sent_at = nil, -- when the last request began
     responds = false, -- it responded to the last request
-    named = nil, -- the leader named in that response; "" for none
+    identity = nil, -- from that response, if it is to be believed
+    named = nil, -- the leader named in that response
     status = refusal and refusal.message, -- the last outcome, for the error message
+    cause = nil, -- the name of its cause, if it has one
     local_error = false, -- the error, if this process had no socket for the last request
-    members = nil, -- the member list that it reported
     is_foreign = false, -- it belongs to another cluster
   }
   self.nodes[#self.nodes + 1], self.by_name[name] = node, node
@@ -147,41 +144,6 @@ local function prioritize(self, name)
 end
 
 -- ---- trying one node ----
--- `open` and `probe` return a channel and the member list, if any, when the node is the leader.
--- Otherwise they return nil, the error if there is one, and the leader that the node named.
-
-local function open(self, node)
-  local channel, err = channels.new(self.loop, node.address, self.settings, node.name)
-  if not channel then return nil, err end
-  node.channel = channel
-  local opened, result, named = handshake.open(channel, self.settings, self.deadline,
-    self.cluster:wants_members(), self.connect_timeout)
-  node.channel = nil
-  if opened then return self.cluster:admit(channel, result, self.deadline) end
-  return nil, result, named
-end
-
-local function probe(self, node)
-  node.probe = node.probe or probes.new(self.settings, node.name, node.address, self.loop)
-  local prober, before = node.probe, node.probe.identity
-  local deadline = math.min(self.deadline, node.sent_at + self.connect_timeout)
-  local named, is_self = prober:ask(deadline, true)
-  if not named then
-    disconnect(node)
-    return nil, is_self
-  end
-  local theirs = prober.identity
-  node.members, node.is_foreign = theirs.members, self.cluster:is_foreign(theirs)
-  local is_news = theirs ~= before and lists.is_cluster(node.members) and not node.is_foreign
-  if is_news and not self.is_over then
-    self.cluster:learn_from(theirs)
-    add_all(self, node.members)
-  end
-  if is_self and not self.opens then
-    return self.cluster:admit(prober:take(), node.members, self.deadline)
-  end
-  return nil, nil, is_self and node.name or named
-end
 
 -- True if every node that may be dialled has responded or failed, and no reported leader remains to
 -- be tried.
@@ -193,21 +155,33 @@ local function has_tried_all(self)
   return true
 end
 
-local function record_result(self, node, err, named)
-  local now = self.loop.now()
-  node.responds, node.opens = not err or searches.TRANSIENT[err.kind] or false, false
-  node.pause = node.responds and MIN_PAUSE_SECONDS + (now - self.began) * PAUSE_GROWTH
-    or 2 * node.pause
-  node.due, self.next_start = now + loops.jitter(math.min(node.pause, MAX_PAUSE_SECONDS)), now
-  node.status = err and err.message or named == "" and "the node has no known leader"
-    or "the leader is " .. errors.visible(named)
-  if named and named ~= "" then
-    local is_valid, reason = addresses.check(named)
-    if not is_valid then node.status = "the leader it reports cannot be dialed: " .. reason end
-    if is_valid and named ~= node.named then prioritize(self, named) end
+local function follow_redirect(self, node, named)
+  local is_valid, reason = addresses.check(named)
+  if not is_valid then
+    node.status = "the leader it reports cannot be dialed: " .. reason
+  elseif named ~= node.named then
+    prioritize(self, self.cluster:alias_of(named) or named)
   end
-  node.named, node.local_error = named, err and err.kind == "pool" and err
-  if err and (err.kind == "sql" or err.kind == "value") then -- a retry would not help
+end
+
+local function record_identity(self, node, theirs)
+  node.is_foreign = theirs and self.cluster:is_foreign(theirs)
+  local named = theirs and theirs.leader
+  if named and not theirs.leads then follow_redirect(self, node, named) end
+  local is_news = theirs and theirs ~= node.identity and not node.is_foreign
+  if is_news and lists.is_cluster(theirs.members) then add_all(self, theirs.members) end
+  node.identity, node.named = theirs, named
+end
+
+local function record_failure(self, node, err, theirs)
+  local now, cause = self.loop.now(), errors.cause_of(err)
+  node.responds, node.opens = searches.TRANSIENT[err.kind] and cause == nil, false
+  node.pause = searches.TRANSIENT[err.kind]
+    and MIN_PAUSE_SECONDS + (now - self.began) * PAUSE_GROWTH or 2 * node.pause
+  node.due, self.next_start = now + loops.jitter(math.min(node.pause, MAX_PAUSE_SECONDS)), now
+  node.status, node.cause, node.local_error = err.message, cause, err.kind == "pool" and err
+  record_identity(self, node, theirs)
+  if err.kind == "sql" or err.kind == "value" then -- a retry would not help
     self.leader = err.kind == "sql" and node.name -- other callers can still use this leader
     finish(self, err)
   elseif self.refusal and has_tried_all(self) then
@@ -219,13 +193,17 @@ end
 
 local function try_node(self, node)
   if self.is_over then return end -- the search ended before this coroutine started
-  local channel, result, named = (self.opens and node.opens and open or probe)(self, node)
-  if self.is_over then return channel and channel:close() end
-  if channel then return succeed(self, node, channel, result) end
+  local opens = self.opens and node.opens
+  local theirs, err = node.probe:try(self.cluster, opens, self.deadline, self.connect_timeout)
+  if self.is_over then return node.probe:close() end
+  if not err and opens == self.opens then return succeed(self, node) end
   if self.loop.now() >= self.deadline then return finish(self, no_leader.error(self)) end
+  if not err then -- a poll has found the leader
+    node.opens, node.sent_at = true, self.loop.now()
+    return try_node(self, node)
+  end
   node.in_flight, self.pending = false, self.pending - 1
-  if self.cluster.leader_name == node.name then self.cluster:forget(node.name) end
-  record_result(self, node, result, named)
+  record_failure(self, node, err, theirs)
 end
 
 -- ---- trying all nodes ----
@@ -349,7 +327,7 @@ local function wait(waiter, list, first)
     add_all(self, list)
     if first then
       self.nodes[1].sent_at = loop.now()
-      record_result(self, self.nodes[1], first.err, first.named)
+      record_failure(self, self.nodes[1], first.err, first.theirs)
     end
     if self.is_over then return end
     if self.is_shared then active[self.cluster] = self end
@@ -369,7 +347,7 @@ end
 -- @tparam boolean opens true to open the database as well
 -- @tparam number deadline on the loop's clock
 -- @tparam[opt] table first set if the caller has just tried the only known node: `err` is the
--- error, and `named` the leader that the node reported
+-- error, and `theirs` the node's identity
 -- @tparam[opt] table outage `since`: when the caller's outage began; `is_probe`: end the search
 -- once every node has responded or failed
 -- @treturn table|nil a channel to the leader

@@ -197,8 +197,8 @@ end
 -- connection and the value, or nil and an error.
 local function read_version(self, call)
   local pool, conn = self.pool, self.reader
-  if not self.dedicated:take() then return reconnect(pool, call, false) end
   local limit = pool.outage:check_limit(call)
+  if not self.dedicated:take(limit) then return reconnect(pool, call, false) end
   local version, before = self.version, self.data_version
   local kept, data_version = query_version(conn, limit)
   if data_version == before and version.needs_catalog and version.catalog == nil then

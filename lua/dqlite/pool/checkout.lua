@@ -65,21 +65,13 @@ local function run_hook(pool, fn, conn, deadline)
   return true
 end
 
--- True if the node responds. Uses only half of the remaining time, to leave enough to reconnect.
-local function responds(slot, now, deadline)
-  local channel = slot.channel
-  if not slot.holder:hold() then return false end
-  channel:enter()
-  local has_responded = channel:ping(now + (deadline - now) / 2)
-  channel:leave()
-  return has_responded
-end
-
 -- Returns how long a connection has been idle, or nil if it is known to be useless. After a leader
--- change, even one that was just used counts as long idle.
+-- change, or once the member list has expired, even one that was just used counts as long idle.
 local function idle_seconds(pool, slot, now)
   if not slot.conn or is_obsolete(pool, slot, now) or not slot.channel:is_usable() then return end
-  return slot.changes == pool.cluster.changes and now - slot.since or math.huge
+  local cluster = pool.cluster
+  if slot.changes ~= cluster.changes or now >= cluster.members_expire_at then return math.huge end
+  return now - slot.since
 end
 
 local function is_alive(pool, slot, call)
@@ -88,7 +80,7 @@ local function is_alive(pool, slot, call)
   if not idle then return false end
   if stream.poll_idle then stream:poll_idle() end
   local works = stream:alive() and (idle <= core.IDLE_PING_SECONDS
-    or responds(slot, now, pool.outage:check_limit(call)))
+    or slot.holder:hold() and pool.cluster:ping(channel, pool.outage:check_limit(call)))
   if works then pool_slots.set_channel(slot, channel, changes) end
   if not works then pool.cluster:forget(channel.name) end
   return works

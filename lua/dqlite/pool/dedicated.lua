@@ -7,14 +7,20 @@ local setmetatable = setmetatable
 local Dedicated = {}
 Dedicated.__index = Dedicated
 
+-- A pool may use no other channel for a long time, so this one also renews the member list.
+local function works(cluster, channel, deadline)
+  if not (channel:is_usable() and cluster:may_lead(channel)) then return false end
+  if channel.loop.now() < cluster.members_expire_at then return true end
+  return cluster:ping(channel, deadline)
+end
+
 --- Takes the channel out, or closes it if it is unusable or no longer goes to the leader.
+-- @tparam number deadline on the loop's clock
 -- @treturn table|nil nil if the caller has to connect
-function Dedicated:take()
-  local channel, leader = self.channel, self.pool.cluster.leader_name
+function Dedicated:take(deadline)
+  local channel = self.channel
   self.channel = false
-  if channel and channel:is_usable() and (not leader or channel.name == leader) then
-    return channel
-  end
+  if channel and works(self.pool.cluster, channel, deadline) then return channel end
   if channel then channel:close() end
 end
 

@@ -3,6 +3,8 @@
 
 local running = require "dqlite.loop".running
 
+local min = math.min
+
 local eviction = {}
 
 --- Drops the idle connections whose slots match a predicate, longest idle first.
@@ -37,7 +39,9 @@ local function sweep(pool, now, changes)
       or slots.size > min_size and now - slot.since > idle_timeout
   end)
   local oldest = slots.size > min_size and slots.idle[1]
-  slots:schedule_sweep((oldest and oldest.since or now) + idle_timeout, changes)
+  -- A call leaves the fast path when a sweep is due, which also lets it renew the member list.
+  slots:schedule_sweep(min((oldest and oldest.since or now) + idle_timeout,
+    pool.cluster.members_expire_at), changes)
 end
 
 --- Drops idle connections that are past `max_lifetime` or go to a former leader. Also drops those

@@ -71,7 +71,8 @@ local function listen(self, seconds)
   local pool, loop = self.pool, self.loop
   local deadline = loop.now() + seconds + GRACE_SECONDS
   self.busy_until = deadline
-  local channel, count, pause = self.dedicated:take() or connect(self, deadline), nil, RETRY_SECONDS
+  local channel = self.dedicated:take(deadline) or connect(self, deadline)
+  local count, pause = nil, RETRY_SECONDS
   if channel then count, pause = long_poll(self, channel, seconds, deadline) end
   self.busy_until = -math.huge
   if count then self.dedicated:put(channel) elseif channel then channel:close() end

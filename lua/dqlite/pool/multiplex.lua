@@ -111,12 +111,13 @@ end
 -- ---- sending and receiving ----
 
 -- Sends queued reads until the window is full. From `yield_at` on, the connection is given up if
--- other callers wait for one.
+-- other callers wait for one. It is also given up for a checkout to renew the member list.
 local function send(self, exchange, yield_at)
   local pool, conn = self.pool, exchange.conn
   local entry = self.exchange == exchange and pool.queue:oldest "read"
-  if not entry or exchange.since >= yield_at and pool.queue:oldest "slot"
-    or pool.slots.closed or eviction.is_stale(pool, conn.lease.slot) then
+  local must_yield = entry and exchange.since >= yield_at
+    and (pool.queue:oldest "slot" or exchange.since >= pool.cluster.members_expire_at)
+  if not entry or must_yield or pool.slots.closed or eviction.is_stale(pool, conn.lease.slot) then
     return
   end
   while entry and exchange.sent - exchange.finished < MAX_IN_FLIGHT do

@@ -69,8 +69,7 @@ function channels.new(loop, address, settings, name)
     monitor = false, -- detects an abandoned transaction (dqlite.nginx.transactions)
     observer = false, -- notified when the channel closes (dqlite.config.events)
     leader_name = nil, -- the address that the node reported for itself as leader
-    generation = nil, -- of the node's cluster, once the node has been asked
-    cluster_id = nil, -- likewise; false if the node does not tell
+    identity = nil, -- what the node has said about itself (dqlite.leader.identity)
     new_leader = nil, -- the address of the new leader, if `failover` has found one
     core = core.session(settings.max_message_size),
     stream = false, -- the socket stream; false before `dial` and after `close`
@@ -344,25 +343,15 @@ function Channel:set_failover(failover, settings)
   self.failover, self.settings = failover or false, settings
 end
 
---- Records whether the node claims to be the leader.
--- @tparam string name the address that the node reported for itself; nil if it is not the leader
-function Channel:set_leader_name(name)
-  self.leader_name = name
+--- Records what the node has said about itself.
+function Channel:set_identity(theirs)
+  self.identity = theirs
+  if theirs.leads then self.leader_name = theirs.leader end
 end
 
 --- Records the round-trip time of a LEADER request that was sent at this time.
 function Channel:note_round_trip(sent_at)
   self.round_trip = self.loop.now() - sent_at
-end
-
---- Records the generation that the node has reported.
-function Channel:set_generation(generation)
-  self.generation = generation
-end
-
---- Records the cluster id that the node has reported.
-function Channel:set_cluster_id(cluster_id)
-  self.cluster_id = cluster_id
 end
 
 --- Raises if the process was forked after the channel was made.

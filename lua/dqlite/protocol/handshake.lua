@@ -1,13 +1,11 @@
---- The handshake that opens a database on a node. The protocol version, LEADER, CLIENT and OPEN are
--- sent in one write, so it takes one round trip. CLUSTER and the question for the cluster id may
--- be added, to learn the addresses of the other nodes and to recognize another cluster.
+--- The handshake that opens a database on a node. The protocol version, the requests for the node's
+-- identity, and OPEN are sent in one write, so it takes one round trip.
 -- @module dqlite.protocol.handshake
 
 local channels = require "dqlite.protocol.channel"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
 local requests = require "dqlite.protocol.requests"
-local routes = require "dqlite.protocol.routes"
 
 local math = math
 
@@ -15,22 +13,13 @@ local handshake = {}
 
 local MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.02, 0.5
 
-local function no_leader(channel)
+--- Returns the error for a channel whose node has said that it is not the leader.
+function handshake.not_leader(channel)
+  local leader = channel.identity.leader and errors.visible(channel.identity.leader) or nil
   return errors.new {
-    kind = "no_leader",
-    message = "the node has no known leader",
-    address = channel.address,
-    fatal = true,
-    retryable = true,
-  }
-end
-
-local function other_leader(channel, leader)
-  local shown = errors.visible(leader)
-  return errors.new {
-    kind = "not_leader",
-    message = "the leader is " .. shown,
-    leader = shown,
+    kind = leader and "not_leader" or "no_leader",
+    message = leader and "the leader is " .. leader or "the node has no known leader",
+    leader = leader,
     address = channel.address,
     fatal = true,
     retryable = true,
@@ -64,62 +53,45 @@ local function find_tables(channel, settings, deadline)
   }
 end
 
-local function read_responses(channel, settings, connect_deadline, deadline, wants_members)
-  local leader, err = requests.read_leader(channel, connect_deadline)
-  if not leader then return nil, err end
-  if leader == "" then return nil, no_leader(channel), "" end
-  if not (settings.direct or routes.is_self(channel, settings, leader)) then
-    return nil, other_leader(channel, leader), leader
+local function read_database(channel, settings, deadline)
+  local theirs = channel.identity
+  if not (theirs.leads or settings.direct and theirs.leader) then
+    return nil, handshake.not_leader(channel)
   end
-  channel:set_leader_name(leader)
-  local ok, wrong = requests.read_generation(channel, deadline)
-  if ok then ok, wrong = channel:reply(deadline) end -- the response to OPEN
-  if not ok then return nil, wrong end
+  local is_open, err = channel:reply(deadline)
+  if not is_open then return nil, err end
   if channel.core:database() ~= 0 then
     return nil, channel:fail("protocol", "the server gave the database an id other than 0")
   end
-  local members, failed
-  if wants_members then
-    members, failed = requests.read_nodes(channel, deadline)
-    if not members and failed.fatal then return nil, failed end -- the list is optional
-    ok, failed = requests.read_cluster_id(channel, deadline)
-    if ok == nil then return nil, failed end
-  end
-  if not settings.create then
-    ok, failed = find_tables(channel, settings, deadline)
-    if not ok then return nil, failed end
-  end
-  return true, members
+  if settings.create then return true end
+  return find_tables(channel, settings, deadline)
 end
 
---- Connects and opens the database if the node is the leader. Otherwise the channel is closed.
--- @tparam table channel not dialled yet
+--- Opens the database if the node is the leader. Otherwise the channel is closed.
+-- @tparam table channel dialled here, unless it is connected already
 -- @tparam table settings from dqlite.config.options
 -- @tparam number deadline on the loop's clock
--- @tparam[opt] boolean wants_members also ask for the nodes of the cluster
--- @tparam[opt] number connect_timeout seconds to connect and get the response to LEADER; default:
--- the setting `connect_timeout`
+-- @tparam[opt] number connect_timeout seconds to connect and get the node's identity; default: the
+-- setting `connect_timeout`
 -- @treturn true|nil
--- @treturn table|nil on failure, the error, such as "no_leader" or "not_leader"; on success, the
--- cluster's nodes if they were requested and received
--- @treturn string|nil the leader's address, as the node names it; "" if it knows none
-function handshake.open(channel, settings, deadline, wants_members, connect_timeout)
+-- @treturn table|nil the error, such as "no_leader" or "not_leader"
+-- @treturn table|nil the node's identity, if it has told it, even after an error
+function handshake.open(channel, settings, deadline, connect_timeout)
   connect_timeout = connect_timeout or settings.connect_timeout
   local connect_deadline = math.min(deadline, channel.loop.now() + connect_timeout)
-  local queued, _, reason = channel.core:open(settings.database, wants_members)
+  requests.ask_identity(channel)
+  local queued, _, reason = channel.core:open(settings.database)
   if not queued then
+    channel:close()
     return nil, errors.new { kind = "value", message = errors.visible(reason) }
   end
-  if wants_members then requests.ask_cluster_id(channel) end
   if not settings.create then requests.send(channel, "QUERY_SQL", TABLES) end
-  local ok, err_or_members = channel:dial(connect_deadline)
-  local leader
-  if ok then
-    ok, err_or_members, leader =
-      read_responses(channel, settings, connect_deadline, deadline, wants_members)
-  end
-  if not ok then channel:close() end
-  return ok, err_or_members, leader
+  local is_connected, is_open, err, theirs = channel.stream, nil, nil, nil
+  if not is_connected then is_connected, err = channel:dial(connect_deadline) end
+  if is_connected then theirs, err = requests.read_identity(channel, connect_deadline, settings) end
+  if theirs then is_open, err = read_database(channel, settings, deadline) end
+  if not is_open then channel:close() end
+  return is_open, err, theirs
 end
 
 local function attempt(loop, address, settings, deadline)

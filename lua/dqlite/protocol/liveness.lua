@@ -25,21 +25,27 @@ function liveness.check_idle(self, now)
   return nil, self:fail_wait(kind, reason)
 end
 
+local function ask_leader(self, deadline)
+  self.core:send("LEADER", {})
+  local sent_at = self.loop.now()
+  local answer, err = self:reply(deadline)
+  if not answer then return nil, err end
+  self:note_round_trip(sent_at)
+  return true
+end
+
 --- Sends a LEADER request to verify that an idle connection still works, before a request whose
 -- loss would be ambiguous. Firewalls drop idle connections without notifying either end. Must be
 -- called within a call.
 -- @tparam number deadline on the loop's clock
--- @treturn true|nil
--- @treturn table|nil the error
-function liveness.ping(self, deadline)
-  self.core:send("LEADER", {})
+-- @tparam[opt] function request sent instead, as `request(channel, deadline, ...)`. The node must
+-- respond to it at once
+-- @return a true value; or nil and the error
+function liveness.ping(self, deadline, request, ...)
   self.is_pinging = true
-  local sent_at = self.loop.now()
-  local answer, err = self:reply(deadline)
+  local answer, err = (request or ask_leader)(self, deadline, ...)
   self.is_pinging, self.last_call_at = false, self.loop.now()
-  if not answer then return nil, err end
-  self:note_round_trip(sent_at)
-  return true
+  return answer, err
 end
 
 return liveness

@@ -6,6 +6,8 @@ local addresses = require "dqlite.util.address"
 local core = require "dqlite.core"
 local database_files = require "dqlite.util.database_files"
 local errors = require "dqlite.error"
+local lists = require "dqlite.util.node_list"
+local routes = require "dqlite.protocol.routes"
 
 local ipairs, pairs, setmetatable, table = ipairs, pairs, setmetatable, table
 local math, tonumber = math, tonumber
@@ -92,86 +94,85 @@ function requests.read_nodes(channel, deadline)
   return list
 end
 
--- The CLIENT requests that ask a guarded node for an id (src/node/raft/status.h). Other nodes
--- respond with their heartbeat interval.
+-- ---- a node's identity (dqlite.leader.identity) ----
+
+-- The CLIENT requests that ask a guarded node for an id (src/node/raft/status.h). To any other, it
+-- responds with the heartbeat interval plus its generation. Other nodes send just that interval.
 local ASK_CLUSTER_ID, ASK_NODE_ID = { id = "4571828122562161763" }, { id = "4154473" }
 local HEARTBEAT_MS, MIN_CLUSTER_ID = 15000, 2 ^ 62
-
---- Queues the request for the id of the node's cluster.
-function requests.ask_cluster_id(channel)
-  requests.send(channel, "CLIENT", ASK_CLUSTER_ID)
-end
-
---- Reads the response to `ask_cluster_id`.
--- @treturn string|false|nil the id; false if the node does not tell, and nil after an error
--- @treturn table|nil the error
-function requests.read_cluster_id(channel, deadline)
-  local welcome, err = requests.message(channel, deadline)
-  if not welcome and err.fatal then return nil, err end
-  local answer = welcome and welcome.heartbeat or 0
-  channel:set_cluster_id(tonumber(answer) >= MIN_CLUSTER_ID and addresses.id(answer) or false)
-  return channel.cluster_id
-end
-
---- Like `read_cluster_id`, on a channel that has had a response. Asks only if necessary.
-function requests.cluster_id(channel, deadline)
-  if channel.cluster_id ~= nil or not channel.core:node_features() then
-    return channel.cluster_id or false
-  end
-  requests.ask_cluster_id(channel)
-  return requests.read_cluster_id(channel, deadline)
-end
-
---- Reads the response to CLIENT, and returns the node's generation: the number of recoveries that
--- its cluster has been through (src/node/raft/status.h). It is 0 if the node does not tell.
--- @treturn number|nil
--- @treturn table|nil the error
-function requests.read_generation(channel, deadline)
-  local name, err = channel:reply(deadline)
-  if not name then return nil, err end
-  local welcome = channel.core:node_features() and channel.core:message()
-  channel:set_generation(welcome and math.max(tonumber(welcome.heartbeat) - HEARTBEAT_MS, 0) or 0)
-  return channel.generation
-end
-
---- Like `read_generation`, on a channel that has had a response. Asks only if necessary.
-function requests.generation(channel, deadline)
-  if channel.generation or not channel.core:node_features() then return channel.generation or 0 end
-  requests.send(channel, "CLIENT", { id = "0" })
-  return requests.read_generation(channel, deadline)
-end
-
---- Asks a node who it is, in one round trip.
--- @treturn table|nil its identity (dqlite.leader.identity)
--- @treturn table|nil the error
-function requests.identity(channel, deadline)
-  requests.ask_identity(channel)
-  return requests.read_identity(channel, deadline)
-end
+local NO_FIELDS, ASK_GENERATION, WITH_ROLES = {}, { id = "0" }, { format = 1 }
 
 --- Queues the requests of `identity`.
 function requests.ask_identity(channel)
-  requests.send(channel, "LEADER", {})
-  requests.send(channel, "CLUSTER", { format = 1 })
-  requests.ask_cluster_id(channel)
+  requests.send(channel, "LEADER", NO_FIELDS)
+  requests.send(channel, "CLUSTER", WITH_ROLES)
+  requests.send(channel, "CLIENT", ASK_GENERATION)
+  requests.send(channel, "CLIENT", ASK_CLUSTER_ID)
   requests.send(channel, "CLIENT", ASK_NODE_ID)
-  requests.send(channel, "CLIENT", { id = "0" })
 end
 
---- Reads the responses to `ask_identity`. A machine that runs no node yet refuses CLIENT.
-function requests.read_identity(channel, deadline)
-  local leader, err = requests.read_leader(channel, deadline)
-  if not leader then return nil, err end
-  local members, failed = requests.read_nodes(channel, deadline)
-  if not members then return nil, failed end
-  local cluster_id = requests.read_cluster_id(channel, deadline)
-  local welcome = requests.message(channel, deadline)
-  local generation, lost = requests.read_generation(channel, deadline)
-  if lost and lost.fatal then return nil, lost end
-  local has_id = welcome and generation and channel.core:node_features()
-    and tonumber(welcome.heartbeat) ~= HEARTBEAT_MS + generation
-  return { members = members, cluster_id = cluster_id, generation = generation,
-    id = has_id and addresses.id(welcome.heartbeat), leader = leader ~= "" and leader }
+-- Reads the responses to the three CLIENT requests. A machine that runs no node yet refuses them.
+local function read_ids(channel, deadline, theirs)
+  local answers = {}
+  for i = 1, 3 do
+    local welcome, err = requests.message(channel, deadline)
+    if not welcome and err.fatal then return nil, err end
+    answers[i] = welcome and welcome.heartbeat
+  end
+  local heartbeat, cluster_id, id = answers[1], answers[2], answers[3]
+  theirs.is_guarded = channel.core:node_features() ~= nil
+  theirs.cluster_id = tonumber(cluster_id or 0) >= MIN_CLUSTER_ID and addresses.id(cluster_id)
+  if not heartbeat then return true end
+  theirs.generation = theirs.is_guarded and math.max(tonumber(heartbeat) - HEARTBEAT_MS, 0) or 0
+  theirs.id = theirs.is_guarded and id and id ~= heartbeat and addresses.id(id)
+  return true
+end
+
+-- A node is the leader if its id is the leader's. Without an id, only its address can tell.
+local function set_leader(channel, settings, theirs, leader, leader_id)
+  theirs.leader = leader ~= "" and leader
+  theirs.leads = theirs.leader
+    and (theirs.id == leader_id or not theirs.id and routes.is_self(channel, settings, leader))
+  channel:set_identity(theirs)
+  return theirs
+end
+
+--- Reads the responses to `ask_identity`, see `identity`.
+function requests.read_identity(channel, deadline, settings)
+  local leader, leader_id = requests.read_leader(channel, deadline)
+  if not leader then return nil, leader_id end
+  local members, unlisted = requests.read_nodes(channel, deadline)
+  if not members and unlisted.fatal then return nil, unlisted end
+  local theirs = { name = channel.name, members = members or {}, round_trip = channel.round_trip }
+  local is_complete, err = read_ids(channel, deadline, theirs)
+  if not is_complete then return nil, err end
+  local itself = theirs.id and lists.find_id(theirs.members, theirs.id)
+  theirs.address = itself and itself.address
+  theirs.is_forwarded = itself and not routes.is_at(channel, settings, itself.address)
+  return set_leader(channel, settings, theirs, leader, leader_id)
+end
+
+--- Asks a node who it is, in one round trip, and records that in the channel.
+-- @tparam table channel
+-- @tparam number deadline on the loop's clock
+-- @tparam table settings from dqlite.config.options
+-- @treturn table|nil its identity
+-- @treturn table|nil the error
+function requests.identity(channel, deadline, settings)
+  requests.ask_identity(channel)
+  return requests.read_identity(channel, deadline, settings)
+end
+
+--- Like `identity`, but asks only for the leader if the node has already reported its members.
+function requests.update_identity(channel, deadline, settings)
+  local theirs = channel.identity
+  if not (theirs and lists.is_cluster(theirs.members)) then
+    return requests.identity(channel, deadline, settings)
+  end
+  requests.send(channel, "LEADER", NO_FIELDS)
+  local leader, leader_id = requests.read_leader(channel, deadline)
+  if not leader then return nil, leader_id end
+  return set_leader(channel, settings, theirs, leader, leader_id)
 end
 
 -- ---- leader, membership and node metadata ----

@@ -73,6 +73,19 @@ function node_list.copy(list)
   return copied
 end
 
+--- Merges two lists of nodes, which may be nil. An entry of the second replaces one of the first
+-- with the same address.
+function node_list.merge(first, second)
+  local nodes, indexes = {}, {}
+  for _, list in ipairs { first or {}, second or {} } do
+    for _, each in ipairs(list) do
+      local index = indexes[each.address] or #nodes + 1
+      nodes[index], indexes[each.address] = each, index
+    end
+  end
+  return nodes
+end
+
 --- Returns true if the member list that a node reported describes a working cluster. Two lists do
 -- not: an empty one, from a new node that the leader has not reached yet; and one whose peers have
 -- id 0, from a dqlite.app node that is waiting for those peers before it bootstraps.

@@ -4,8 +4,6 @@ local fake = require "spec.support.fake"
 local hostile = require "spec.faults.hostile.hostile"
 local vectors = require "spec.vectors.read"
 
-local frame = fake.frame
-
 -- ---- golden frames ----
 
 local FIELDS = {
@@ -118,21 +116,16 @@ hostile.describe("golden hostile frames", function()
   end)
 
   it("end the opening of a connection", function()
-    local frames = hostile.list(function(add)
-      for _, name in ipairs { "LEADER", "CLIENT", "OPEN" } do
-        for _, case in ipairs(answers(name)) do add(case) end
+    local cases = hostile.list(function(add)
+      for place, request in ipairs(hostile.OPENING) do
+        local valid = table.concat(hostile.opening_frames(), "", 1, place - 1)
+        for _, case in ipairs(answers(request)) do
+          add { name = case.name, bytes = valid .. case.bytes }
+        end
       end
     end)
-    hostile.each(frames, function(case)
-      local steps = { { "await", 3 } }
-      if case.request ~= "LEADER" then
-        steps[2] = { "send", frame("SERVER", { id = "1", address = hostile.address() }) }
-      end
-      if case.request == "OPEN" then
-        steps[3] = { "send", frame("WELCOME", { heartbeat = 15000 }) }
-      end
-      steps[#steps + 1] = { "send", case.bytes }
-      hostile.script(steps)
+    hostile.each(cases, function(case)
+      hostile.script { { "await", 6 }, { "send", case.bytes } }
       hostile.ended("protocol", false, hostile.try())
     end)
   end)

@@ -120,28 +120,16 @@ hostile.describe("headers", function()
 end)
 
 hostile.describe("headers of an opening", function()
-  local FRAMES = { "SERVER", "WELCOME", "DB" }
-
-  local function split(bytes)
-    local frames = {}
-    while #bytes > 0 do
-      local size = 8 + 8 * bytes:byte(1)
-      frames[#frames + 1], bytes = bytes:sub(1, size), bytes:sub(size + 1)
-    end
-    return frames
-  end
-
   local function check(fn)
     hostile.each(hostile.list(function(add)
-      for i, name in ipairs(FRAMES) do
-        fn(split(hostile.opening())[i], function(what, bad)
-          add { name = name .. ", " .. what, place = i, bad = bad }
+      for i, name in ipairs(hostile.OPENING) do
+        fn(hostile.opening_frames()[i], function(what, bad)
+          add { name = ("%s (%d), %s"):format(name, i, what), place = i, bad = bad }
         end)
       end
     end), function(case)
-      local frames = split(hostile.opening())
-      frames[case.place] = case.bad
-      hostile.script { { "await", 3 }, { "send", table.concat(frames) }, { "fin" } }
+      hostile.script { { "await", 6 }, { "send", hostile.opening(case.place, case.bad) },
+        { "fin" } }
       hostile.ended("protocol", false, hostile.try())
     end)
   end

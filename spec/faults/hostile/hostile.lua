@@ -1,7 +1,7 @@
 --- A server that misbehaves (server.lua), and functions for its cases. A case leaves a script for
 -- the next connection, opens that connection and checks the outcome of a call:
 --
---    hostile.script { { "await", 3 }, { "send", hostile.opening() }, { "fin" } }
+--    hostile.script { { "await", 6 }, { "send", hostile.opening() }, { "fin" } }
 --    local conn = hostile.connect()
 --    hostile.fails({ kind = "closed" }, conn:fetch "SELECT 1")
 --    hostile.lost(conn)
@@ -172,16 +172,27 @@ function hostile.settle()
   return leave {}
 end
 
---- The answers to LEADER, CLIENT and OPEN: opening a connection takes three requests.
-function hostile.opening()
-  return fake.frame("SERVER", { id = "1", address = address })
-    .. fake.frame("WELCOME", { heartbeat = 15000 })
-    .. fake.frame("DB", {})
+--- The requests that open a connection.
+hostile.OPENING = { "LEADER", "CLUSTER", "CLIENT", "CLIENT", "CLIENT", "OPEN" }
+
+--- Returns the list of valid responses to these requests.
+function hostile.opening_frames()
+  local welcome = fake.frame("WELCOME", { heartbeat = 15000 })
+  return { fake.frame("SERVER", { id = "1", address = address }),
+    fake.frame("SERVERS", { servers = { { id = "1", address = address, role = "voter" } } }),
+    welcome, welcome, welcome, fake.frame("DB", {}) }
+end
+
+--- Returns them as one string, optionally with other bytes in place of one response.
+function hostile.opening(place, bytes)
+  local frames = hostile.opening_frames()
+  if place then frames[place] = bytes end
+  return table.concat(frames)
 end
 
 --- Returns the steps that open a connection, followed by others.
 function hostile.opened(...)
-  return { { "await", 3 }, { "send", hostile.opening() }, ... }
+  return { { "await", 6 }, { "send", hostile.opening() }, ... }
 end
 
 -- ---- what became of it ----

@@ -17,6 +17,8 @@ local function raw_frame(number, body, schema)
   return words(string.char(#body / 8), "\0\0\0", string.char(number, schema or 0), "\0\0", body)
 end
 
+local GUARDED = "\243\217" -- in the header of a guarded node's responses (src/core/frame.h)
+
 local NUMBERS = { "0000000000000000", "0000000000000001", "000000007fffffff", "0000000080000000",
   "00000000ffffffff", "0020000000000000", "0020000000000001", "7fffffffffffffff",
   "8000000000000000", "8000000000000001", "fffffffffffffffe", "ffffffffffffffff" }
@@ -140,8 +142,21 @@ hostile.describe("numbers at their extremes", function()
       if case.digits == "0000000000000000" then return end
       local opening = hostile.opening()
       local bytes = opening:sub(1, 8) .. case.word .. opening:sub(17)
-      hostile.script { { "await", 3 }, { "send", bytes }, { "await", 1 }, { "send", WELL } }
+      hostile.script { { "await", 6 }, { "send", bytes }, { "await", 1 }, { "send", WELL } }
       check_usable(hostile.connect())
+    end)
+  end)
+
+  it("are harmless as generations, and as ids of a cluster or a node", function()
+    each_number(function(case)
+      for place = 3, 5 do
+        local frames = hostile.opening_frames()
+        frames[place] = raw_frame(2, case.word)
+        for i, each in ipairs(frames) do frames[i] = each:sub(1, 6) .. GUARDED .. each:sub(9) end
+        hostile.script { { "await", 6 }, { "send", table.concat(frames) },
+          { "await", 1 }, { "send", WELL } }
+        check_usable(hostile.connect())
+      end
     end)
   end)
 

@@ -105,7 +105,7 @@ hostile.describe("slow servers", function()
   it("cannot open a connection bit by bit", function()
     hostile.each_with_timeout({ { name = "10 bytes a deadline", every = 0.1 },
       { name = "just in time", every = 0.9 } }, function(case, timeout)
-      hostile.script { { "await", 3 }, { "drip", hostile.opening(), case.every * timeout } }
+      hostile.script { { "await", 6 }, { "drip", hostile.opening(), case.every * timeout } }
       hostile.lasts(timeout, function()
         hostile.ended("timeout", false, hostile.try { timeout = timeout })
       end)
@@ -115,7 +115,7 @@ hostile.describe("slow servers", function()
   it("may know no leader until the deadline", function()
     hostile.run(hostile.with_timeout, function(timeout)
       local NONE = fake.frame("SERVER", { id = "0", address = "" })
-      hostile.script({ { "await", 3 }, { "send", NONE } }, 1000)
+      hostile.script({ { "await", 6 }, { "send", hostile.opening(1, NONE) } }, 1000)
       hostile.fails({ kind = "no_leader", retryable = true, ambiguous = false },
         hostile.try { timeout = timeout })
     end)
@@ -219,7 +219,7 @@ hostile.describe("servers that end", function()
         local conn = hostile.connect()
         hostile.ended("closed", true, conn:execute("INSERT INTO t VALUES (?)", LARGE))
         hostile.lost(conn)
-        assert.equal(3, hostile.settle())
+        assert.equal(#hostile.OPENING, hostile.settle())
       end
     end)
   end)
@@ -241,7 +241,7 @@ hostile.describe("servers that end", function()
       local conn = hostile.connect()
       hostile.ended("closed", true, insert(conn))
       hostile.lost(conn)
-      assert.equal(4, hostile.settle()) -- three of them are from the opening
+      assert.equal(#hostile.OPENING + 1, hostile.settle())
     end)
   end)
 

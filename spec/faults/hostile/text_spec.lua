@@ -103,11 +103,9 @@ hostile.describe("texts of a server", function()
 
   it("are shown harmlessly when a connection is refused", function()
     hostile.each(each_text(), function(case)
-      for place = 1, 3 do
-        local opening = hostile.opening()
-        local ahead = place == 1 and 0 or place == 2 and #opening - 32 or #opening - 16
-        hostile.script { { "await", 3 }, { "send", opening:sub(1, ahead) },
-          { "send", fake.failure(1, case.text) } }
+      for valid = 0, #hostile.OPENING - 1 do
+        hostile.script { { "await", 6 }, { "send", table.concat(hostile.opening_frames(), "", 1,
+          valid) .. fake.failure(1, case.text):rep(#hostile.OPENING - valid) } }
         local _, err = hostile.try()
         hostile.fails({ kind = "sql" }, nil, err)
         check_error(err, case.text)
@@ -117,11 +115,26 @@ hostile.describe("texts of a server", function()
 
   it("are not accepted as the address of a leader", function()
     hostile.each(each_text(), function(case)
-      hostile.script { { "await", 3 },
-        { "send", fake.frame("SERVER", { id = "1", address = case.text }) } }
+      hostile.script { { "await", 6 },
+        { "send", hostile.opening(1, fake.frame("SERVER", { id = "1", address = case.text })) } }
       local conn = assert(hostile.try { direct = false })
       hostile.usable(conn)
       conn:close()
+    end)
+  end)
+
+  it("are harmless as the address of a member, or in place of the members or an id", function()
+    hostile.each(each_text(), function(case)
+      local members = { servers = { { id = "1", address = case.text, role = "voter" } } }
+      local openings = { hostile.opening(2, fake.frame("SERVERS", members)) }
+      for place = 2, 5 do openings[place] = hostile.opening(place, fake.failure(1, case.text)) end
+      for _, opening in ipairs(openings) do
+        hostile.script { { "await", 6 }, { "send", opening },
+          { "await", 1 }, { "send", fake.rows { columns = { "a" }, { 7 } } } }
+        local conn = hostile.connect { direct = false }
+        assert.equal(7, conn:fetchval "SELECT 7")
+        conn:close()
+      end
     end)
   end)
 

@@ -67,7 +67,7 @@ hostile.describe("answers", function()
       hostile.script(talks.all_steps(talk))
       local conn = talks.connect(talk)
       talks.check_outcome({ outcome = "done", talk = talk }, nil, talk.call(conn))
-      local requests = talk.raw and 0 or 3
+      local requests = talk.raw and 0 or #hostile.OPENING
       for _, answers in ipairs(talk.steps) do requests = requests + answers[1] end
       assert.equal(requests, hostile.settle())
       conn:close()
@@ -92,7 +92,7 @@ hostile.describe("an opening", function()
   for _, ending in ipairs { "fin", "reset" } do
     it("may end at every byte: " .. ending, function()
       hostile.each(every_byte(), function(case)
-        hostile.script { { "await", 3 }, { "send", case.part }, { ending } }
+        hostile.script { { "await", 6 }, { "send", case.part }, { ending } }
         hostile.ended("closed", false, hostile.try())
       end)
     end)
@@ -101,17 +101,18 @@ hostile.describe("an opening", function()
   it("may stop at any frame", function()
     hostile.each_with_timeout(every_byte(), function(case, timeout)
       if #case.part % 7 ~= 0 then return end
-      hostile.script { { "await", 3 }, { "send", case.part } }
+      hostile.script { { "await", 6 }, { "send", case.part } }
       hostile.lasts(timeout, function()
         hostile.ended("timeout", false, hostile.try { timeout = timeout })
       end)
     end)
   end)
 
-  it("fails after connect_timeout if LEADER is not answered", function()
-    hostile.each_with_timeout({ { name = "nothing", bytes = 0 }, { name = "a half", bytes = 20 } },
+  it("fails after connect_timeout if the node does not tell its identity", function()
+    hostile.each_with_timeout({ { name = "nothing", bytes = 0 }, { name = "a half", bytes = 20 },
+      { name = "no node id", bytes = #table.concat(hostile.opening_frames(), "", 1, 4) } },
       function(case, timeout)
-        hostile.script { { "await", 3 }, { "send", hostile.opening():sub(1, case.bytes) } }
+        hostile.script { { "await", 6 }, { "send", hostile.opening():sub(1, case.bytes) } }
         hostile.lasts(timeout, function()
           hostile.ended("timeout", false, hostile.try { connect_timeout = timeout })
         end)

@@ -90,7 +90,7 @@ hostile.describe("unexpected frames", function()
 
   it("may arrive after the opening", function()
     hostile.each(UNASKED, function(case)
-      hostile.script { { "await", 3 }, { "send", hostile.opening() .. case.bytes } }
+      hostile.script { { "await", 6 }, { "send", hostile.opening() .. case.bytes } }
       check_next("protocol", hostile.connect())
       hostile.script(hostile.opened({ "cue" }, { "send", case.bytes }))
       local conn = hostile.connect()
@@ -101,7 +101,7 @@ hostile.describe("unexpected frames", function()
 
   it("may arrive before the first request", function()
     hostile.each(UNASKED, function(case)
-      hostile.script { { "send", case.bytes }, { "await", 3 }, { "send", hostile.opening() },
+      hostile.script { { "send", case.bytes }, { "await", 6 }, { "send", hostile.opening() },
         { "fin" } }
       -- a FAILURE is an answer
       local kind = case.bytes == FAILURE and "sql" or case.ahead or "protocol"
@@ -110,7 +110,7 @@ hostile.describe("unexpected frames", function()
   end)
 
   it("may be the answers to the opening, too early and twice", function()
-    hostile.script { { "send", hostile.opening() }, { "cue" }, { "await", 3 },
+    hostile.script { { "send", hostile.opening() }, { "cue" }, { "await", 6 },
       { "send", hostile.opening() } }
     hostile.run(function()
       local conn = hostile.connect()

@@ -241,7 +241,7 @@ describe("the leader of a healthy cluster", function()
       }, forbidden)
       has("as asked", err)
       assert.is_true(asked[forbidden])
-      assert.same({ 1, 0, 0 }, counts())
+      assert.same({ 1, 1, 0 }, counts()) -- each permitted member is asked once
     end)
 
     it_counts("is not dialled if the policy is a list", function()
@@ -249,7 +249,7 @@ describe("the leader of a healthy cluster", function()
         translate = five:translate(),
         redirect = { followers[1].proxy.address, followers[2].proxy.address },
       }, leader.proxy.address)
-      assert.same({ 1, 0, 0 }, counts())
+      assert.same({ 1, 1, 0 }, counts())
     end)
 
     it("is not dialled, nor is any other node, if local addresses are refused", function()

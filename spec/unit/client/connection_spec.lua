@@ -25,7 +25,7 @@ describe("a statement", function()
     local result = assert(conn:execute("INSERT INTO t VALUES (?, ?)", 1.5, "x"))
     assert.same({ rows_affected = 1, last_insert_id = 7 }, result)
     assert.equal(1, conn:fetchval("SELECT a FROM t WHERE a = ?", { true }))
-    local insert, select = server.sent[5], server.sent[6]
+    local insert, select = server.sent[8], server.sent[9]
     assert.equal("EXEC_SQL", insert.name)
     assert.same({ "FLOAT", "TEXT" }, insert.params.types)
     assert.equal("QUERY_SQL", select.name)
@@ -35,7 +35,7 @@ describe("a statement", function()
   it("is sent without trailing blanks and semicolons", function()
     local conn, server = open { EXEC_SQL = { fake.result(1, 1) } }
     assert.is_truthy(conn:execute "INSERT INTO t VALUES (1) ; \n")
-    assert.equal("INSERT INTO t VALUES (1)", server.sent[5].sql)
+    assert.equal("INSERT INTO t VALUES (1)", server.sent[8].sql)
   end)
 
   it("returns no counts if it has none", function()
@@ -48,8 +48,8 @@ describe("a statement", function()
     local conn, server = open { QUERY_SQL = three_rows }
     assert.same({}, conn:execute "SELECT a FROM t")
     assert.same({}, conn:execute "WITH n AS (SELECT 1 AS a) SELECT a FROM n")
-    assert.equal("QUERY_SQL", server.sent[5].name)
-    assert.equal("QUERY_SQL", server.sent[6].name)
+    assert.equal("QUERY_SQL", server.sent[8].name)
+    assert.equal("QUERY_SQL", server.sent[9].name)
   end)
 
   it("may have parameters in each form", function()
@@ -281,7 +281,7 @@ describe("a server that breaks the protocol", function()
     assert.is_nil(rows)
     assert.equal("protocol", err.kind)
     assert.matches("belongs to no request", err.message)
-    assert.equal(0, #server.sent - 5)
+    assert.equal(0, #server.sent - 8)
   end)
 end)
 
@@ -321,7 +321,7 @@ describe("a connection in two coroutines", function()
     stream.recv = recv
     local _, value = coroutine.resume(first)
     assert.equal(1, value)
-    assert.equal(5, #server.sent)
+    assert.equal(8, #server.sent)
   end)
 end)
 
@@ -329,7 +329,7 @@ describe("ping", function()
   it("is one round trip", function()
     local conn, server = open { QUERY_SQL = one_row }
     assert.is_true(conn:ping())
-    assert.equal(5, #server.sent)
+    assert.equal(8, #server.sent)
     server.answers.QUERY_SQL = { fake.failure(10250, "not leader") }
     local ok, err = conn:ping()
     assert.is_nil(ok)

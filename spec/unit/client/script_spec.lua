@@ -30,6 +30,7 @@ describe("a script", function()
 
   it("of a thousand statements is a thousand requests", function()
     local conn, server = fake.open()
+    server.ahead = 0 -- after the handshake
     assert.equal(1000, conn:script(("INSERT INTO t VALUES (1);"):rep(1000)))
     assert.equal(1000, #server.applied)
     assert.is_true(server.ahead <= 3)

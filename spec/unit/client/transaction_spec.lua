@@ -55,11 +55,12 @@ describe("a transaction", function()
     for mode, begin in pairs { immediate = "BEGIN IMMEDIATE", deferred = "BEGIN",
       exclusive = "BEGIN EXCLUSIVE", read = "BEGIN" } do
       local conn, server = open()
+      server.ahead = 0 -- after the handshake
       assert.is_true(conn:transaction(nothing, { mode = mode }))
       assert.is_true(conn:begin(mode):commit())
       assert.is_true(conn:begin(mode):rollback())
       assert_sent(server, { begin, "COMMIT", begin, "COMMIT", begin, "ROLLBACK" })
-      assert.equal(3, server.ahead) -- when the connection was opened
+      assert.equal(1, server.ahead)
     end
   end)
 

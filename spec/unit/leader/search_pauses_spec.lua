@@ -98,7 +98,7 @@ describe("the search for the leader, on a simulated clock,", function()
     assert.equal(1, #server.writes)
     local list = {}
     for i, request in ipairs(server.sent) do list[i] = request.name end
-    assert.matches("^HANDSHAKE LEADER CLIENT OPEN", table.concat(list, " "))
-    assert.equal("shop", server.sent[4].database)
+    assert.matches("^HANDSHAKE LEADER CLUSTER CLIENT CLIENT CLIENT OPEN", table.concat(list, " "))
+    assert.equal("shop", server.sent[7].database)
   end)
 end)

@@ -144,12 +144,12 @@ describe("the search and the handshake", function()
     return table.concat(list, " ")
   end
 
-  search.each_way("version, LEADER, CLIENT and OPEN are sent in one write", function(make)
+  search.each_way("version, identity and OPEN are sent in one write", function(make)
     local leader, counts = search.node(), {}
     local other = search.follower(leader)
     assert(make { other.address } { dial = counting_dial(counts) }):close()
     assert.same({ [other.address] = 1, [leader.address] = 1 }, counts)
-    assert.matches("^HANDSHAKE LEADER CLIENT OPEN", names(leader))
-    assert.matches("^HANDSHAKE LEADER CLIENT OPEN", names(other))
+    assert.matches("^HANDSHAKE LEADER CLUSTER CLIENT CLIENT CLIENT OPEN", names(leader))
+    assert.matches("^HANDSHAKE LEADER CLUSTER CLIENT CLIENT CLIENT OPEN", names(other))
   end)
 end)

@@ -26,7 +26,7 @@ describe("a search that is shared", function()
     local accepted = search.accepted(leader)
     search.says(leader, leader.address)
     search.reaches(leader, patient:wait())
-    assert.equal(accepted + 2, search.accepted(leader)) -- a session for each, no new probe
+    assert.equal(accepted + 1, search.accepted(leader)) -- a session for each, one of them the probe
   end)
 
   -- Returns a cluster of one node that cannot be reached until `open` is called.
@@ -97,11 +97,12 @@ describe("a search that is shared", function()
         asked = leader.asked
         return asked >= 2 and asked == before
       end)
+      local accepted = search.accepted(leader)
       assert(close(first))
+      search.loop.sleep(0.1)
+      assert.equal(accepted, search.accepted(leader)) -- the search did not start over
       search.says(leader, leader.address)
       search.reaches(leader, second:wait())
-      local probes = search.accepted(leader) - search.count_requests(leader, "OPEN")
-      assert.equal(1, probes) -- the search did not start over
     end)
 
     it("a caller that is closed leaves a slow node to the others", function()

@@ -26,20 +26,10 @@ describe("a session that is opened in one call", function()
     return session:take()
   end
 
-  it("sends the same bytes as the single requests", function()
-    for _, wants_members in ipairs { false, true } do
-      local expected = bytes_of(function(session)
-        session:send("LEADER", {})
-        session:send("CLIENT", {})
-        if wants_members then session:send("OPEN", { database = "shop" }) end
-        return wants_members and session:send("CLUSTER", { format = 1 })
-          or session:send("OPEN", { database = "shop" })
-      end)
-      expected = expected:gsub("%z(%zshop)", "\1%1") -- DQC_REPORT_ROWIDS
-      assert.equal(expected, bytes_of(function(session)
-        return session:open("shop", wants_members)
-      end))
-    end
+  it("sends the bytes of OPEN, with a flag", function()
+    local plain = bytes_of(function(session) return session:send("OPEN", { database = "shop" }) end)
+    local expected = plain:gsub("%z(%zshop)", "\1%1") -- DQC_REPORT_ROWIDS
+    assert.equal(expected, bytes_of(function(session) return session:open "shop" end))
   end)
 
   it("refuses invalid names, and names that are too long", function()
@@ -59,12 +49,12 @@ describe("a session that is opened in one call", function()
 end)
 
 describe("connect", function()
-  it("sends version, LEADER, CLIENT and OPEN in one write", function()
+  it("sends the version, the requests for the identity, and OPEN in one write", function()
     local server = fake.scripted()
     local conn = assert(connect(server, { database = "shop" }))
     assert.equal(1, #server.writes)
-    assert.equal("HANDSHAKE LEADER CLIENT OPEN", names(server))
-    assert.equal("shop", server.sent[4].database)
+    assert.equal("HANDSHAKE LEADER CLUSTER CLIENT CLIENT CLIENT OPEN", names(server))
+    assert.equal("shop", server.sent[7].database)
     assert.is_true(conn:is_open())
     assert.equal("shop", conn.database)
     assert.equal("127.0.0.1:9001", conn.address)
@@ -126,8 +116,8 @@ describe("connect", function()
       end,
     }
     assert.is_truthy(connect(server))
-    assert.equal(3, server.connects)
-    assert.equal(2, server.closed)
+    assert.equal(2, server.connects) -- the connection that has polled opens the database
+    assert.equal(1, server.closed)
   end)
 
   it("does not accept an id without an address as a leader", function()
@@ -186,7 +176,7 @@ describe("connect", function()
   end)
 
   it("gives up on a silent node after connect_timeout", function()
-    local server = fake.scripted { LEADER = {}, CLIENT = {}, OPEN = {} }
+    local server = fake.scripted { LEADER = {}, CLUSTER = {}, CLIENT = {}, OPEN = {} }
     local _, err = connect(server, { connect_timeout = 0.5, timeout = 15 })
     assert.equal("timeout", err.kind)
     assert.equal(100.5, server.time)

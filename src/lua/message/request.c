@@ -1,7 +1,5 @@
 /* Session methods that enqueue requests other than statements: any single
- * request from a Lua table, and the requests that open a connection. */
-#include <string.h>
-
+ * request from a Lua table, and the one that opens a database. */
 #include "core/refusal.h"
 #include "core/status.h"
 #include "lua/message/encode.h"
@@ -50,36 +48,17 @@ static int session_send(lua_State *L)
   return push_pending(L, s, rc, &message);
 }
 
-/* Queues a request with schema 0. `field` is its first field; all others are 0
- * or empty. */
-static int enqueue(struct dql_session *s, uint8_t request,
-                   struct dqc_field field, struct dqc_message *message)
-{
-  memset(message, 0, sizeof *message);
-  message->layout = dqc_layout_of(DQC_TO_SERVER, request, 0);
-  message->fields[0] = field;
-  if (request == DQC_REQUEST_OPEN) message->extra = DQC_REPORT_ROWIDS;
-  return dqc_session_send(&s->core, message);
-}
-
-/* open(database, members) -> number of unsent bytes | nil, kind, reason.
- * Enqueues LEADER, CLIENT and OPEN, plus CLUSTER if `members` is true, so that
- * they go out in one write. After a failure the session is unusable. */
+/* open(database) -> number of unsent bytes | nil, kind, reason. Like `send`
+ * for OPEN, but also asks a guarded node to report new rowids. */
 static int session_open(lua_State *L)
 {
   struct dql_session *s = dql_idle_session(L);
-  struct dqc_field none = {0}, name = {0}, format = {0};
-  struct dqc_message message;
-  name.bytes = dql_check_bytes(L, 2);
-  format.word = 1; /* asks CLUSTER to include each node's role */
+  struct dqc_message message = {
+      .layout = dqc_layout_of(DQC_TO_SERVER, DQC_REQUEST_OPEN, 0),
+      .extra = DQC_REPORT_ROWIDS};
+  message.fields[0].bytes = dql_check_bytes(L, 2);
   s->core.tag = 0;
-  int rc = enqueue(s, DQC_REQUEST_LEADER, none, &message);
-  if (!rc) rc = enqueue(s, DQC_REQUEST_CLIENT, none, &message);
-  if (!rc) rc = enqueue(s, DQC_REQUEST_OPEN, name, &message);
-  if (!rc && lua_toboolean(L, 3)) {
-    rc = enqueue(s, DQC_REQUEST_CLUSTER, format, &message);
-  }
-  return push_pending(L, s, rc, &message);
+  return push_pending(L, s, dqc_session_send(&s->core, &message), &message);
 }
 
 const luaL_Reg dql_request_methods[] = {
