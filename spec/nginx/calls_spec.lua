@@ -176,6 +176,21 @@ describe("a cluster in a request", function()
     place:close()
   end)
 
+  it("reaches a member through published ports", function()
+    local three = cluster.start { latency = nginx_cluster.STEADY, cuttable = true }
+    local server, ports = nginx_cluster.start_inside(three), {}
+    for i, node in ipairs(three.nodes) do
+      ports[i] = node.inner
+      node.proxy:vanish()
+    end
+    local health = nginx_cluster.inside(server)(([[
+      local cluster = assert(dqlite.cluster(%q))
+      assert(cluster:set_weight(7, assert(cluster:nodes())[3].address))
+      return cluster:health()]]):format(table.concat(ports, ",")))
+    assert.same({ 3, 3, 7 }, { #health.nodes, health.answering, health.nodes[3].weight })
+    assert.same({}, server:errors())
+  end)
+
   it("lists its nodes and changes them", function()
     local three = cluster.start { latency = nginx_cluster.STEADY }
     local server = nginx_cluster.start_inside(three)

@@ -148,7 +148,8 @@ end
 
 -- ---- new connections ----
 
---- Leads to another address from now on, as a name does that was given away.
+--- Leads to another address from now on, as a name does that was given away. Several addresses,
+-- separated by commas, are used in turn, as by a load balancer.
 function Proxy:lead_to(target)
   command(self, "lead_to", target)
 end

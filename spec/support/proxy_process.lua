@@ -161,7 +161,7 @@ end
 
 local HOST, BACKLOG = "127.0.0.1", 128
 
-local target_host, target_port = arg[1]:match "^(.*):(%d+)$"
+local targets = { arg[1] } -- used in turn
 
 local listener, port -- the port stays bound to one of them
 local fillers = {} -- connections that fill the queue of a listener that has vanished
@@ -195,6 +195,8 @@ local function end_one(connection)
 end
 
 local function dial(connection)
+  table.insert(targets, table.remove(targets, 1))
+  local target_host, target_port = targets[#targets]:match "^(.*):(%d+)$"
   connection.server:connect(target_host, tonumber(target_port), function(err)
     if not connections[connection] then return end
     if err then return close(connection, true) end
@@ -311,7 +313,8 @@ function commands.half_close()
 end
 
 function commands.lead_to(target)
-  target_host, target_port = target:match "^(.*):(%d+)$"
+  targets = {}
+  for each in target:gmatch "[^,]+" do targets[#targets + 1] = each end
 end
 
 function commands.accept()

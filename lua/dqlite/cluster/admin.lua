@@ -12,6 +12,7 @@ local members = require "dqlite.util.node_list"
 local probe = require "dqlite.cluster.probe"
 local requests = require "dqlite.protocol.requests"
 local routes = require "dqlite.protocol.routes"
+local targets = require "dqlite.cluster.member"
 local views = require "dqlite.cluster.node"
 
 local math, ipairs = math, ipairs
@@ -53,17 +54,17 @@ end
 
 --- See Cluster:leader.
 function admin.leader(cluster)
-  return at_leader(cluster, requests.leader)
+  return at_leader(cluster, targets.learning, cluster, requests.leader)
 end
 
 --- See Cluster:nodes.
 function admin.nodes(cluster)
-  return at_leader(cluster, requests.nodes)
+  return at_leader(cluster, targets.learning, cluster, requests.nodes)
 end
 
 --- See Cluster:node.
 function admin.node(cluster, address)
-  return views.new(cluster.settings, cluster.loop, address)
+  return views.new(cluster, address)
 end
 
 local function at(cluster, address)
@@ -104,7 +105,8 @@ local DONE = "done" -- returned by a check if there is nothing to change
 local function check_and_change(channel, deadline, cluster, name, fields, check)
   local nodes, err = requests.nodes(channel, deadline)
   if not nodes then return nil, err end
-  local self = { cluster = cluster, channel = channel, deadline = deadline, nodes = nodes }
+  local self = { cluster = cluster, channel = channel, deadline = deadline, nodes = nodes,
+    ours = { members = nodes, cluster_id = channel.identity.cluster_id } }
   local member = find(nodes, fields.id)
   if not member and name ~= "ADD" then
     return refuse("value", channel, "there is no node %s: cluster:nodes() lists them", fields.id)
@@ -132,11 +134,13 @@ end
 
 -- ---- checks before a change ----
 
--- Sends a request directly to a node, using at most half of the remaining time.
+-- Sends a request directly to a node, using at most half of the remaining time. Without an id,
+-- it goes to whichever node has the address.
 local function ask_node(self, node, request)
   local settings, loop = self.cluster.settings, self.cluster.loop
   local timeout = math.min(settings.connect_timeout, (self.deadline - loop.now()) / 2)
-  return views.ask(settings, loop, node.address, timeout, request)
+  local target = { address = node.address, id = node.id, ours = node.id and self.ours }
+  return targets.ask(self.cluster, target, timeout, request)
 end
 
 local function read_members_and_disk(channel, deadline)
@@ -211,20 +215,22 @@ end
 -- since it replicates only under its original one.
 local function is_free(self, node)
   local alias
-  local theirs, err = ask_node(self, node, function(channel, deadline)
+  local function identify(channel, deadline)
     alias = find_alias(self, channel, node)
     return requests.identity(channel, deadline, self.cluster.settings)
-  end)
+  end
+  local theirs, err = ask_node(self, node, identify)
+  if err and err.kind == "value" then -- find out who has responded instead
+    theirs, err = ask_node(self, { address = node.address }, identify)
+  end
   if not theirs then return nil, err end
   if alias then
     return refuse("value", node, "the address belongs to node %s (%s): if that node was replaced,"
       .. " remove it first", alias.id, errors.visible(alias.address))
   end
-  local cluster_id = self.channel.identity.cluster_id
-  local ours = { members = self.nodes, cluster_id = cluster_id }
-  local has_data = members.is_cluster(theirs.members)
+  local ours, has_data = self.ours, members.is_cluster(theirs.members)
   if has_data and (theirs.leads or not identity.agree(ours, theirs, node.id))
-    or cluster_id and theirs.cluster_id and identity.differ(ours, theirs) then
+    or ours.cluster_id and theirs.cluster_id and identity.differ(ours, theirs) then
     return refuse("value", node, "the node belongs to another cluster%s. To add that machine, move"
       .. " its directory aside, and start it with an id other than 1",
       has_data and ", which includes " .. errors.visible(theirs.members[1].address) or "")

@@ -332,15 +332,21 @@ end
 -- @tfield int answering how many voters respond
 -- @tfield bool quorum true if a majority of the voters respond
 -- @tfield[opt] string leader its address; nil if no node claims to be the leader
+-- @tfield[opt] bool tie true if the given addresses lead to several clusters, or sides of a split,
+-- and clients use none of them
 -- @tfield {NodeHealth,...} nodes
 
 --- The health of a node.
 -- @table NodeHealth
 -- @extends Member
 -- @tfield bool answers true if the member responds; false if another node does (see `error`)
--- @tfield[opt] "member"|"foreign"|"former"|"mismatched"|"superseded" membership who has responded:
--- a member, a node of another cluster, one that was removed or replaced, one whose id is not the
--- listed one, or one from before a recovery
+-- @tfield[opt] "member"|"foreign"|"former"|"mismatched"|"superseded"|"split" membership who has
+-- responded: a member, a node of another cluster, one that was removed or replaced, one whose id is
+-- not the listed one, one from before a recovery, or one on another side of a split
+-- @tfield[opt] int side after a split, the node's side; the rest of the report describes side 1
+-- @tfield[opt] string reached_at the given address at which the member has responded, if that is
+-- not the advertised one
+-- @tfield[opt] bool forwarded true unless `reached_at` is known to resolve to `address`
 -- @tfield bool waits the node has no data yet and is waiting to join the other nodes
 -- @tfield[opt] string leader the leader's address according to this node
 -- @tfield[opt] int generation the number of recoveries that its cluster has been through; 0 if the

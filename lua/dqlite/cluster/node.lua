@@ -1,17 +1,17 @@
 --- One node, from `cluster:node(address)`. Calls go directly to that node, whether or not it is the
--- leader. Each call opens its own connection, without a database.
+-- leader. Each call opens its own connection, without a database. If the address was learned from
+-- the cluster, the call goes to that member, wherever it responds, and never to another node.
 -- @classmod dqlite.view
 -- @tfield string address the node's address
 
-local channels = require "dqlite.protocol.channel"
 local checks = require "dqlite.cluster.admin_checks"
 local classes = require "dqlite.util.class"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
+local member = require "dqlite.cluster.member"
 local requests = require "dqlite.protocol.requests"
-local routes = require "dqlite.protocol.routes"
 
-local math, setmetatable = math, setmetatable
+local setmetatable = setmetatable
 
 local views = {}
 
@@ -19,52 +19,28 @@ local View = {}
 View.__name = "dqlite.cluster.node"
 
 --- Creates a view of a node. Nothing is sent until it is used.
--- @tparam table settings from dqlite.config.options
--- @tparam table loop
+-- @tparam table cluster one that is bound to a loop
 -- @tparam string name the node's address as the cluster knows it
 -- @treturn table
 -- @local
-function views.new(settings, loop, name)
+function views.new(cluster, name)
   local address, reason = checks.address(name)
   if not address then errors.misuse(reason) end
-  return setmetatable({ settings = settings, loop = loop, address = name }, View)
-end
-
---- Sends a request to one node, on a new connection.
--- @tparam table settings from dqlite.config.options
--- @tparam table loop
--- @tparam string name the node's address as the cluster knows it
--- @tparam number timeout
--- @tparam function request `request(channel, deadline, ...)`
--- @param ... further arguments for `request`
--- @return the result of `request`, or nil and the error
--- @local
-function views.ask(settings, loop, name, timeout, request, ...)
-  local address, err = routes.find(settings, name)
-  if not address then return nil, err end
-  local channel, invalid = channels.new(loop, address, settings, name)
-  if not channel then return nil, invalid end
-  local now = loop.now()
-  local dialled, failed = channel:dial(now + math.min(settings.connect_timeout, timeout))
-  if not dialled then return nil, failed end
-  channel:enter()
-  local response, reason = request(channel, now + timeout, ...)
-  channel:close()
-  if response then return response end
-  return nil, reason
+  return setmetatable({ cluster = cluster, address = name }, View)
 end
 
 local function call(self, request, ...)
-  local settings = self.settings
-  loops.check_wait(self.loop)
-  return views.ask(settings, self.loop, self.address, settings.timeout, request, ...)
+  local cluster = self.cluster
+  loops.check_wait(cluster.loop)
+  return member.ask(cluster, member.named(cluster, self.address), cluster.settings.timeout, request,
+    ...)
 end
 
 --- Returns the leader according to this node. Only voters know the leader.
 -- @treturn Leader|nil
 -- @treturn dqlite.error|nil the error; "no_leader" if the node knows of no leader
 function View:leader()
-  return call(self, requests.leader)
+  return call(self, member.learning, self.cluster, requests.leader, true)
 end
 
 --- Returns the nodes of the cluster as this node lists them. A follower's list may be out of date.
@@ -72,7 +48,7 @@ end
 -- @treturn {Member,...}|nil
 -- @treturn dqlite.error|nil the error
 function View:nodes()
-  return call(self, requests.nodes)
+  return call(self, member.learning, self.cluster, requests.nodes, true)
 end
 
 --- Returns the node's failure domain and weight.

@@ -92,7 +92,7 @@ local function run_command(conn, text, timeout)
 end
 
 --- Runs SHOW commands.
--- @tparam table conn a session without a database
+-- @tparam table conn a session without a database, or a reader of dqlite.cluster.node_status
 -- @tparam number|nil timeout seconds per command
 -- @tparam string ... what to show, such as "CLIENTS"
 -- @return for each of them, a list of rows with the columns by name; or nil and the error, which
@@ -123,14 +123,11 @@ function probe.show(address, options, ...)
 end
 
 --- Closes a client's connection on a node.
--- @tparam string address
--- @tparam table options connection options
+-- @tparam table conn as for `show_on`
 -- @tparam string id the client's id
 -- @return the client's row in a list, as from SHOW CLIENTS; empty if there was no such client
-function probe.kill(address, options, id)
-  local conn, err = session.connect(address, options)
-  if not conn then return nil, err end
-  return close(conn, run_command(conn, "KILL " .. id))
+function probe.kill(conn, id)
+  return run_command(conn, "KILL " .. id)
 end
 
 return probe

@@ -1,6 +1,10 @@
 --- `luadqlite clients` and `luadqlite kill`: list and close the client connections of a node.
 -- @module dqlite.command.clients
 
+local clusters = require "dqlite.cluster"
+local member = require "dqlite.cluster.member"
+local node_list = require "dqlite.util.node_list"
+local node_status = require "dqlite.cluster.node_status"
 local output = require "dqlite.command.output"
 local probe = require "dqlite.cluster.probe"
 
@@ -11,10 +15,21 @@ local function add_node_option(command)
     :argname "ADDRESS"
 end
 
-local function find_node(args, context)
-  if args.node then return args.node end
-  local leader, err = context:cluster():leader()
-  return leader and leader.address, err
+local function open_named(address, context)
+  local cluster, err = clusters.new(address, context:options())
+  if not cluster then return nil, err end
+  if context:has_cluster() then cluster = context:cluster() end
+  -- The address may be one that a member advertises, as printed by `status`.
+  if not node_list.find_address(cluster.listed, address) then cluster:health() end
+  return node_status.reader(cluster, member.named(cluster, address))
+end
+
+-- Returns a reader for the node that the arguments select.
+local function open_node(args, context)
+  if args.node then return open_named(args.node, context) end
+  local cluster = context:cluster()
+  local leader, err = cluster:leader()
+  return leader and node_status.reader(cluster, member.at(cluster, leader.address)), err
 end
 
 local function print_clients(list, context)
@@ -39,9 +54,10 @@ function clients.define(command)
 end
 
 function clients.run(args, context)
-  local address, err = find_node(args, context)
-  if not address then return nil, err end
-  local list, failed = probe.show(address, context:options(), "CLIENTS")
+  local node, err = open_node(args, context)
+  if not node then return nil, err end
+  local list, failed = node:show "CLIENTS"
+  node:close()
   if not list then return nil, failed end
   table.sort(list, function(a, b) return a.id < b.id end)
   print_clients(list, context)
@@ -58,12 +74,13 @@ function kill.define(command)
 end
 
 function kill.run(args, context)
-  local address, err = find_node(args, context)
-  if not address then return nil, err end
-  local list, failed = probe.kill(address, context:options(), args.id)
+  local node, err = open_node(args, context)
+  if not node then return nil, err end
+  local list, failed = probe.kill(node, args.id)
+  node:close()
   if not list then return nil, failed end
   if not list[1] then
-    return nil, ("%s has no client %s: see `luadqlite clients`"):format(address, args.id)
+    return nil, ("%s has no client %s: see `luadqlite clients`"):format(node.address, args.id)
   end
   if not context.json then output.write "Closed this connection:\n" end
   print_clients(list, context)

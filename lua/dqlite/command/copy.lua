@@ -6,12 +6,12 @@ local contents = require "dqlite.cluster.database"
 local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local member = require "dqlite.cluster.member"
 local output = require "dqlite.command.output"
 local requests = require "dqlite.protocol.requests"
 local schemas = require "dqlite.cluster.restore_schema"
 local source = require "dqlite.cluster.restore_source"
 local write_probe = require "dqlite.command.write_probe"
-local views = require "dqlite.cluster.node"
 
 local io, math, ipairs, pcall, require, type = io, math, ipairs, pcall, require, type
 
@@ -49,11 +49,11 @@ end
 
 -- Returns the address of a node that has applied a new test write, or nil. Prefers a follower,
 -- since dumping the leader blocks writes. Only voters report which leader they follow.
-local function find_by_write(cluster, health, options)
-  local number = write_probe.write(health.leader, options, health.nodes)
+local function find_by_write(cluster, health)
+  local number = write_probe.write(cluster, health)
   if not number then return nil end
   local function has_applied(address)
-    return write_probe.await(cluster:node(address), number, core.now() + HEARTBEAT_SECONDS)
+    return write_probe.await_at(cluster, address, number, core.now() + HEARTBEAT_SECONDS)
   end
   for _, node in ipairs(health.nodes) do
     local follows = node.role == "voter" and node.answers and node.leader == health.leader
@@ -68,7 +68,7 @@ end
 local function find_by_read(cluster, database)
   local conn, err = cluster:connect { database = database, create = false }
   if not conn then return nil, err end
-  local address = classes.state_of(conn).channel.name
+  local address = classes.state_of(conn).channel.leader_name
   local done, failed = conn:fetchval("SELECT 1", LINEARIZABLE)
   conn:close()
   return done and address, failed
@@ -78,7 +78,7 @@ end
 -- reason. A dump proves nothing: a deposed leader or a node with a full disk sends one, too.
 local function find_current_node(context, health, database)
   if not health.leader then return nil, "there is no leader" end
-  local address, err = find_by_write(context:cluster(), health, context:options()), nil
+  local address, err = find_by_write(context:cluster(), health), nil
   if not address then address, err = find_by_read(context:cluster(), database) end
   return address, err and ("the leader cannot be confirmed (%s)"):format(output.describe(err))
 end
@@ -98,7 +98,7 @@ end
 -- @treturn number|nil its size in bytes
 -- @return the error
 function copy.from_node(cluster, address, database, path, hooks)
-  local sizes, err = views.ask(cluster.settings, cluster.loop, address, cluster.settings.timeout,
+  local sizes, err = member.ask(cluster, member.at(cluster, address), cluster.settings.timeout,
     requests.dump, database, math.huge, path, hooks)
   return sizes and sizes[database], err
 end

@@ -23,7 +23,7 @@ local function list_names(context)
   local cluster = context:cluster()
   local health, err = context:health()
   if not health then return nil, err end
-  if not server_version.is_safe(health.nodes, context:options()) then return nil, CANNOT_LIST end
+  if not server_version.is_safe(cluster, health.nodes) then return nil, CANNOT_LIST end
   local conn, rows
   conn, err = cluster:connect { database = write_probe.DATABASE, create = true }
   if not conn then return nil, err end

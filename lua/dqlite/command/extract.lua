@@ -74,29 +74,31 @@ end
 -- Commits a random number, the marker, through the leader. Returns it, or nil and a reason. A node
 -- whose files contain the marker also has every write acknowledged before it. A counter would not
 -- prove that: a deposed leader, or a node of a former cluster, may hold a higher value.
-local function try_marker(cluster, options)
+local function try_marker(cluster)
   local marker = math.floor(1 + core.random() * (2 ^ 31 - 1))
   local health, err = cluster:health()
   if not health then return nil, errors.describe(err) end
   if not health.leader then return nil, explain_no_leader(health.nodes) end
-  local is_written, failed = write_probe.write(health.leader, options, health.nodes, marker)
+  local is_written, failed = write_probe.write(cluster, health, marker)
   if is_written then return marker end
   return nil, failed and errors.describe(failed)
     or "a member is not guarded, or its protection could not be determined"
 end
 
 -- Writes a marker, retrying until --timeout in case an election is in progress.
-local function write_marker(context, members)
+local function write_marker(context, dir, members)
   local addresses, options = {}, context:options()
   for i, member in ipairs(members) do addresses[i] = member.address end
   context:progress "contacting the cluster"
   local cluster, err = clusters.new(addresses, options)
   if not cluster then error(errors.describe(err), 0) end
+  cluster:commit_to { members = members,
+    cluster_id = node_storage.read_cluster_id((find_node(dir))) }
   local deadline = core.now() + context.args.timeout
-  local marker, reason = try_marker(cluster, options)
+  local marker, reason = try_marker(cluster)
   while not marker and core.now() < deadline do
     core.sleep(RETRY_SECONDS)
-    marker, reason = try_marker(cluster, options)
+    marker, reason = try_marker(cluster)
   end
   cluster:close()
   if marker then return marker end
@@ -222,7 +224,7 @@ end
 -- concurrent backup may have overwritten ours; in that case a new one is written.
 local function copy_current(context, dir, staging, wanted, earlier_log)
   local deadline = core.now() + context.args.timeout
-  local marker = write_marker(context, earlier_log.members)
+  local marker = write_marker(context, dir, earlier_log.members)
   repeat
     local is_last = core.now() > deadline
     local result = with_log(context, dir, function(log)
@@ -230,7 +232,7 @@ local function copy_current(context, dir, staging, wanted, earlier_log)
         and write_copies(context, log, staging, wanted)
     end)
     if result and result.markers[marker] then return result end
-    if result then marker = write_marker(context, earlier_log.members) end
+    if result then marker = write_marker(context, dir, earlier_log.members) end
     core.sleep(RETRY_SECONDS)
   until is_last
   error("its node is running, but lags behind the cluster or is cut off from it. Use another node's"

@@ -121,13 +121,13 @@ end
 local function synchronize(job)
   if not job.replicas[2] then return true end
   if not job.health.leader then return nil, "there is no leader" end
-  local number, err = write_probe.write(job.health.leader, job.context:options(), job.health.nodes)
+  local number, err = write_probe.write(job.cluster, job.health)
   if err then return nil, err end
   if not number then core.sleep(HEARTBEAT_SECONDS) end
   for _, replica in ipairs(number and job.replicas or {}) do
     local deadline = core.now() + job.cluster.settings.timeout
     if not replica.state
-      and not write_probe.await(job.cluster:node(replica.address), number, deadline) then
+      and not write_probe.await_at(job.cluster, replica.address, number, deadline) then
       fetch(job, replica, true)
       fail(replica, "unchecked", "it is not storing new writes, or needs a longer --timeout")
     end

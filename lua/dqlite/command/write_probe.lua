@@ -5,10 +5,13 @@
 -- reads it back from each node's dump.
 -- @module dqlite.command.write_probe
 
-local clusters = require "dqlite.cluster"
 local core = require "dqlite.core"
+local member = require "dqlite.cluster.member"
+local node_list = require "dqlite.util.node_list"
+local node_status = require "dqlite.cluster.node_status"
 local probe = require "dqlite.cluster.probe"
 local server_version = require "dqlite.command.server_version"
+local state = require "dqlite.cluster.state"
 
 local ipairs = ipairs
 
@@ -21,22 +24,30 @@ local write_probe = {
 local DATABASE = write_probe.DATABASE
 local PAGE_BYTES = 4096
 
+--- Returns a client that starts where the leader has responded, and uses no other cluster.
+-- @tparam table cluster
+-- @tparam table health `leader` and `nodes`, from cluster:health()
+function write_probe.client(cluster, health)
+  local leader = health.leader
+  local node = node_list.find_address(health.nodes, leader) or {}
+  local client = state.new(node.reached_at or leader, cluster.settings)
+  client:commit_to(member.at(cluster, leader).ours or { members = {} })
+  return client
+end
+
 --- Connects to the leader with short timeouts. Of named databases, only the probe's own is created
 -- if it is missing.
--- @tparam string leader the leader's address
--- @tparam table options `loop`, `tls`
+-- @tparam table client from `client`
 -- @tparam[opt] string database
 -- @treturn table|nil the connection
 -- @treturn table|nil the error; of kind "closed" if the leader cannot read the database
-function write_probe.connect(leader, options, database)
-  return clusters.connect(leader, {
+function write_probe.connect(client, database)
+  return client:connect {
     database = database,
     create = database == nil or database == DATABASE,
     busy_timeout = write_probe.BUSY_SECONDS,
     timeout = write_probe.TIMEOUT_SECONDS,
-    loop = options.loop,
-    tls = options.tls,
-  })
+  }
 end
 
 local function increment(conn, marker)
@@ -49,16 +60,15 @@ end
 
 --- Makes the test write: increments a counter on the leader. It does so twice, since followers
 -- learn that the first write was committed only when the second arrives.
--- @tparam string leader the leader's address
--- @tparam table options as for `connect`
--- @tparam table nodes from cluster:health()
+-- @tparam table cluster
+-- @tparam table health `leader` and `nodes`, from cluster:health()
 -- @tparam[opt] number marker also stored by the first write, as the database's application_id
 -- @treturn number|nil the counter value that up-to-date nodes will have
 -- @treturn table|nil the error; nil if the write was skipped because an additional database is
 -- unsafe for some node's libdqlite
-function write_probe.write(leader, options, nodes, marker)
-  if not server_version.is_safe(nodes, options) then return nil end
-  local conn, err = write_probe.connect(leader, options, DATABASE)
+function write_probe.write(cluster, health, marker)
+  if not server_version.is_safe(cluster, health.nodes) then return nil end
+  local conn, err = write_probe.connect(write_probe.client(cluster, health), DATABASE)
   if not conn then return nil, err end
   local first, second
   first, err = conn:transaction(function(tx) return increment(tx, marker) end)
@@ -78,7 +88,7 @@ local function read(node)
 end
 
 --- Waits until a node's counter has reached `number`.
--- @tparam table node from cluster:node(), or a reader of dqlite.cluster.node_status
+-- @tparam table node a reader of dqlite.cluster.node_status
 -- @tparam number number from `write`
 -- @tparam number deadline on the clock of core.now()
 -- @treturn boolean false if the deadline has passed first
@@ -88,6 +98,14 @@ function write_probe.await(node, number, deadline)
     core.sleep(0.02)
   end
   return true
+end
+
+--- Like `await`, on a new connection to the member with this address.
+function write_probe.await_at(cluster, address, number, deadline)
+  local reader = node_status.reader(cluster, member.at(cluster, address))
+  local has_applied = write_probe.await(reader, number, deadline)
+  reader:close()
+  return has_applied
 end
 
 return write_probe

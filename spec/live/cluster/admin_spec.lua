@@ -185,7 +185,7 @@ local function bytes_of_answers(leader, nodes)
     servers[i] = { id = node.id, address = node.address, role = 0 }
   end
   return #encode("SERVER", { id = leader.id, address = leader.address })
-    + 2 * #encode("SERVERS", { servers = servers }) + 2 * #encode("WELCOME", { heartbeat = 15000 })
+    + 2 * #encode("SERVERS", { servers = servers }) + 3 * #encode("WELCOME", { heartbeat = 15000 })
 end
 
 describe("three voters", function()

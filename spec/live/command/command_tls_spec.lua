@@ -5,6 +5,7 @@ local leashed = require "spec.support.leashed"
 local log = require "dqlite.app.log"
 local machine_monitor = require "dqlite.app.machine_monitor"
 local ports = require "spec.support.ports"
+local proxy = require "spec.support.proxy"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 local tls = require "spec.support.tls"
@@ -52,6 +53,15 @@ describe("luadqlite with certificates", function()
     assert.matches("this command", output)
     output = status("client", "ca", "--json", "status")
     assert.matches('"problem":"the certificate /CN=%w+ expires on', output)
+  end)
+
+  it("works through a published port", function()
+    finally(proxy.stop_all)
+    local port = proxy.start(address).address
+    local output = status("own", "ca", "--cluster", port, "status")
+    assert.matches("The node is available", output)
+    assert.not_matches(port, output, 1, true)
+    assert.matches("^ID +ADDRESS", status("own", "ca", "--cluster", port, "clients"))
   end)
 
   it("says what keeps it from a node that runs, and not to start it", function()
