@@ -20,7 +20,7 @@ built:
 
 .PHONY: spec-modules
 spec-modules: $(patsubst %,$(out)/spec/%.so,$(addprefix support/,fork faults pauses) \
-  faults/crash/power live/app/new_version)
+  faults/crash/power faults/harmful/mistakes/routes live/app/new_version)
 	@:
 $(out)/spec/%.so: spec/%.c $(out)/compile
 	@mkdir -p $(@D)

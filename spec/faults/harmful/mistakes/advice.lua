@@ -71,4 +71,4 @@ local function heal(cluster)
   settle(cluster)
 end
 
-return { obey = obey, heal = heal }
+return { obey = obey, heal = heal, rejoin = rejoin }

@@ -1,5 +1,6 @@
 --- What must be true after each mistake.
 local cjson = require "cjson"
+local client_checks = require "spec.faults.harmful.mistakes.client_checks"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local model = require "spec.faults.harmful.mistakes.model"
@@ -12,8 +13,7 @@ local checks = {}
 
 local function write(cluster, pool)
   eventually(cluster.name .. " takes a write", function()
-    run.rows = run.rows + 1
-    local row = ("row-of-%s-%d."):format(cluster.name, run.rows)
+    local row = model.new_row(cluster)
     local done, err = pool:atomic { { "CREATE TABLE IF NOT EXISTS orders (item)" },
       { "INSERT INTO orders VALUES (?)", row } }
     if done then cluster.rows[#cluster.rows + 1] = row end
@@ -55,6 +55,19 @@ function checks.status(cluster)
   return report
 end
 
+-- While a cluster has several leaders, `status` names all sides and blames none of them.
+function checks.split_status(cluster)
+  if not pcall(eventually, "status reports the split", function()
+    local output = cluster:run("--json", "status")
+    if output:find '"former"' then return false end
+    local sides = output:match 'has split into sides[^"]*' or ""
+    for _, address in ipairs(cluster.addresses) do
+      if not sides:find(address, 1, true) then return false end
+    end
+    return true
+  end) then violate("unreported split: %s", (cluster:run "status")) end
+end
+
 function checks.cluster(cluster)
   settle(cluster)
   local given = { table.unpack(cluster.addresses) }
@@ -65,6 +78,7 @@ function checks.cluster(cluster)
   write(cluster, fresh)
   fresh:close()
   write(cluster, cluster.pool)
+  client_checks.cluster(cluster)
   check_rows(cluster)
 end
 

@@ -41,6 +41,12 @@ function model.move_aside(machine)
   assert(os.rename(machine.dir, machine.aside))
 end
 
+-- Keeps a copy of the directory of a stopped machine that is its cluster's only member.
+function model.take_image(machine)
+  machine.home.image = { machine = machine, dir = machine.place:fresh "image" }
+  model.shell("cp -a %s %s", machine.dir, machine.home.image.dir)
+end
+
 function model.await_log(machine, ...)
   local names = { ... }
   return eventually(machine.address .. " logs " .. names[1], function()
@@ -81,7 +87,7 @@ end
 -- True if a member is running, according to the files of the machine at its address.
 local function is_running(cluster, member)
   local machine = run.machines[member.address]
-  if not (machine and machine.process:is_running()) then return false end
+  if not (machine and machine.process:is_running()) or machine.is_reset then return false end
   local cluster_id = model.cluster_id_of(machine)
   return read(machine.dir .. "/member"):match "^%d+" == member.id
     and (cluster_id == cluster.id or cluster_id == "")
@@ -100,6 +106,25 @@ function model.settle(cluster)
     local wanted = #nodes < 3 and 1 or 3
     return voters <= wanted and voting == math.min(running, wanted) and voting, cjson.encode(nodes)
   end)
+end
+
+function model.leader(cluster)
+  return run.machines[eventually(cluster.name .. " has a leader", function()
+    return model.administer(cluster):leader()
+  end).address]
+end
+
+function model.role(cluster, machine)
+  for _, member in ipairs(eventually(cluster.name .. " lists its members", function()
+    return model.administer(cluster):nodes()
+  end)) do
+    if member.address == machine.address then return member.role end
+  end
+end
+
+function model.new_row(cluster)
+  run.rows = run.rows + 1
+  return ("row-of-%s-%d."):format(cluster.name, run.rows)
 end
 
 return model

@@ -1,6 +1,7 @@
---- The list of mistakes. Each has a `name` and a function `make(cluster)`.
+--- The list of mistakes. Each has a `name`, a function `make(cluster)`, and `is_split`.
 local advice = require "spec.faults.harmful.mistakes.advice"
 local checks = require "spec.faults.harmful.mistakes.checks"
+local client_checks = require "spec.faults.harmful.mistakes.client_checks"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local model = require "spec.faults.harmful.mistakes.model"
@@ -155,6 +156,67 @@ mistake("makes a staging system from a copy", function(cluster)
   staging:close()
   checks.cluster(cluster)
   copy:crash()
+end)
+
+-- ---- splits: several leaders with one cluster ID ----
+
+local function split(name, make)
+  MISTAKES[#MISTAKES + 1] = { name = name, is_split = true, make = function(cluster)
+    for _, each in ipairs(run.clusters) do
+      if each.victim then advice.heal(each) end
+    end
+    checks.cluster(cluster)
+    make(cluster)
+  end }
+end
+
+local function leads(machine)
+  local leader = model.administer(machine.home):node(machine.address):leader()
+  return leader and leader.address == machine.address
+end
+
+-- Returns the machine with the most recent log.
+local function recover_all(cluster)
+  local newest, newest_position
+  for _, machine in ipairs(cluster) do
+    local output = recover(cluster, machine, "--yes")
+    local entry, term = output:match "up to entry (%d+) of term (%d+)"
+    local position = ("%20s %20s"):format(assert(term, output), entry)
+    if not newest or position > newest_position then newest, newest_position = machine, position end
+  end
+  return newest
+end
+
+split("recovers on every machine", function(cluster)
+  for _, machine in ipairs(cluster) do machine:crash() end
+  local kept = recover_all(cluster)
+  model.take_image(kept)
+  for _, machine in ipairs(cluster) do start(machine) end
+  for _, machine in ipairs(cluster) do
+    eventually("each machine leads", function() return leads(machine) end)
+  end
+  client_checks.tie(cluster)
+  checks.split_status(cluster)
+  local rest = others(cluster, kept)
+  for _, machine in ipairs(rest) do stop(machine) end
+  for _, machine in ipairs(rest) do advice.rejoin(machine) end
+  for _, machine in ipairs(rest) do await_log(machine, "ready") end
+end)
+
+split("resets the first machine to an old image", function(cluster)
+  local victim = cluster.image.machine
+  cluster.victim, victim.is_reset = victim, true
+  stop(victim)
+  settle(cluster)
+  move_aside(victim)
+  shell("cp -a %s %s", cluster.image.dir, victim.dir)
+  start(victim)
+  eventually("it leads", function() return leads(victim), victim.process:output() end)
+  checks.cluster(cluster)
+  checks.split_status(cluster)
+  advice.rejoin(victim)
+  await_log(victim, "ready")
+  cluster.victim, victim.is_reset = nil, false
 end)
 
 return MISTAKES
