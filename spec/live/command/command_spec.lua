@@ -144,7 +144,7 @@ SELECT 'a;
 b' AS a; -- c;
 BEGIN; DELETE FROM t; SELECT count(*) AS n FROM t;
 SELEKT
-END]], "a\na;\\x0ab\nn\n0\nluadqlite: line 5: sql: near \"SELEKT\": syntax error (SQLITE_ERROR, 1)"
+END]], "a\na;\\x0ab\nn\n0\nluadqlite: line 4: sql: near \"SELEKT\": syntax error (SQLITE_ERROR, 1)"
     .. " at N1\nstatus 1\n" },
   { [[luadqlite sql shop "BEGIN; DELETE FROM t"]],
     "luadqlite: the transaction was rolled back because there was no COMMIT\n" },
