@@ -224,7 +224,8 @@ local function refuse_first(cluster, theirs, deadline)
     if addresses.is_name(each.address) and not is_heard then needed = math.min(#given, 2) end
   end
   local lists_all = cluster:count_unlisted(theirs) == 0
-  if needed == 0 and lists_all or not (given[2] or cluster.leaders or theirs.id) then return nil end
+  local can_differ = given[2] or cluster.leaders or theirs.cluster_id
+  if needed == 0 and lists_all or not can_differ then return nil end
   local function is_decided(asked)
     local with, against = tally(asked, theirs)
     return #with > #against + count_pending(asked) or not against[1]
@@ -273,11 +274,12 @@ local function refuse_move(cluster, theirs, known, deadline)
     .. " there. If that is intended, restart this program")
 end
 
--- True if a leader of the known cluster omits a known member or a given address.
+-- True if a leader of the known cluster omits a known member, or enough of the given addresses to
+-- rival its own members. One that is retired or dead must not slow down every connection.
 local function may_be_split(cluster, theirs, known)
-  if not theirs.id or known.cluster_id ~= theirs.cluster_id then return false end
+  if not theirs.cluster_id or known.cluster_id ~= theirs.cluster_id then return false end
   return split.count_omitted(known, theirs) > 0 or cluster.loop.now() >= cluster.polls.recheck_at
-    and cluster:count_unlisted(theirs) > 0
+    and cluster:count_unlisted(theirs) >= #theirs.members / 2
 end
 
 -- After a split, a client stays with the side that has kept the most of the members that it knows.

@@ -77,14 +77,35 @@ describe("a client behind published ports", function()
     assert.is_true(search.timed(reaches, c, cluster) < 0.02)
   end)
 
-  search.it("then connects in one round trip", function()
-    local a, b, c = three()
-    local cluster = client(publish(b, c, a))
-    reaches(a, cluster)
-    search.loop.sleep(60)
-    local dials = search.network.dials
-    reaches(a, cluster)
-    assert.equal(dials + 1, search.network.dials)
+  for title, arrange in pairs {
+    ["all nodes respond"] = function() end,
+    ["a node is dead"] = function(_, _, c) members.kill(c) end,
+    ["a node hangs"] = function(_, _, c) members.freeze(c) end,
+    ["the cluster has no id"] = function(a, b, c)
+      a.cluster_id, b.cluster_id, c.cluster_id = nil, nil, nil
+    end,
+  } do
+    search.it("then connects in one round trip if " .. title, function()
+      local a, b, c = three()
+      local cluster = client(publish(a, b, c))
+      arrange(a, b, c)
+      reaches(a, cluster)
+      search.loop.sleep(60)
+      local dials = search.network.dials
+      reaches(a, cluster)
+      assert.equal(dials + 1, search.network.dials)
+    end)
+  end
+
+  search.it("asks its only address once if that redirects to a reachable leader", function()
+    for _, cluster_id in ipairs { members.OURS, false } do
+      local a, b, c = three()
+      a.cluster_id, b.cluster_id, c.cluster_id = cluster_id, cluster_id, cluster_id
+      local name = "db" .. b.address:match ":.*"
+      search.network.nodes[name] = b
+      reaches(a, client(name))
+      assert.equal(1, search.count_requests(b, "LEADER"))
+    end
   end)
 
   search.it("gives up on a frozen leader, whatever the advertised addresses lead to", function()
