@@ -29,6 +29,7 @@ function members.node(id)
     end
     return { fake.frame("SERVERS", { servers = servers }) }
   end
+  node.answers.DESCRIBE = { fake.frame("METADATA", { failure_domain = 0, weight = 0 }) }
   node.label = tostring(node)
   node:on("SELECT label", { fake.rows { columns = { "label" }, { node.label } } })
   return node

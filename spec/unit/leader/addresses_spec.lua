@@ -281,3 +281,33 @@ describe("a pool whose cluster grows", function()
     pool:close()
   end)
 end)
+
+describe("the health check of a running client", function()
+  local function check(given, leader)
+    local cluster = client(given, { timeout = 10, connect_timeout = 2 })
+    reaches(leader, cluster)
+    return search.timed(cluster.health, cluster)
+  end
+
+  search.it("waits only briefly for a retired address that hangs", function()
+    local a, b, c = three()
+    local seconds, health = check({ a.address, b.address, c.address, search.deaf_address() }, a)
+    assert.same({ 3, 3, true }, { #health.nodes, health.answering, seconds < 0.5 })
+  end)
+
+  search.it("does not wait for the two addresses of a frozen node in turn", function()
+    local a, b, c = three()
+    members.freeze(c)
+    local seconds, health = check(publish(a, b, c), a)
+    assert.same({ 3, 2, true }, { #health.nodes, health.answering, seconds < 2.5 })
+  end)
+
+  search.it("waits for a slow member, whichever address it has", function()
+    for _, is_published in ipairs { false, true } do
+      local a, b, c = three()
+      function search.network.arrival(stream) return stream.source == c and search.loop.now() + 1 end
+      local _, health = check(is_published and publish(a, b, c) or { a.address, c.address }, a)
+      assert.same({ 3, 3 }, { #health.nodes, health.answering })
+    end
+  end)
+end)
