@@ -26,7 +26,7 @@ local RECHECK_SECONDS = 1 -- between two polls of the given addresses that a kno
 function admission.new_record()
   return {
     conflicts = {}, -- a leader's name -> its last refusal that named two clusters
-    rivals = {}, -- an identity for each rejected side of a split
+    rivals = {}, -- an identity for each rejected side of a split; a refused leader's by its name
     recheck_at = -math.huge,
     cut_seconds = 0, -- the total of the consecutive polls that deadlines have cut short
   }
@@ -206,6 +206,7 @@ end
 local function refuse_minority(cluster, asked, theirs)
   local with, against = tally(asked, theirs)
   if against[1] and #with <= #against then
+    if asked.sides and #with < #against then cluster.polls.rivals[theirs.name] = theirs end
     return refuse_conflict(cluster, theirs, with, against, #with == #against)
   end
   local is_in_doubt = against[1] or next(cluster.polls.conflicts)
@@ -277,7 +278,7 @@ end
 -- True if a leader of the known cluster omits a known member, or enough of the given addresses to
 -- rival its own members. One that is retired or dead must not slow down every connection.
 local function may_be_split(cluster, theirs, known)
-  if not theirs.cluster_id or known.cluster_id ~= theirs.cluster_id then return false end
+  if not theirs.cluster_id then return false end
   return split.count_omitted(known, theirs) > 0 or cluster.loop.now() >= cluster.polls.recheck_at
     and cluster:count_unlisted(theirs) >= #theirs.members / 2
 end
@@ -293,7 +294,7 @@ local function refuse_side(cluster, theirs, known, deadline)
   local asked = poll_sides(cluster, cluster.known, theirs, deadline, is_decided)
   for _, side in ipairs(asked.sides or {}) do
     if split.count_omitted(known, side) < omitted then
-      table.insert(cluster.polls.rivals, theirs)
+      cluster.polls.rivals[theirs.name] = theirs
       return refuse_conflict(cluster, theirs, names_with(asked, theirs), names_with(asked, side))
     end
     is_even = is_even or split.count_omitted(known, side) == omitted
@@ -365,7 +366,7 @@ function admission.refusal(cluster, theirs, deadline)
     polls.rivals = asked.sides or polls.rivals
     polls.recheck_at = is_silent and math.huge or cluster.loop.now() + RECHECK_SECONDS
   end
-  polls.conflicts[theirs.name] = nil
+  polls.conflicts[theirs.name], polls.rivals[theirs.name] = nil, nil
 end
 
 return admission

@@ -9,7 +9,7 @@
 local identity = require "dqlite.leader.identity"
 local lists = require "dqlite.util.node_list"
 
-local ipairs = ipairs
+local ipairs, pairs = ipairs, pairs
 
 local split = {}
 
@@ -97,7 +97,7 @@ end
 -- @tparam table theirs
 function split.recognize(rivals, known, theirs)
   identity.set_side(theirs, nil)
-  for _, rival in ipairs(rivals) do
+  for _, rival in pairs(rivals) do
     local omitted = split.count_omitted(known, theirs)
     if split.is_possible(rival, theirs) and identity.is_listed(theirs.members, rival)
       and omitted > 0 and omitted >= split.count_omitted(known, rival) then

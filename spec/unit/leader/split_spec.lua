@@ -1,5 +1,6 @@
 -- Two leaders with the same cluster id and generation.
 -- Tags: #waits
+local dqlite = require "dqlite"
 local members = require "spec.support.fake.members"
 local search = require "spec.support.search"
 
@@ -204,3 +205,39 @@ describe("a cluster that grows while a client connects", function()
     assert.equal(1, search.count_requests(a, "OPEN"))
   end)
 end)
+
+for title, open in pairs {
+  ["whose store has ids and host names"] = function(...)
+    local list = {}
+    for i, node in ipairs { ... } do
+      node.address = "db" .. node.address:match ":.*"
+      list[i], search.network.nodes[node.address] = { id = node.id, address = node.address }, node
+    end
+    return members.client(dqlite.store.memory(list))
+  end,
+  ["with three addresses"] = function(...) return members.client(direct(...)) end,
+  ["of dqlite.app"] = function(...)
+    local cluster = members.client(direct(...))
+    cluster:commit_to { members = {}, cluster_id = members.OURS }
+    return cluster
+  end,
+} do
+  describe("a new client " .. title, function()
+    search.it("refuses a tie", function()
+      local a, b, c = three()
+      recover_each(a, b, c)
+      assert.matches("different clusters", failure(open(a, b, c)))
+    end)
+
+    search.it("avoids a first node that was rolled back, even once the others are down", function()
+      local a, b, c = three()
+      form({ a, b, c }, b)
+      form { a }
+      local cluster = open(a, b, c)
+      reaches(b, cluster)
+      members.kill(b)
+      members.kill(c)
+      assert.matches("no second address", failure(cluster))
+    end)
+  end)
+end
