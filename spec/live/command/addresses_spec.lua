@@ -145,7 +145,7 @@ describe("a cluster behind other addresses", function()
   it("has not lost its quorum if only the command cannot reach it", function()
     with_proxies "refuse"
     for node, verdict in pairs { [leader] = "can survive the loss of 1 more voter",
-      [followers[1]] = "leader is unreachable from here.*status 1" } do
+      [followers[1]] = " follower\n.*leader is unreachable from here.*status 1" } do
       local output = run({ node.inner }, "status")
       assert.matches(verdict, output)
       assert.matches("advertised address is unreachable from here.*an address for each", output)
