@@ -21,7 +21,8 @@ describe("a learned address that leads to another cluster", function()
   search.it("counts as no response after a redirect, and the error says so", function()
     local given, a = two_namespaces()
     for _, where in ipairs { given[2], { given[2] }, { given[2], given[3] } } do
-      assert.matches(a.address .. ": it belongs to another cluster", failure(client(where)), 1, true)
+      assert.matches(a.address .. ": it belongs to another cluster",
+        failure(client(where)), 1, true)
       search.fails("no_leader", client(where):nodes())
     end
   end)
@@ -305,7 +306,9 @@ describe("the health check of a running client", function()
   search.it("waits for a slow member, whichever address it has", function()
     for _, is_published in ipairs { false, true } do
       local a, b, c = three()
-      function search.network.arrival(stream) return stream.source == c and search.loop.now() + 1 end
+      function search.network.arrival(stream)
+        return stream.source == c and search.loop.now() + 1
+      end
       local _, health = check(is_published and publish(a, b, c) or { a.address, c.address }, a)
       assert.same({ 3, 3 }, { #health.nodes, health.answering })
     end
