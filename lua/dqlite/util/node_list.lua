@@ -111,6 +111,9 @@ end
 --- Returns the node with this address, or nil.
 function node_list.find_address(list, address)
   for _, each in ipairs(list) do
+    if each.address == address then return each end -- normalizing is much slower
+  end
+  for _, each in ipairs(list) do
     if addresses.same(each.address, address) then return each end
   end
 end
