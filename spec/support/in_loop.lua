@@ -144,6 +144,9 @@ local function reason_to_skip(busted, descriptor, element)
     return "this libdqlite has no RETURNING"
   end
   for tag in element.name:gmatch "#([%w_]+)" do
+    if tag == "quota" and require "dqlite.node_core".version_number() < 11807 then
+      return "this libdqlite has no quota"
+    end
     local option = SQLITE_OPTIONS[tag]
     if option and not require "spec.support.round_trip.plain".has_option(option) then
       return "this SQLite was compiled without " .. option

@@ -34,6 +34,11 @@ function Service:child()
   end)
 end
 
+--- Returns the most memory that this process has used.
+function Service:peak_bytes()
+  return scratch.read(("/proc/%d/status"):format(self:child())):match "VmHWM:%s*(%d+)" * 1024
+end
+
 --- Ends both processes without a handover.
 function Service:crash()
   local child = self:child()

@@ -41,6 +41,8 @@ local OPTIONS = {
     .. " this long (default: no limit).", tonumber },
   { "max-wal-size", "BYTES", "Abort idle readers that keep a database's write-ahead log above this"
     .. " size (default: 128 MB; 0 disables).", count },
+  { "memory-limit", "BYTES", "The memory from which the quota on the data is derived (default: that"
+    .. " of the cgroup or machine; 0 disables the quota).", count },
   { "slow-statement", "SECONDS", "Log statements that take at least this long (default: 1; 0"
     .. " disables).", tonumber },
   { "log-format", "FORMAT", "text (the default) or json.", log_format },

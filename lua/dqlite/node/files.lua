@@ -11,6 +11,7 @@ local files = {
   FORMAT = storage.FORMAT, -- the first 8 bytes of every file, except compressed snapshots
   SEGMENT_HEADER_BYTES = #storage.encode_segment_header(),
   IDENTITY = "lua-dqlite.cluster", -- src/node/raft/identity.h
+  MEMORY = "lua-dqlite.memory", -- src/node/raft/member_memory.c
   SUPERSEDED = "lua-dqlite.superseded", -- src/node/raft/generation.h
 }
 
@@ -123,6 +124,7 @@ end
 function files.reset_identity(dir, cluster_id)
   if files.has_log(dir) then return end
   files.remove(dir .. "/" .. files.IDENTITY)
+  files.remove(dir .. "/" .. files.MEMORY)
   files.remove(dir .. "/" .. files.SUPERSEDED)
   if not cluster_id then return end
   expect(storage.write_cluster_id(dir, cluster_id ~= true and cluster_id or nil))

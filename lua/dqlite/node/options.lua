@@ -192,6 +192,7 @@ local NEW = {
   transaction_size = integer(0, INT_MAX),
   idle_in_transaction_timeout = milliseconds(0, 4294967),
   max_wal_size = integer(0, 1e15),
+  memory_limit = integer(0, 1e15),
   tls = tls,
 }
 

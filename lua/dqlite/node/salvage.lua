@@ -172,7 +172,7 @@ function salvage.write(history, dir)
       files.segment_header(), span.run.start, span.run.stop)
   end
   for _, name in ipairs(files.names(history.dir)) do
-    if name == files.IDENTITY or name == files.SUPERSEDED then
+    if name == files.IDENTITY or name == files.MEMORY or name == files.SUPERSEDED then
       copy(history.dir .. "/" .. name, dir .. "/" .. name, "", 0)
     end
   end

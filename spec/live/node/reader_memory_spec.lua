@@ -1,17 +1,11 @@
 -- The memory of nodes with default options while a reader is forgotten. SCALE sets how much is
 -- written to 30 MB of data, and NODES the size of the cluster.
 local scale = require "spec.support.scale"
-local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
 
 local UPDATES_MB = scale.count(150)
 local NODES = tonumber(os.getenv "NODES") or 1
 local DATA_MB, MAX_MEMORY_MB = 30, 600
-
-local function peak_mb(service)
-  local status = scratch.read(("/proc/%d/status"):format(service:child()))
-  return status:match "VmHWM:%s*(%d+)" * 1024 / 1e6
-end
 
 describe("a node with an idle reader", function()
   it(("accepts %d MB of updates within %d MB"):format(UPDATES_MB, MAX_MEMORY_MB), function()
@@ -26,7 +20,7 @@ describe("a node with an idle reader", function()
       assert(writer:execute("UPDATE t SET a = randomblob(1e6) WHERE rowid = ?", i % DATA_MB + 1))
     end
     for _, service in ipairs(cluster) do
-      local peak = peak_mb(service)
+      local peak = service:peak_bytes() / 1e6
       assert(peak < MAX_MEMORY_MB, ("%s has used %.0f MB"):format(service.address, peak))
     end
     leader:await_event("limit_exceeded", "max_wal_size")

@@ -42,6 +42,12 @@ void dqn_handle_on_failure(struct dqn_node *node)
     stop_engine((void *)((char *)node - offsetof(struct dqn_handle, node)));
 }
 
+static void stop_threads(struct dqn_handle *handle)
+{
+  dqn_watchdog_stop(&handle->watchdog);
+  dqn_member_memory_stop(&handle->node);
+}
+
 int dqn_handle_halt(struct dqn_handle *handle)
 {
   if (handle->state != DQN_HANDLE_RUNNING || handle->process != getpid() ||
@@ -50,7 +56,7 @@ int dqn_handle_halt(struct dqn_handle *handle)
   handle->state = DQN_HANDLE_BOUND;
   if (!dqn_has_failed(&handle->node)) drain(&handle->node);
   int code = stop_engine(handle);
-  dqn_watchdog_stop(&handle->watchdog);
+  stop_threads(handle);
   return code;
 }
 
@@ -69,7 +75,7 @@ void dqn_handle_release(struct dqn_handle *handle)
      * is a copy. */
     close(handle->lock);
   } else if (dqn_is_unloading()) {
-    dqn_watchdog_stop(&handle->watchdog); /* the rest ends with the process */
+    stop_threads(handle); /* the rest ends with the process */
   } else {
     dqn_handle_halt(handle);
     DQN_FOR_EACH_COMPAT (compat, close_databases)
@@ -132,6 +138,21 @@ void dqn_handle_init(struct dqn_handle *handle, uint64_t id,
   handle->lease = (struct dqn_lease){0};
   handle->progress = (struct dqn_progress){0};
   dqn_disk_init(&handle->disk, handle->lock);
+}
+
+/* The sizes of the databases come from the state machine, which is found
+ * together with raft's storage. */
+void dqn_handle_prepare_start(struct dqn_handle *handle)
+{
+  struct dqn_node *node = &handle->node;
+  const struct dqn_snapshot_policy *policy = &handle->snapshot_policy;
+  dqn_snapshot_policy_start(&handle->snapshot_policy);
+  DQN_FOR_EACH_COMPAT (compat, allows_quota) {
+    if (dqn_is_guarded && node->raft_io) node->memory = &handle->memory;
+  }
+  dqn_member_memory_load(node);
+  dqn_warn_unless_fits(node, (uint64_t)policy->data_bytes,
+                       (uint64_t)policy->log_bytes);
 }
 
 int dqn_handle_set_dial(struct dqn_handle *handle,

@@ -7,6 +7,7 @@
 
 #include "node/raft/identity.h"
 #include "node/raft/lease.h"
+#include "node/raft/member_memory.h"
 #include "node/raft/progress.h"
 #include "node/state.h"
 #include "node/storage/disk.h"
@@ -37,6 +38,7 @@ struct dqn_handle {
   struct dqn_disk disk;
   struct dqn_snapshot_policy snapshot_policy;
   struct dqn_lease lease;
+  struct dqn_member_memory memory;
   struct dqn_progress progress;
   struct dqn_watchdog watchdog;
 };
@@ -68,6 +70,9 @@ void dqn_handle_init(struct dqn_handle *handle, uint64_t id,
 int dqn_handle_set_dial(struct dqn_handle *handle,
                         struct dqt_endpoint *endpoint, const char *address,
                         const char *bound);
+
+/* Reads what the node needs from its directory, once all options are set. */
+void dqn_handle_prepare_start(struct dqn_handle *handle);
 
 #pragma GCC visibility pop
 

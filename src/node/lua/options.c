@@ -18,7 +18,8 @@
 const struct dqn_limits dqn_default_limits = {.election_timeout_ms = 3000,
                                               .statement_timeout_ms = -1,
                                               .transaction_bytes = -1,
-                                              .wal_bytes = 128000000};
+                                              .wal_bytes = -1,
+                                              .memory_bytes = -1};
 
 /* The options that the hooks implement, in milliseconds or bytes */
 static const struct {
@@ -30,6 +31,7 @@ static const struct {
     {"idle_in_transaction_timeout",
      offsetof(struct dqn_limits, idle_timeout_ms)},
     {"max_wal_size", offsetof(struct dqn_limits, wal_bytes)},
+    {"memory_limit", offsetof(struct dqn_limits, memory_bytes)},
 };
 
 #define N_OWN_OPTIONS (sizeof own_options / sizeof *own_options)

@@ -17,6 +17,11 @@ void dqn_release_free_memory(void);
 /* Returns the resident set size, or 0 without /proc. */
 uint64_t dqn_resident_bytes(void);
 
+/* Returns the memory that the process may use, without swap: the least of the
+ * machine's, and the limits of its cgroup and that group's ancestors. Returns -1
+ * if it cannot tell for lack of descriptors. */
+int64_t dqn_memory_limit(void);
+
 #pragma GCC visibility pop
 
 #endif

@@ -52,6 +52,17 @@ static inline void dqn_set_flag(int *flag, int value)
   __atomic_store_n(flag, value, __ATOMIC_RELAXED);
 }
 
+/* The same for a number */
+static inline int64_t dqn_load(const int64_t *number)
+{
+  return __atomic_load_n(number, __ATOMIC_RELAXED);
+}
+
+static inline void dqn_store(int64_t *number, int64_t value)
+{
+  __atomic_store_n(number, value, __ATOMIC_RELAXED);
+}
+
 #pragma GCC visibility pop
 
 #endif

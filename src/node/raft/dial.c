@@ -14,6 +14,7 @@
 #include "node/os/log.h"
 #include "node/raft/generation.h"
 #include "node/raft/identity.h"
+#include "node/raft/member_memory.h"
 #include "node/raft/status.h"
 
 /* ---- cluster membership ---- */
@@ -182,6 +183,7 @@ int dqn_dial_member(void *data, const char *address, int *fd)
     log_refusal(address);
     return 1;
   }
+  dqn_note_member_memory(node, &own.members, &other);
   if (node->dial(node->dial_data, address, fd)) return 1;
   record_address(*fd, address);
   return 0;

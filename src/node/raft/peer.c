@@ -16,6 +16,7 @@
 #include "node/raft/generation.h"
 #include "node/raft/large_messages.h"
 #include "node/raft/lease.h"
+#include "node/raft/member_memory.h"
 #include "node/raft/progress.h"
 
 /* Longer than the lease, in case the leader's clock is slower than this one */
@@ -237,8 +238,10 @@ static size_t feed_header(struct dqn_peer *peer)
   peer->is_held = must_hold(peer);
   if (peer->is_held) return 0;
   peer->payload_left = message->payload_size;
-  if (message->type == DQN_INSTALL_SNAPSHOT)
+  if (message->type == DQN_INSTALL_SNAPSHOT) {
+    dqn_warn_unless_fits(peer->node, message->payload_size, 0);
     hide_snapshot_size(peer, input->bytes);
+  }
   DQN_FOR_EACH_COMPAT (compat, has_stale_leader) {
     if (message->type == DQN_REQUEST_VOTE &&
         compat->has_stale_leader(peer->node))

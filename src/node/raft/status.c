@@ -93,12 +93,13 @@ static int read_word(int fd, uint8_t type, uint8_t *body, uint64_t *word)
 static int query(dqn_dial *dial, void *data, const char *address,
                  struct dqn_node_status *status)
 {
-  uint8_t requests[DQC_WORD + 7 * REQUEST_BYTES] = {PROTOCOL_VERSION};
+  uint8_t requests[DQC_WORD + 8 * REQUEST_BYTES] = {PROTOCOL_VERSION};
   uint8_t *next = requests + DQC_WORD, *body = status->response;
   next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_HASH);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_ID);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_DISK);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_CLUSTER);
+  next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_MEMORY);
   next = encode_request(next, DQC_REQUEST_CLIENT, 0);
   next = encode_request(next, DQC_REQUEST_LEADER, 0);
   encode_request(next, DQC_REQUEST_CLUSTER, WITH_ROLES);
@@ -109,6 +110,7 @@ static int query(dqn_dial *dial, void *data, const char *address,
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->id) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->disk) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->cluster) &&
+      read_word(fd, DQC_RESPONSE_WELCOME, body, &status->memory) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &heartbeat) &&
       read_word(fd, DQC_RESPONSE_SERVER, body, &status->leader) &&
       dqn_parse_members(read_response(fd, DQC_RESPONSE_SERVERS, body),

@@ -141,6 +141,7 @@ void dqn_activity_respond(struct dqn_activity *activity, int response_type,
   if (activity->state != DQN_RUNNING) return;
   change_state(activity, has_more_rows ? DQN_SENDING_ROWS : DQN_IDLE);
   if (has_more_rows || !client->db) return;
+  dqn_end_commit(client);
   client->node->stats.statements +=
       client->group ? count_statements(client->group) : 1;
   if ((client->request.commit_began_ns || client->is_write) &&

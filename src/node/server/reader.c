@@ -14,6 +14,7 @@
 #include "node/sql/authorizer.h"
 #include "node/sql/catalog.h"
 #include "node/sql/limits.h"
+#include "node/sql/quota.h"
 #include "node/storage/snapshot_policy.h"
 
 /* Idle time is counted in ticks, so that a reader is not blamed for the time
@@ -130,7 +131,7 @@ static int is_stalled(const struct dqn_reader *reader,
                       const struct dqn_client *client)
 {
   int64_t growth = client->database->wal_bytes - reader->last_wal_bytes;
-  int is_fast = growth > client->node->limits.wal_bytes;
+  int is_fast = growth > dqn_wal_limit(client->node);
   return reader->idle_ms >= (is_fast ? FAST_GROWTH_IDLE_MS : MAX_IDLE_MS);
 }
 
@@ -181,7 +182,7 @@ static void enforce_limit(const struct dqn_reader *reader)
 {
   const struct dqn_client *client = reader->activity->client;
   struct dqn_database *database = client->database;
-  int64_t limit = client->node->limits.wal_bytes, bytes = database->wal_bytes;
+  int64_t limit = dqn_wal_limit(client->node), bytes = database->wal_bytes;
   if (!limit || bytes <= limit || bytes <= reader->last_wal_bytes) return;
   if (is_stalled(reader, client))
     database->reader_stalled_at = dqn_coarse_now();

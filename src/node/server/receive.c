@@ -261,6 +261,15 @@ static int finish_request(struct dqn_connection *connection)
   return 0;
 }
 
+/* Gives back the memory of a refused body, a megabyte at a time. */
+static void discard(const uv_buf_t *body, size_t added)
+{
+  DQN_FOR_EACH_COMPAT (compat, on_buffer_unused) {
+    if (body->len >> 20 != (body->len - added) >> 20)
+      compat->on_buffer_unused(body->base, body->len);
+  }
+}
+
 /* Counts bytes that have been copied to libdqlite. Returns 0, or the code of a
  * refusal. */
 static int advance(struct dqn_connection *connection, char *bytes, size_t size)
@@ -268,7 +277,10 @@ static int advance(struct dqn_connection *connection, char *bytes, size_t size)
   uv_buf_t *body = &connection->request_buffer;
   enum dqn_part part = connection->expects;
   if (part == DQN_BODY && body->len == 0) body->base = bytes;
-  if (part == DQN_BODY && body->base + body->len == bytes) body->len += size;
+  if (part == DQN_BODY && body->base + body->len == bytes) {
+    body->len += size;
+    if (connection->client->request.is_discarded) discard(body, size);
+  }
   DQN_ASSERT(size <= connection->missing);
   connection->missing -= size;
   if (connection->missing > 0) return 0;

@@ -17,7 +17,7 @@ struct dqn_request {
 };
 
 /* The memory for an error response of our own */
-typedef uint8_t dqn_failure[DQC_HEADER + DQC_WORD + 256];
+typedef uint8_t dqn_failure[DQC_HEADER + DQC_WORD + DQN_MESSAGE_SIZE];
 
 uv_buf_t dqn_encode_failure(dqn_failure bytes, int code, const char *message);
 

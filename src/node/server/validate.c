@@ -7,6 +7,7 @@
 #include "core/refusal.h"
 #include "node/server/group_commit.h"
 #include "node/server/rights.h"
+#include "node/sql/quota.h"
 
 /* libdqlite crashes if it is asked for a statement that has been finalized. An
  * unknown id is replaced by one that it refuses. */
@@ -35,6 +36,11 @@ static int check_type(struct dqn_client *client,
   if (!is_known(request))
     return dqn_refuse(client, DQN_MALFORMED_REQUEST,
                       "this node does not support this request type");
+  client->request.is_discarded =
+      request->body.len > DQN_SMALL_REQUEST_BYTES &&
+      (int64_t)(request->body.len - DQN_SMALL_REQUEST_BYTES) >
+          dqn_value_limit(client->node);
+  if (client->request.is_discarded) return dqn_refuse_large_value(client);
   DQN_FOR_EACH_COMPAT (compat, on_request) {
     if (!rc) rc = compat->on_request(client, request);
   }

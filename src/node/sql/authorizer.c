@@ -5,6 +5,7 @@
 
 #include "node/sql/authorizer.h"
 
+#include <stdlib.h>
 #include <string.h>
 #include <strings.h>
 
@@ -20,6 +21,22 @@ static int exec_trusted(sqlite3 *db, const char *sql)
   int rc = sqlite3_exec(db, sql, NULL, NULL, NULL);
   is_trusted--;
   return rc;
+}
+
+static int read_number(void *number, int n, char **values, char **names)
+{
+  (void)names;
+  if (n > 0 && values[0]) *(int64_t *)number = strtoll(values[0], NULL, 10);
+  return 0;
+}
+
+int64_t dqn_run_pragma(struct dqn_client *client, const char *sql)
+{
+  int64_t number = 0;
+  is_trusted++;
+  sqlite3_exec(client->db, sql, read_number, &number, NULL);
+  is_trusted--;
+  return number;
 }
 
 /* ---- transactions that were rolled back ---- */
@@ -110,9 +127,12 @@ static void note_differences(struct dqn_client *client, int action,
   if (action == SQLITE_PRAGMA &&
       (b ? !is_neutral(a) : !database && strcasecmp(a, "data_version") == 0))
     client->has_own_settings = 1;
-  if (action == SQLITE_PRAGMA && b && strcasecmp(a, "secure_delete") == 0 &&
-      (!database || strcasecmp(database, "main") == 0))
+  if (action != SQLITE_PRAGMA || !b ||
+      (database && strcasecmp(database, "main") != 0))
+    return;
+  if (strcasecmp(a, "secure_delete") == 0)
     client->secure_delete = DQN_DELETE_CHOSEN;
+  if (strcasecmp(a, "max_page_count") == 0) client->max_pages = -1;
 }
 
 void dqn_note_text(struct dqn_client *client, const char *sql)

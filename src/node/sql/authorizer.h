@@ -35,6 +35,9 @@ int dqn_enforce_read_access(struct dqn_client *client);
  * has chosen a value. Without a text, it restores the default. */
 void dqn_adjust_secure_delete(struct dqn_client *client, const char *sql);
 
+/* Runs a PRAGMA for the node itself. Returns its number, or 0 after an error. */
+int64_t dqn_run_pragma(struct dqn_client *client, const char *sql);
+
 #pragma GCC visibility pop
 
 #endif

@@ -12,8 +12,10 @@ struct dqn_database *dqn_note_database(struct dqn_node *node, const char *name)
   pthread_mutex_lock(&lock);
   struct dqn_database **link = &node->databases;
   while (*link && strcmp((*link)->name, name) != 0) link = &(*link)->next;
-  if (!*link && (*link = calloc(1, sizeof **link + strlen(name) + 1)))
+  if (!*link && (*link = calloc(1, sizeof **link + strlen(name) + 1))) {
     strcpy((*link)->name, name);
+    dqn_store(&node->usage.databases, node->usage.databases + 1);
+  }
   struct dqn_database *database = *link;
   pthread_mutex_unlock(&lock);
   return database;

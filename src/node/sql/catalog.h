@@ -16,6 +16,10 @@ struct dqn_database {
   /* So do these (server/reader.c). */
   int64_t wal_bytes; /* as of the latest statement on this node */
   int64_t reader_stalled_at; /* of dqn_coarse_now */
+  /* These belong to sql/quota.c. */
+  int64_t pages; /* as of the last entry; atomic */
+  int64_t counted_pages; /* more if `reserver` has a commit under way */
+  const struct dqn_client *reserver;
   char name[];
 };
 

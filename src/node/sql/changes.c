@@ -3,6 +3,7 @@
 #include "node/sql/changes.h"
 
 #include "node/sql/commit.h"
+#include "node/sql/quota.h"
 #include "node/sql/schema.h"
 
 #if SQLITE_VERSION_NUMBER < 3037000
@@ -50,7 +51,7 @@ int dqn_step_noting_rowid(struct dqn_client *client, sqlite3_stmt *stmt)
   sqlite3 *db = client->db;
   client->previous_rowid = sqlite3_last_insert_rowid(db);
   sqlite3_set_last_insert_rowid(db, NO_ROWID);
-  int rc = sqlite3_step(stmt);
+  int rc = dqn_step_within_quota(client, stmt);
   client->request.has_new_rowid = sqlite3_last_insert_rowid(db) != NO_ROWID;
   if (!client->request.has_new_rowid)
     sqlite3_set_last_insert_rowid(db, client->previous_rowid);

@@ -21,6 +21,9 @@ struct dqn_client *dqn_client_of(sqlite3 *db);
 int dqn_has_written_pages(const struct dqn_client *client);
 int dqn_take_written_pages(const struct dqn_client *client);
 
+/* Call this when a request has ended, and before the database is closed. */
+void dqn_end_commit(struct dqn_client *client);
+
 #pragma GCC visibility pop
 
 #endif

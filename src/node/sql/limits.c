@@ -1,15 +1,18 @@
 /* statement_timeout, transaction_size, and the end of abandoned statements
  * (limits.h). Runs in the thread of the statement. */
-#define _GNU_SOURCE /* POLLRDHUP, strcasestr */
+#define _GNU_SOURCE /* POLLRDHUP */
 
 #include "node/sql/limits.h"
 
 #include <poll.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "core/le.h"
+#include "core/size.h"
 #include "node/io/inline_work.h"
 #include "node/io/stream.h"
+#include "node/sql/quota.h"
 #include "node/sql/schema.h"
 
 #define ABANDONED_WRITE_MS 60000 /* for a write whose client has left */
@@ -79,41 +82,70 @@ int64_t dqn_cached_bytes(sqlite3 *db)
   return (uint32_t)bytes; /* SQLite's number may have overflowed */
 }
 
-#define TOO_LARGE                                                             \
-  "the transaction was rolled back because its changes exceed the node's "    \
-  "transaction_size"
-
 /* A DROP rewrites the pages that it frees if the client has turned
  * secure_delete on, or if it has to delete the rows for a foreign key. */
-static const char *explain_size(const struct dqn_client *client)
+static const char *advice_on_size(const struct dqn_client *client)
 {
   const char *sql =
       client->request.writer ? sqlite3_sql(client->request.writer) : "";
   if (dqn_begins_with(sql, "DROP"))
-    return TOO_LARGE ": first delete the rows in batches";
-  int is_delete = dqn_begins_with(sql, "DELETE") ||
-                  (dqn_begins_with(sql, "WITH") && strcasestr(sql, "DELETE"));
-  if (!is_delete) return TOO_LARGE;
-  if (client->secure_delete == DQN_DELETE_CHOSEN)
-    return TOO_LARGE ": delete in batches";
-  return TOO_LARGE
-      ": delete in batches. PRAGMA secure_delete = FAST can make "
-      "the changes smaller, but leaves deleted data in free pages";
+    return ": first delete the rows in batches";
+  if (!dqn_is_delete(sql)) return "";
+  if (client->secure_delete == DQN_DELETE_CHOSEN) return ": delete in batches";
+  return ": delete in batches. PRAGMA secure_delete = FAST can make "
+         "the changes smaller, but leaves deleted data in free pages";
+}
+
+static int refuse_size(struct dqn_client *client, bool is_for_memory)
+{
+  const char *advice = advice_on_size(client);
+  char reason[96] = "";
+  dqc_size_text size;
+  if (is_for_memory)
+    snprintf(reason, sizeof reason, ", which the free memory limits to %s",
+             dqc_format_size(size, (double)dqn_rewrite_limit(client->node)));
+  if (is_for_memory && !*advice)
+    advice = ": use smaller transactions, or give the nodes more memory";
+  snprintf(client->refusal_text, sizeof client->refusal_text,
+           "the transaction was rolled back because its changes exceed the "
+           "node's transaction_size%s%s",
+           reason, advice);
+  return dqn_refuse_for_limit(client, SQLITE_TOOBIG, client->refusal_text);
 }
 
 /* The pages that a transaction changes stay in the cache until it ends. The
  * others are evicted before the cache is measured. */
+static bool has_changed_more(const struct dqn_client *client, int64_t bytes)
+{
+  if (!bytes || dqn_cached_bytes(client->db) <= bytes) return false;
+  sqlite3_db_release_memory(client->db);
+  return dqn_cached_bytes(client->db) > bytes;
+}
+
+/* The cache needs a little more than its pages. The margin also lets a
+ * transaction that only adds pages reach the quota's error first. */
 int dqn_check_transaction_size(struct dqn_client *client)
 {
   const struct dqn_node *node = client->node;
-  int64_t limit = node->limits.transaction_bytes;
-  if (limit < 0)
+  int64_t limit = node->limits.transaction_bytes, for_memory = INT64_MAX;
+  if (limit < 0) {
     limit = dqn_is_set(&node->has_other_voters) ? MAX_REPLICATED_BYTES
                                                 : MAX_SOLE_VOTER_BYTES;
-  if (!limit || dqn_cached_bytes(client->db) <= limit) return SQLITE_OK;
-  sqlite3_db_release_memory(client->db);
-  if (dqn_cached_bytes(client->db) <= limit) return SQLITE_OK;
-  return dqn_refuse_for_limit(client, SQLITE_TOOBIG, explain_size(client));
+    for_memory = dqn_change_limit(node);
+    if (for_memory < limit) for_memory += for_memory / 2;
+  }
+  if (!has_changed_more(client, for_memory < limit ? for_memory : limit))
+    return SQLITE_OK;
+  return refuse_size(client, for_memory < limit);
+}
+
+int dqn_check_commit_size(struct dqn_client *client, int64_t pages,
+                          int64_t new_pages)
+{
+  bool fits = client->node->limits.transaction_bytes >= 0 ||
+              dqn_commit_fits(client->node, pages * DQN_PAGE_BYTES,
+                              new_pages * DQN_PAGE_BYTES);
+  return fits ? SQLITE_OK : refuse_size(client, true);
 }
 
 /* ---- time ---- */

@@ -26,6 +26,10 @@ void dqn_enforce_limits(struct dqn_client *client);
 /* Returns SQLITE_OK, or refuses a transaction that changes too much. */
 int dqn_check_transaction_size(struct dqn_client *client);
 
+/* The same for a commit of this many pages, including the new ones. */
+int dqn_check_commit_size(struct dqn_client *client, int64_t pages,
+                          int64_t new_pages);
+
 /* Returns an upper bound for the bytes that the open transaction has
  * changed. */
 int64_t dqn_cached_bytes(sqlite3 *db);

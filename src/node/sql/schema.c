@@ -34,6 +34,16 @@ int dqn_begins_with(const char *sql, const char *word)
   return dqc_token_is(token, word);
 }
 
+/* DELETE is a reserved word, and nothing else that begins with WITH has it. */
+bool dqn_is_delete(const char *sql)
+{
+  if (!dqn_begins_with(sql, "WITH")) return dqn_begins_with(sql, "DELETE");
+  for (struct dqc_bytes text = bytes_of(sql); text.len > 0;) {
+    if (dqc_token_is(next_token(&text), "DELETE")) return true;
+  }
+  return false;
+}
+
 /* ---- tables of a dump ---- */
 
 /* Returns the length of a list of five literals that ends the text, or 0. */

@@ -6,11 +6,15 @@
 #define DQN_SCHEMA_H
 
 #include <sqlite3.h>
+#include <stdbool.h>
 
 #pragma GCC visibility push(hidden)
 
 /* True if the text begins with this keyword, which is in upper case. */
 int dqn_begins_with(const char *sql, const char *word);
+
+/* True for a DELETE, which may have a WITH clause. */
+bool dqn_is_delete(const char *sql);
 
 /* Before and after a statement of a client is prepared, or begins to run. The
  * first returns whether it may write to sqlite_schema; only then call the

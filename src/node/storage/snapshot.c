@@ -13,6 +13,7 @@
 
 /* SQLite's file format, with the only page size that libdqlite allows */
 #define PAGE_BYTES 4096
+#define FRAMES_COMMAND 2
 #define DATABASE_MAGIC "SQLite format 3\0\x10" /* ends with the page size */
 #define PAGE_COUNT_OFFSET 28
 #define WAL_HEADER_BYTES 32
@@ -57,12 +58,18 @@ struct database {
   uint64_t used_bytes; /* of the file, according to its header */
 };
 
+static uint32_t load_big_endian(const uint8_t *bytes)
+{
+  uint32_t number;
+  memcpy(&number, bytes, sizeof number);
+  return ntohl(number);
+}
+
 /* Returns NULL, or what is wrong. */
 static const char *take_database(struct dqc_bytes *input,
                                  struct database *database)
 {
   uint64_t file_size, wal_size;
-  uint32_t pages;
   if (dqc_take_text(input, &database->name) ||
       dqc_take_u64(input, &file_size) || dqc_take_u64(input, &wal_size) ||
       file_size > input->len || wal_size > input->len ||
@@ -73,10 +80,9 @@ static const char *take_database(struct dqc_bytes *input,
       (wal_size > 0 && wal_size % WAL_FRAME_BYTES != WAL_HEADER_BYTES) ||
       memcmp(database->file.ptr, DATABASE_MAGIC, sizeof DATABASE_MAGIC) != 0)
     return "it has an invalid header";
-  memcpy(&pages, database->file.ptr + PAGE_COUNT_OFFSET, sizeof pages);
+  uint32_t pages = load_big_endian(database->file.ptr + PAGE_COUNT_OFFSET);
   /* libdqlite marks a database that it has deleted with a count of 0. */
-  database->used_bytes =
-      pages ? (uint64_t)ntohl(pages) * PAGE_BYTES : file_size;
+  database->used_bytes = pages ? (uint64_t)pages * PAGE_BYTES : file_size;
   return database->used_bytes > file_size ? "it is truncated" : NULL;
 }
 
@@ -108,4 +114,44 @@ const char *dqn_trim_snapshot(uint8_t *data, size_t *size,
   }
   *size = (size_t)(end - data);
   return NULL;
+}
+
+/* The last frame of a WAL is a commit, which has the size after its page number. */
+void dqn_read_snapshot_sizes(struct dqc_bytes input, dqn_size_cb *report,
+                             void *data)
+{
+  uint64_t format, count;
+  struct database each;
+  if (dqc_take_u64(&input, &format) || dqc_take_u64(&input, &count)) return;
+  while (count-- > 0 && !take_database(&input, &each)) {
+    uint32_t pages = (uint32_t)(each.used_bytes / PAGE_BYTES);
+    if (each.wal.len > WAL_FRAME_BYTES)
+      pages = load_big_endian(each.wal.ptr + each.wal.len - WAL_FRAME_BYTES +
+                              sizeof pages);
+    report(data, (const char *)each.name.ptr, pages);
+  }
+}
+
+/* From libdqlite's command.h: format (1), type (1), unused (6), name, transaction
+ * id (8), flags (8), number of pages (4), page size (2), unused (2), page numbers
+ * (8 each), pages. A commit that changes the size includes page 1. */
+void dqn_read_entry_size(struct dqc_bytes entry, dqn_size_cb *report,
+                         void *data)
+{
+  uint64_t header, id, flags;
+  uint32_t count, page_size;
+  struct dqc_bytes name;
+  if (dqc_take_u64(&entry, &header) ||
+      (uint8_t)(header >> 8) != FRAMES_COMMAND ||
+      dqc_take_text(&entry, &name) || dqc_take_u64(&entry, &id) ||
+      dqc_take_u64(&entry, &flags) || dqc_take_u32(&entry, &count) ||
+      dqc_take_u32(&entry, &page_size) ||
+      count > entry.len / (DQC_WORD + PAGE_BYTES))
+    return;
+  const uint8_t *pages = entry.ptr + (size_t)count * DQC_WORD;
+  for (size_t i = 0; i < count; i++) {
+    if (dqc_load64(entry.ptr + i * DQC_WORD) == 1)
+      report(data, (const char *)name.ptr,
+             load_big_endian(pages + i * PAGE_BYTES + PAGE_COUNT_OFFSET));
+  }
 }

@@ -42,6 +42,14 @@ struct dqn_snapshot_header dqn_parse_snapshot_header(struct dqc_bytes start,
 const char *dqn_trim_snapshot(uint8_t *data, size_t *size,
                               const char **database);
 
+/* These report the size of each database in uncompressed data, and the size
+ * that an entry of the log gives to its database, if that may have changed. */
+typedef void dqn_size_cb(void *data, const char *database, uint32_t pages);
+void dqn_read_snapshot_sizes(struct dqc_bytes input, dqn_size_cb *report,
+                             void *data);
+void dqn_read_entry_size(struct dqc_bytes entry, dqn_size_cb *report,
+                         void *data);
+
 #pragma GCC visibility pop
 
 #endif

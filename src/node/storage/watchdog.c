@@ -65,18 +65,6 @@ static int hand_over(struct dqn_watchdog *watchdog)
   return 0;
 }
 
-/* Returns 0 if the watchdog was stopped meanwhile. */
-static int await_tick(struct dqn_watchdog *watchdog)
-{
-  uv_mutex_lock(&watchdog->lock);
-  if (!watchdog->is_stopped)
-    uv_cond_timedwait(&watchdog->stopped, &watchdog->lock,
-                      TICK_MS * UINT64_C(1000000));
-  int is_stopped = watchdog->is_stopped;
-  uv_mutex_unlock(&watchdog->lock);
-  return !is_stopped;
-}
-
 static void refresh_lease(const struct dqn_node *node)
 {
   struct dqn_node_status own;
@@ -145,7 +133,8 @@ static void *run(void *data)
 {
   struct dqn_watchdog *watchdog = data;
   struct dqn_disk *disk = watchdog->node->disk;
-  while (await_tick(watchdog) && !dqn_has_failed(watchdog->node)) {
+  while (dqn_ticker_wait(&watchdog->ticker, TICK_MS) &&
+         !dqn_has_failed(watchdog->node)) {
     refresh_lease(watchdog->node);
     release_memory(watchdog);
     reload_certificates(watchdog);
@@ -160,31 +149,14 @@ static void *run(void *data)
   return NULL;
 }
 
-static void release(struct dqn_watchdog *watchdog)
-{
-  uv_cond_destroy(&watchdog->stopped);
-  uv_mutex_destroy(&watchdog->lock);
-  watchdog->node = NULL;
-}
-
 int dqn_watchdog_start(struct dqn_watchdog *watchdog, struct dqn_node *node,
                        void (*on_failure)(struct dqn_node *node))
 {
   *watchdog = (struct dqn_watchdog){.node = node, .on_failure = on_failure};
-  uv_mutex_init(&watchdog->lock);
-  uv_cond_init(&watchdog->stopped);
-  int error = dqn_start_thread(&watchdog->thread, run, watchdog);
-  if (error) release(watchdog);
-  return error;
+  return dqn_ticker_start(&watchdog->ticker, run, watchdog);
 }
 
 void dqn_watchdog_stop(struct dqn_watchdog *watchdog)
 {
-  if (!watchdog->node) return;
-  uv_mutex_lock(&watchdog->lock);
-  watchdog->is_stopped = 1;
-  uv_cond_signal(&watchdog->stopped);
-  uv_mutex_unlock(&watchdog->lock);
-  pthread_join(watchdog->thread, NULL);
-  release(watchdog);
+  dqn_ticker_stop(&watchdog->ticker);
 }

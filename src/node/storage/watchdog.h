@@ -5,16 +5,14 @@
 #ifndef DQN_WATCHDOG_H
 #define DQN_WATCHDOG_H
 
-#include <pthread.h>
-#include <uv.h>
-
+#include "node/os/ticker.h"
 #include "node/state.h"
 #include "tls/endpoint.h"
 
 #pragma GCC visibility push(hidden)
 
 struct dqn_watchdog {
-  struct dqn_node *node; /* NULL unless the thread runs */
+  struct dqn_node *node;
   void (*on_failure)(struct dqn_node *node);
   size_t next_candidate; /* an index into the members */
   unsigned ticks;
@@ -22,10 +20,7 @@ struct dqn_watchdog {
   int slow_ms; /* the age of a slow file operation at the last tick, or 0 */
   /* until free memory is released; 0 if that is not due */
   int ticks_to_release;
-  pthread_t thread;
-  uv_mutex_t lock; /* Protects is_stopped. */
-  uv_cond_t stopped;
-  int is_stopped;
+  struct dqn_ticker ticker;
 };
 
 /* If the node has a fatal error, the thread calls `on_failure` and ends. Returns

@@ -1,0 +1,119 @@
+-- Whose memory determines the quota, and from when on it is enforced.
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local patient = require "spec.support.patient"
+local quota = require "spec.support.quota"
+local scratch = require "spec.support.scratch"
+local services = require "spec.support.services"
+local subprocess = require "spec.support.subprocess"
+
+local refused, show, INSERT = quota.refused, quota.show, quota.INSERT
+
+-- Runs a command in a mount namespace whose cgroup files are those of a directory.
+local ENTER = [[exec unshare -m sh -c 'mount --bind %s /sys/fs/cgroup && exec "$@"' - "$@"]]
+
+describe("the quota of a cluster #quota", function()
+  local all, pool
+
+  local function start(variables)
+    for i, node in ipairs(all) do
+      node.variables = node.variables .. " " .. (variables[i] or "")
+      node:start()
+    end
+    for _, node in ipairs(all) do node:await("/metrics", 200, 'dqlite_role{role="voter"} 1') end
+    pool = assert(dqlite.create_pool(all.addresses, patient()))
+    assert(pool:execute "CREATE TABLE t (a)")
+  end
+
+  local function await(node, column, value)
+    eventually(column, function() return show(node)[column] == value, show(node)[column] end)
+  end
+
+  -- Returns what goes before a command, and a function that writes one of its cgroup files.
+  local function imitate_cgroup()
+    if subprocess.output_of "unshare -m mount -t tmpfs none /sys/fs/cgroup 2>&1" ~= "" then
+      pending "needs the right to mount"
+    end
+    local root, script = all.place:fresh "cgroup", all.place:fresh "enter"
+    assert.equal("", subprocess.output_of(("mkdir -p %s/memory"):format(root)))
+    scratch.write(script, ENTER:format(root))
+    return "sh " .. script, function(name, text)
+      scratch.write(root .. "/new", text .. "\n")
+      assert(os.rename(root .. "/new", root .. "/" .. name))
+    end
+  end
+
+  after_each(function()
+    if pool then pool:close() end
+    pool = nil
+    all:stop()
+  end)
+
+  it("is that of its smallest member, even while that is down, until it is removed", function()
+    all = services.plan(3, "DQLITE_LATENCY=0.1")
+    start { "", "DQLITE_MEMORY_LIMIT=0", "DQLITE_MEMORY_LIMIT=64000000" }
+    assert.matches("of node " .. all[3].address, quota.fill(pool).message, 1, true)
+    for i = 1, 2 do await(all[i], "quota_node", all[3].address) end
+    all[3]:crash()
+    for i = 1, 2 do all[i].process:stop "TERM" end
+    for i = 1, 2 do all[i]:start() end
+    assert.matches("of node " .. all[3].address, refused(pool:execute(INSERT, 100, 4000)).message)
+    eventually("it is removed", function() return select(2, all:run("remove", all[3].address)) == 0 end)
+    eventually("writes resume", function() return pool:execute(INSERT, 100, 4000) end)
+  end)
+
+  it("follows the limits of cgroups, also of an ancestor", function()
+    all = services.plan(1)
+    local prefix, set = imitate_cgroup()
+    local own, limit = scratch.read "/proc/self/cgroup", 900
+    set("memory.max", "max")
+    start { prefix }
+    assert.equal(1024 * scratch.read "/proc/meminfo":match "%d+", show(all[1]).memory_limit_bytes)
+    for _, file in ipairs { { "0::", "memory.max" }, { "0::", "memory.high" },
+      { ":memory:", "memory/memory.limit_in_bytes" },
+      { ":memory:", "memory/memory.stat", "cache 4096\nhierarchical_memory_limit " } } do
+      if own:find(file[1]) then
+        limit = limit - 100
+        set(file[2], (file[3] or "") .. limit .. "000000")
+        await(all[1], "quota_bytes", (limit - 100) * 1e6 / 4)
+      end
+    end
+  end)
+
+  -- Nodes without a quota stand in for those of 3.0.0.
+  it("only warns until the data has been below it, even if all nodes are replaced", function()
+    all = services.plan(3, "DQLITE_LATENCY=0.1 DQLITE_MEMORY_LIMIT=0")
+    local prefix, set = imitate_cgroup()
+    local function set_memory(bytes)
+      set("memory.max", bytes)
+      set("memory/memory.limit_in_bytes", bytes)
+    end
+    local function replace_all()
+      for _, node in ipairs(all) do
+        node.dir = all.place:fresh "node"
+        quota.restart(node)
+        node:await("/metrics", 200, 'dqlite_role{role="voter"} 1')
+      end
+    end
+    set_memory "64000000"
+    start {}
+    for _ = 1, 8 do assert(pool:execute(INSERT, 250, 4000)) end
+    for _, node in ipairs(all) do quota.restart(node, "DQLITE_MEMORY_LIMIT= " .. prefix) end
+    replace_all()
+    assert(pool:execute(INSERT, 250, 4000))
+    assert(pool:execute "UPDATE t SET a = randomblob(4000)")
+    assert.equal(0, show((all:by_role())).quota_enforced)
+
+    assert(pool:script "DELETE FROM t; VACUUM")
+    quota.fill(pool)
+    assert(pool:execute "INSERT /* dqlite_reserve */ INTO t VALUES (zeroblob(500000))")
+    refused(pool:execute(INSERT, 10, 4000))
+    for _, node in ipairs(all) do await(node, "quota_enforced", 1) end
+    set_memory "48000000"
+    replace_all()
+    refused(pool:execute(INSERT, 10, 4000))
+    for _, node in ipairs(all) do node.process:stop "TERM" end
+    for _, node in ipairs(all) do node:start() end
+    refused(pool:execute(INSERT, 10, 4000))
+  end)
+end)

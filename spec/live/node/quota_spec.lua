@@ -1,0 +1,185 @@
+-- The quota of a single node. The option memory_limit stands in for a cgroup.
+local dqlite = require "dqlite"
+local patient = require "spec.support.patient"
+local quota = require "spec.support.quota"
+local services = require "spec.support.services"
+
+local fill, refused, show, INSERT = quota.fill, quota.refused, quota.show, quota.INSERT
+
+describe("a node with a quota #quota", function()
+  local one, conn
+
+  local function start(variables)
+    one = services.start(1, variables or "DQLITE_MEMORY_LIMIT=64000000")
+    conn = one:connect()
+    assert(conn:execute "CREATE TABLE t (a)")
+  end
+
+  local function restart(variables)
+    conn:close()
+    quota.restart(one[1], variables)
+    conn = one:connect()
+  end
+
+  local function connect(database)
+    return dqlite.connect(one.addresses, patient { database = database })
+  end
+
+  local function count() return conn:fetchval "SELECT count(*) FROM t" end
+
+  after_each(function()
+    conn:close()
+    one:stop()
+  end)
+
+  it("refuses growth, names the node and the sizes, and resumes after a DELETE", function()
+    start()
+    local err, node = fill(conn), show(one[1])
+    assert.matches("takes 4.0 MB, and the 64.0 MB of memory of node " .. one[1].address
+      .. " allow 4.0 MB", err.message, 1, true)
+    assert.matches("raise memory_limit", err.message)
+    assert.is_true(node.quota_used_bytes <= 4e6 and node.quota_used_bytes > 4e6 - 3 * 4096)
+    one[1]:await_event("limit_exceeded", "exceed the quota")
+    assert(conn:execute "UPDATE t SET a = randomblob(length(a))")
+    assert(conn:execute "DELETE FROM t WHERE rowid <= 10")
+    assert(conn:execute(INSERT, 10, 4000))
+  end)
+
+  it("applies nothing of a refused write, however it is sent", function()
+    start()
+    fill(conn)
+    local before, big = count(), "INSERT INTO t VALUES (zeroblob(50000))"
+    local DELETE = "DELETE FROM t WHERE rowid = 1"
+    refused(conn:fetchval(big .. " RETURNING rowid"))
+    refused(conn:execute((big:gsub("INSERT", "INSERT OR FAIL"))))
+    refused(conn:atomic { { DELETE }, { big } })
+    refused(conn:executemany("INSERT INTO t VALUES (zeroblob(?))", { { 1 }, { 50000 } }))
+    refused(conn:transaction(function() return conn:execute(DELETE) and conn:execute(big) end))
+    refused(conn:transaction(function()
+      return conn:execute(DELETE) and conn:execute(INSERT, 1e6, 1e6)
+    end))
+    refused(conn:script("SAVEPOINT s; " .. big .. "; RELEASE s"))
+    refused(conn:execute "CREATE INDEX i ON t (a)")
+    assert(conn:execute "UPDATE t SET a = randomblob(4000) WHERE rowid = 1")
+    assert.equal(before, count())
+    restart()
+    assert.same({ before, "ok" }, { count(), conn:fetchval "PRAGMA integrity_check" })
+  end)
+
+  it("shares the room among forty writers in four databases", function()
+    start()
+    dqlite.run(function()
+      local pools, stored, tasks = {}, {}, {}
+      for i = 1, 4 do
+        pools[i], stored[i] = dqlite.create_pool(one.addresses, patient { database = "d" .. i }), 0
+        assert(pools[i]:execute "CREATE TABLE t (a)")
+      end
+      local function write(i)
+        repeat
+          local done, err = pools[i]:execute "INSERT INTO t VALUES (randomblob(30000))"
+          if done then stored[i] = stored[i] + 1 end
+        until not done and refused(done, err)
+      end
+      for i = 1, 40 do tasks[i] = dqlite.spawn(write, i % 4 + 1) end
+      for _, task in ipairs(tasks) do task:wait() end
+      for i, pool in ipairs(pools) do
+        assert.equal(stored[i], pool:fetchval "SELECT count(*) FROM t")
+        pool:close()
+      end
+    end)
+    assert.near(4e6 - 20000, show(one[1]).quota_used_bytes, 20000)
+  end)
+
+  it("keeps a bounded reserve for deletions and marked writes, also above the quota", function()
+    start "DQLITE_MEMORY_LIMIT=128000000"
+    assert(conn:script [[CREATE TABLE audit (a); CREATE TRIGGER audit AFTER DELETE ON t
+      BEGIN INSERT INTO audit VALUES (zeroblob(50000)); END]])
+    fill(conn)
+    restart "DQLITE_MEMORY_LIMIT=64000000"
+    local before = show(one[1])
+    assert(conn:execute "WITH one AS (SELECT 1) DELETE FROM t WHERE rowid IN one")
+    assert(conn:transaction(function() return conn:execute "DELETE FROM t WHERE rowid = 2" end))
+    refused(conn:execute "WITH a AS (SELECT 'DELETE') INSERT INTO t SELECT zeroblob(50000)")
+    repeat
+      local done, err = conn:execute "INSERT /* dqlite_reserve */ INTO t VALUES (zeroblob(50000))"
+    until not done and refused(done, err)
+    assert.near(before.quota_used_bytes + before.quota_reserve_bytes - 30000,
+      show(one[1]).quota_used_bytes, 30000)
+    assert(conn:script "DROP TABLE t; DROP TABLE audit; VACUUM; CREATE TABLE t (a)")
+    assert(conn:execute(INSERT, 700, 4000))
+  end)
+
+  it("counts each database, and opens existing ones when it is full", function()
+    start()
+    local opened, other, err = 0, connect "d0"
+    while other do
+      other:close()
+      opened, other, err = opened + 1, connect("d" .. opened + 1)
+      assert.is_true(opened < 40)
+    end
+    refused(nil, err)
+    assert(connect "d0"):close()
+    assert.matches("leader", (one:run "status"))
+  end)
+
+  it("holds 25 MB in eight databases with 220 MB, and knows their size after a restart", function()
+    start "DQLITE_MEMORY_LIMIT=220000000"
+    for i = 1, 8 do
+      local other = assert(connect("d" .. i))
+      assert(other:execute "CREATE TABLE t (a)" and other:execute(INSERT, 25, 1e6 / 8))
+      other:close()
+    end
+    fill(conn)
+    one[1]:await_event("snapshot", "wrote")
+    local before = show(one[1]).quota_used_bytes
+    restart()
+    refused(conn:execute(INSERT, 50, 4000))
+    assert.near(before, show(one[1]).quota_used_bytes, 140000) -- the node's own database
+  end)
+
+  describe("and 12 MB of data", function()
+    before_each(function()
+      start "DQLITE_MEMORY_LIMIT=0"
+      assert(conn:execute(INSERT, 3000, 4000))
+    end)
+
+    it("limits what a transaction rewrites, unless transaction_size is set", function()
+      local REWRITE = "UPDATE t SET a = zeroblob(4001) WHERE rowid <= ?"
+      restart "DQLITE_MEMORY_LIMIT=160000000"
+      local _, err = conn:execute(REWRITE, 2000)
+      assert.same({ "SQLITE_TOOBIG", false }, { err.name, err.ambiguous })
+      assert.matches("free memory limits to 6.0 MB: use smaller transactions", err.message)
+      assert.equal(4000, conn:fetchval "SELECT max(length(a)) FROM t")
+      assert(conn:execute(REWRITE, 1000))
+      assert.equal(12e6, show(one[1], "DATABASES").max_wal_bytes)
+      restart "DQLITE_TRANSACTION_SIZE=0"
+      assert(conn:execute(REWRITE, 3000))
+    end)
+
+    it("refuses a VACUUM that does not fit, and runs it with the memory that it asks for", function()
+      restart "DQLITE_MEMORY_LIMIT=100000000"
+      local _, err = conn:execute "VACUUM"
+      assert.same({ "SQLITE_FULL", false }, { err.name, err.ambiguous })
+      restart(("DQLITE_MEMORY_LIMIT=%s000000"):format(err.message:match "needs about (%d+) MB"))
+      assert(conn:execute "VACUUM")
+    end)
+  end)
+
+  it("needs little memory to refuse a huge request, value or statement", function()
+    start()
+    for _, case in ipairs { { "?", ("x"):rep(60e6) }, { "randomblob(?)", 9e8 } } do
+      local _, err = conn:execute(("INSERT INTO t VALUES (%s)"):format(case[1]), case[2])
+      assert.same({ "SQLITE_TOOBIG", false }, { err.name, err.ambiguous })
+      assert.matches("at most 6.0 MB", err.message)
+    end
+    refused(conn:execute(INSERT, 500, 1e6))
+    assert.equal(0, count())
+    assert.is_true(quota.is_sanitized or one[1]:peak_bytes() < 50e6)
+  end)
+
+  it("leaves a client's own max_page_count alone", function()
+    start()
+    assert(conn:execute "PRAGMA max_page_count = 20")
+    assert.equal("database or disk is full", select(2, conn:execute(INSERT, 50, 4000)).message)
+  end)
+end)

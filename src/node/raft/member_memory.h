@@ -1,0 +1,74 @@
+/* Finds the voter or standby with the least memory, which determines the quota
+ * (sql/quota.h). Every node polls the others and stores their answers, so that
+ * a new leader also knows those of members that are down. Any thread may call
+ * these functions. */
+#ifndef DQN_MEMBER_MEMORY_H
+#define DQN_MEMBER_MEMORY_H
+
+#include <stdbool.h>
+
+#include "node/os/ticker.h"
+#include "node/raft/status.h"
+
+#pragma GCC visibility push(hidden)
+
+struct dqn_memory_record {
+  uint64_t id;
+  uint64_t
+      report; /* its answer to DQN_ASK_MEMORY, or 0 if it has given none */
+  int64_t poll_at; /* of dqn_now */
+  char address[DQN_ADDRESS_SIZE];
+};
+
+struct dqn_member_memory {
+  struct dqn_ticker ticker;
+  /* Atomic, in bytes; 0 if no member has a quota */
+  int64_t own, least;
+  int64_t least_explicit; /* among those with the option memory_limit */
+  /* Atomic: the value of `least` whose quota the data was last seen to fit */
+  int64_t fitted;
+  /* A flag: the data has fitted the quota of all members, so it is enforced
+   * for good. Members pass this on to each other. */
+  int is_binding;
+
+  pthread_mutex_t lock; /* Protects the rest. Never held during I/O. */
+  bool is_unsaved;
+  size_t n;
+  struct dqn_memory_record records[DQN_MAX_MEMBERS];
+};
+
+/* Reads this node's memory and what it has stored. Call it before the start. */
+void dqn_member_memory_load(struct dqn_node *node);
+
+/* Start and stop the polling thread. The first returns 0 or an errno. */
+int dqn_member_memory_start(struct dqn_node *node);
+void dqn_member_memory_stop(struct dqn_node *node);
+
+/* Returns this node's answer to DQN_ASK_MEMORY. */
+uint64_t dqn_memory_report(const struct dqn_node *node);
+
+/* Records the status of a member that raft has just dialed. */
+void dqn_note_member_memory(struct dqn_node *node,
+                            const struct dqn_members *members,
+                            const struct dqn_node_status *other);
+
+/* Copies the address of a member with this much memory. Returns true if its
+ * option memory_limit has given that amount. */
+bool dqn_member_with_memory(const struct dqn_node *node, int64_t bytes,
+                            char address[DQN_ADDRESS_SIZE]);
+
+/* Logs a warning if this node's memory is too small to load a snapshot and a
+ * log of these sizes. */
+void dqn_warn_unless_fits(const struct dqn_node *node, uint64_t snapshot_bytes,
+                          uint64_t log_bytes);
+
+/* Returns the quota for a node with this much memory. */
+int64_t dqn_quota_for(int64_t memory_bytes);
+
+/* A node needs this much memory whatever its data, mostly for the log. */
+#define DQN_BASE_MEMORY_BYTES 100000000
+#define DQN_PROCESS_BYTES 30000000 /* the part that is not for the log */
+
+#pragma GCC visibility pop
+
+#endif

@@ -1,0 +1,340 @@
+/* Accounts for the size of the data, and refuses growth (quota.h). Runs in
+ * the threads of statements, and in the loop thread. */
+#define _GNU_SOURCE
+
+#include "node/sql/quota.h"
+
+#include <errno.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "core/size.h"
+#include "node/raft/member_memory.h"
+#include "node/sql/authorizer.h"
+#include "node/sql/catalog.h"
+#include "node/sql/schema.h"
+#include "node/storage/disk.h"
+#include "node/storage/snapshot_policy.h"
+
+/* What a loaded database costs besides its pages: its WAL index, and a
+ * connection during each snapshot */
+#define DATABASE_BYTES (128 << 10)
+
+/* Growth beyond the quota that is allowed for deleting, which can split pages,
+ * and for transactions in which a statement contains RESERVE_MARK */
+#define MIN_RESERVE_BYTES 2000000
+#define QUOTA_PER_RESERVE 50
+#define RESERVE_MARK "/* dqlite_reserve */"
+
+/* A commit holds its changes four times, and the log keeps those of several
+ * earlier commits. The minimum is covered by DQN_BASE_MEMORY_BYTES. */
+#define DATA_COPIES 3
+#define COMMIT_COPIES 4
+#define VACUUM_COPIES 7 /* with its temporary file, and a previous VACUUM */
+#define CHANGE_COPIES 12
+#define MIN_REWRITE_BYTES 6000000
+
+#define DEFAULT_WAL_BYTES 128000000
+#define MAX_PAGES 1073741823 /* SQLite's default */
+
+/* Protects the sizes in all nodes and databases. Others may read them without
+ * it, atomically. */
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+
+/* ---- sizes and limits ---- */
+
+struct dqn_quota dqn_get_quota(const struct dqn_node *node)
+{
+  const struct dqn_member_memory *memory = node->memory;
+  if (!memory) return (struct dqn_quota){0};
+  int64_t least = dqn_load(&memory->least), fitted = dqn_load(&memory->fitted);
+  int64_t used = dqn_load(&node->usage.pages) * DQN_PAGE_BYTES +
+                 dqn_load(&node->usage.databases) * DATABASE_BYTES;
+  bool has_fitted = dqn_is_set(&memory->is_binding) ||
+                    (fitted && fitted <= least) ||
+                    used <= dqn_quota_for(least);
+  int64_t enforced = has_fitted ? least : dqn_load(&memory->least_explicit);
+  int64_t bytes = enforced ? enforced : least;
+  return (struct dqn_quota){bytes, dqn_quota_for(bytes), used, enforced > 0};
+}
+
+int64_t dqn_reserve_of(struct dqn_quota quota)
+{
+  return MIN_RESERVE_BYTES + quota.limit / QUOTA_PER_RESERVE;
+}
+
+static int64_t rewrite_limit(struct dqn_quota quota)
+{
+  if (!quota.is_enforced) return INT64_MAX;
+  int64_t bytes =
+      (quota.memory - DQN_BASE_MEMORY_BYTES - DATA_COPIES * quota.used) /
+      CHANGE_COPIES;
+  return bytes > MIN_REWRITE_BYTES ? bytes : MIN_REWRITE_BYTES;
+}
+
+int64_t dqn_rewrite_limit(const struct dqn_node *node)
+{
+  return rewrite_limit(dqn_get_quota(node));
+}
+
+static int64_t change_limit(struct dqn_quota quota)
+{
+  bool has_room = quota.is_enforced && quota.used < quota.limit;
+  return rewrite_limit(quota) + (has_room ? quota.limit - quota.used : 0);
+}
+
+int64_t dqn_change_limit(const struct dqn_node *node)
+{
+  return change_limit(dqn_get_quota(node));
+}
+
+/* Estimates the memory that a member uses now. A database that has shrunk keeps
+ * its pages until a checkpoint. */
+static int64_t held_bytes(const struct dqn_node *node, int64_t used)
+{
+  int64_t checkpointed = dqn_data_bytes(node->snapshot_policy);
+  return DQN_PROCESS_BYTES + (used > checkpointed ? used : checkpointed) +
+         dqn_load(&node->snapshot_policy->log_bytes);
+}
+
+/* Growth cannot be repeated as rewriting can, so it needs room only for itself. */
+bool dqn_commit_fits(const struct dqn_node *node, int64_t bytes,
+                     int64_t growth)
+{
+  struct dqn_quota quota = dqn_get_quota(node);
+  if (bytes <= rewrite_limit(quota)) return true;
+  int64_t needed = held_bytes(node, quota.used - growth) +
+                   COMMIT_COPIES * bytes + bytes / 4;
+  return bytes - growth <= rewrite_limit(quota) && needed <= quota.memory;
+}
+
+/* This does not depend on the data, so whatever was stored can be restored. */
+int64_t dqn_value_limit(const struct dqn_node *node)
+{
+  struct dqn_quota quota = dqn_get_quota(node);
+  quota.used = 0;
+  return node->limits.transaction_bytes < 0 ? rewrite_limit(quota) : INT64_MAX;
+}
+
+int64_t dqn_wal_limit(const struct dqn_node *node)
+{
+  if (node->limits.wal_bytes >= 0) return node->limits.wal_bytes;
+  int64_t bytes = dqn_rewrite_limit(node);
+  return bytes < DEFAULT_WAL_BYTES / 2 ? 2 * bytes : DEFAULT_WAL_BYTES;
+}
+
+/* ---- accounting; the caller holds the lock ---- */
+
+static void set_counted(struct dqn_node *node, struct dqn_database *database,
+                        int64_t pages, const struct dqn_client *reserver)
+{
+  dqn_store(&node->usage.pages,
+            node->usage.pages + pages - database->counted_pages);
+  database->counted_pages = pages;
+  database->reserver = reserver;
+}
+
+/* Returns true if the data may grow by this much, using up to `reserve` bytes
+ * beyond the quota. That counts from the size at which the quota was exceeded,
+ * as after a node has been given less memory. */
+static bool take_room(struct dqn_node *node, struct dqn_quota quota,
+                      int64_t bytes, int64_t reserve)
+{
+  int64_t *base = &node->usage.reserve_base;
+  if (!quota.is_enforced) return true;
+  if (quota.used < *base || quota.limit != node->usage.reserve_quota)
+    *base = quota.used;
+  if (*base < quota.limit) *base = quota.limit;
+  node->usage.reserve_quota = quota.limit;
+  return quota.used + bytes <= (reserve ? *base + reserve : quota.limit);
+}
+
+/* ---- growth ---- */
+
+void dqn_note_size(struct dqn_node *node, const char *name, uint32_t pages)
+{
+  struct dqn_database *database = dqn_note_database(node, name);
+  if (!database) return;
+  pthread_mutex_lock(&lock);
+  dqn_store(&database->pages, pages);
+  set_counted(node, database, pages, NULL);
+  pthread_mutex_unlock(&lock);
+}
+
+static const char *more_memory(bool is_explicit)
+{
+  return is_explicit ? "raise memory_limit on" : "give more memory to";
+}
+
+static int refuse_for_quota(struct dqn_client *client)
+{
+  struct dqn_quota quota = dqn_get_quota(client->node);
+  char address[DQN_ADDRESS_SIZE];
+  bool is_explicit =
+      dqn_member_with_memory(client->node, quota.memory, address);
+  dqc_size_text used, limit, memory;
+  snprintf(client->refusal_text, sizeof client->refusal_text,
+           "the write would exceed the quota: the data takes %s, and the %s "
+           "of memory of node %.128s allow %s. Delete rows that you no longer "
+           "need from this database, remove an unused one with `luadqlite "
+           "drop`, or %s each node of that size",
+           dqc_format_size(used, (double)quota.used),
+           dqc_format_size(memory, (double)quota.memory), address,
+           dqc_format_size(limit, (double)quota.limit),
+           more_memory(is_explicit));
+  return dqn_refuse_for_limit(client, SQLITE_FULL, client->refusal_text);
+}
+
+/* A group mixes the writes of many clients. If it is refused, each runs alone. */
+static bool may_use_reserve(const struct dqn_client *client)
+{
+  if (strcmp(client->database->name, DQN_STATUS_DATABASE) == 0) return true;
+  return !client->group &&
+         (client->transaction.is_marked || !client->transaction.may_add_data);
+}
+
+/* Only a leader that commits is known to have applied its whole log. */
+static void note_if_fitted(const struct dqn_node *node)
+{
+  if (dqn_is_set(&node->memory->is_binding)) return;
+  int64_t least = dqn_load(&node->memory->least);
+  if (dqn_get_quota(node).used <= dqn_quota_for(least))
+    dqn_store(&node->memory->fitted, least);
+}
+
+int dqn_reserve_pages(struct dqn_client *client, uint32_t pages)
+{
+  struct dqn_database *database = client->database;
+  note_if_fitted(client->node);
+  if (pages <= dqn_load(&database->pages)) return SQLITE_OK;
+  pthread_mutex_lock(&lock);
+  struct dqn_quota quota = dqn_get_quota(client->node);
+  bool fits = take_room(client->node, quota,
+                        (pages - database->counted_pages) * DQN_PAGE_BYTES,
+                        may_use_reserve(client) ? dqn_reserve_of(quota) : 0);
+  if (fits) set_counted(client->node, database, pages, client);
+  pthread_mutex_unlock(&lock);
+  client->has_reserved |= fits;
+  return fits ? SQLITE_OK : refuse_for_quota(client);
+}
+
+void dqn_release_pages(struct dqn_client *client)
+{
+  struct dqn_database *database = client->database;
+  if (!client->has_reserved) return;
+  client->has_reserved = false;
+  pthread_mutex_lock(&lock);
+  if (database->reserver == client)
+    set_counted(client->node, database, database->pages, NULL);
+  pthread_mutex_unlock(&lock);
+}
+
+/* A lock or a look-up may need a new name, but not all of the reserve. */
+int dqn_check_new_database(struct dqn_client *client)
+{
+  pthread_mutex_lock(&lock);
+  struct dqn_quota quota = dqn_get_quota(client->node);
+  bool fits = take_room(client->node, quota, DATABASE_BYTES,
+                        dqn_reserve_of(quota) / 2);
+  pthread_mutex_unlock(&lock);
+  return fits ? SQLITE_OK : refuse_for_quota(client);
+}
+
+/* ---- statements ---- */
+
+/* VACUUM rewrites all pages in use, and SQLite calls no hook for its commit. */
+static int check_vacuum(struct dqn_client *client, struct dqn_quota quota)
+{
+  int64_t bytes = (dqn_load(&client->database->pages) -
+                   dqn_run_pragma(client, "PRAGMA main.freelist_count")) *
+                  DQN_PAGE_BYTES;
+  int64_t needed =
+      held_bytes(client->node, quota.used) + VACUUM_COPIES * bytes;
+  if (bytes <= rewrite_limit(quota) || needed <= quota.memory)
+    return SQLITE_OK;
+  char address[DQN_ADDRESS_SIZE];
+  bool is_explicit =
+      dqn_member_with_memory(client->node, quota.memory, address);
+  dqc_size_text size, wanted, memory;
+  snprintf(
+      client->refusal_text, sizeof client->refusal_text,
+      "a VACUUM of %s needs about %s of memory, but node %.128s has %s. This "
+      "database reuses its free pages without one. To release them, %s "
+      "the nodes, or stop the database's writers and run `luadqlite "
+      "backup` and `luadqlite restore --replace`",
+      dqc_format_size(size, (double)bytes),
+      dqc_format_size(wanted, (double)needed * 1.2), address,
+      dqc_format_size(memory, (double)quota.memory), more_memory(is_explicit));
+  return dqn_refuse_for_limit(client, SQLITE_FULL, client->refusal_text);
+}
+
+/* One statement could fill the memory before its commit is refused, and between
+ * two calls of the progress handler. So SQLite gets a rough limit, which is always
+ * beyond the quota and its reserve, and rarely has to change. */
+static void limit_pages(struct dqn_client *client, struct dqn_quota quota)
+{
+  int64_t pages = dqn_load(&client->database->pages) +
+                  change_limit(quota) / DQN_PAGE_BYTES;
+  int64_t tolerance =
+      quota.is_enforced ? rewrite_limit(quota) / DQN_PAGE_BYTES / 4 : 0;
+  char sql[64];
+  if (pages > MAX_PAGES) pages = MAX_PAGES;
+  if (client->max_pages < 0 || llabs(pages - client->max_pages) <= tolerance)
+    return;
+  snprintf(sql, sizeof sql, "PRAGMA main.max_page_count = %" PRId64, pages);
+  client->max_pages = dqn_run_pragma(client, sql);
+}
+
+static bool may_add_data(const char *sql)
+{
+  return !(dqn_is_delete(sql) || dqn_begins_with(sql, "DROP") ||
+           dqn_begins_with(sql, "BEGIN"));
+}
+
+int dqn_refuse_large_value(struct dqn_client *client)
+{
+  dqc_size_text limit;
+  snprintf(client->refusal_text, sizeof client->refusal_text,
+           "the nodes' memory allows at most %s for a request, a value or a "
+           "row: write smaller pieces, or give the nodes more memory",
+           dqc_format_size(limit, (double)dqn_value_limit(client->node)));
+  return dqn_refuse_for_limit(client, SQLITE_TOOBIG, client->refusal_text);
+}
+
+/* A DELETE may have to read a value that was stored with more memory. SQLite also
+ * reports a full disk as SQLITE_FULL, when it writes a temporary file. */
+static int step_with_limits(struct dqn_client *client, sqlite3_stmt *stmt,
+                            int64_t max_length)
+{
+  int length = max_length < INT32_MAX ? (int)max_length : -1;
+  int before = sqlite3_limit(client->db, SQLITE_LIMIT_LENGTH, length);
+  errno = 0;
+  int rc = sqlite3_step(stmt);
+  bool is_ours = !client->request.refusal && !dqn_is_no_space(errno);
+  sqlite3_limit(client->db, SQLITE_LIMIT_LENGTH, before);
+  if (is_ours && rc == SQLITE_TOOBIG && max_length < before)
+    dqn_refuse_large_value(client);
+  if (is_ours && rc == SQLITE_FULL && client->max_pages > 0)
+    refuse_for_quota(client);
+  return rc;
+}
+
+int dqn_step_within_quota(struct dqn_client *client, sqlite3_stmt *stmt)
+{
+  const char *sql = sqlite3_sql(stmt);
+  struct dqn_quota quota = dqn_get_quota(client->node);
+  if (client->database && (quota.is_enforced || client->max_pages))
+    limit_pages(client, quota);
+  if (!quota.is_enforced || !client->database) return sqlite3_step(stmt);
+  bool may_add = client->group || may_add_data(sql);
+  if (!client->group) {
+    client->transaction.may_add_data |= may_add;
+    client->transaction.is_marked |= strstr(sql, RESERVE_MARK) != NULL;
+    if (dqn_begins_with(sql, "VACUUM") && check_vacuum(client, quota))
+      return SQLITE_FULL;
+  }
+  return step_with_limits(client, stmt,
+                          may_add ? dqn_value_limit(client->node) : INT64_MAX);
+}

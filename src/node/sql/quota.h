@@ -1,0 +1,67 @@
+/* The quota on the size of the data, and the limits that follow from the free
+ * memory. Only the leader's clients are refused; entries and snapshots are
+ * always applied. docs/internals/quota.md has the reasoning.
+ *
+ * Functions that take a client are for the thread that runs its statement, and
+ * the others for any thread. A node without `memory` has no quota. */
+#ifndef DQN_QUOTA_H
+#define DQN_QUOTA_H
+
+#include <stdbool.h>
+
+#include "node/state.h"
+
+#pragma GCC visibility push(hidden)
+
+#define DQN_PAGE_BYTES 4096 /* libdqlite allows no other size */
+
+/* All sizes are in bytes. */
+struct dqn_quota {
+  int64_t
+      memory; /* of the member that determines it; 0 if there is no quota */
+  int64_t limit, used;
+  bool is_enforced;
+};
+
+struct dqn_quota dqn_get_quota(const struct dqn_node *node);
+
+/* Returns how far deletions and marked transactions may exceed a quota. */
+int64_t dqn_reserve_of(struct dqn_quota quota);
+
+/* Records the size that an entry or a snapshot gives to a database. */
+void dqn_note_size(struct dqn_node *node, const char *name, uint32_t pages);
+
+/* Return how many bytes of existing pages one transaction can safely rewrite,
+ * and that plus the room for new pages. Without a quota, both are INT64_MAX. */
+int64_t dqn_rewrite_limit(const struct dqn_node *node);
+int64_t dqn_change_limit(const struct dqn_node *node);
+
+/* True if the nodes have the memory for a commit of this size, whose growth has
+ * been reserved. */
+bool dqn_commit_fits(const struct dqn_node *node, int64_t bytes,
+                     int64_t growth);
+
+/* Returns the option max_wal_size or its default; 0 if there is no limit. */
+int64_t dqn_wal_limit(const struct dqn_node *node);
+
+/* Returns the size of the largest value or row that a write may handle, or
+ * INT64_MAX. The second refuses a larger one, and returns SQLITE_TOOBIG. */
+int64_t dqn_value_limit(const struct dqn_node *node);
+int dqn_refuse_large_value(struct dqn_client *client);
+
+/* Returns SQLITE_OK, or refuses an OPEN that would create a database. */
+int dqn_check_new_database(struct dqn_client *client);
+
+/* Takes the first step of a write, unless it is a VACUUM that would not fit. */
+int dqn_step_within_quota(struct dqn_client *client, sqlite3_stmt *stmt);
+
+/* Reserves room for a commit that leaves its database with this many pages.
+ * Returns SQLITE_OK, or refuses it. */
+int dqn_reserve_pages(struct dqn_client *client, uint32_t pages);
+
+/* Ends that reservation, in case the commit was never applied. */
+void dqn_release_pages(struct dqn_client *client);
+
+#pragma GCC visibility pop
+
+#endif
