@@ -36,11 +36,11 @@ local OPTIONS = {
     .. " before libdqlite 1.18.3, 2.5 for a SELECT, which would otherwise cost the node its"
     .. " leadership).", tonumber },
   { "transaction-size", "BYTES", "Roll back transactions that change more than this (default: 200"
-    .. " MB, or 2 GB if there are no other voters).", count },
+    .. " MB, or 2 GB if there are no other voters; less if free memory is short).", count },
   { "idle-in-transaction-timeout", "SECONDS", "Roll back a transaction whose client is idle for"
     .. " this long (default: no limit).", tonumber },
   { "max-wal-size", "BYTES", "Abort idle readers that keep a database's write-ahead log above this"
-    .. " size (default: 128 MB; 0 disables).", count },
+    .. " size (default: 128 MB, or less if free memory is short; 0 disables).", count },
   { "memory-limit", "BYTES", "The memory from which the quota on the data is derived (default: that"
     .. " of the cgroup or machine; 0 disables the quota).", count },
   { "slow-statement", "SECONDS", "Log statements that take at least this long (default: 1; 0"

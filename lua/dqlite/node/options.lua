@@ -91,6 +91,10 @@ local function block_size(value)
   return nil, "a power of two from 512 to 262144 (bytes)"
 end
 
+local function memory_limit(value)
+  return whole(value), check.memory_limit(value)
+end
+
 local function strategy(value)
   if STRATEGIES[value] then return STRATEGIES[value] end
   return nil, "'static' or 'dynamic'"
@@ -192,7 +196,7 @@ local NEW = {
   transaction_size = integer(0, INT_MAX),
   idle_in_transaction_timeout = milliseconds(0, 4294967),
   max_wal_size = integer(0, 1e15),
-  memory_limit = integer(0, 1e15),
+  memory_limit = memory_limit,
   tls = tls,
 }
 

@@ -147,6 +147,12 @@ function check.count_or_none(value)
   end
 end
 
+function check.memory_limit(value)
+  if check.count_or_none(value) or value > 0 and value < 32e6 or value > 1e15 then
+    return "a number of bytes from 32000000 (32 MB) to 10^15, or 0 for no quota"
+  end
+end
+
 function check.bytes(value)
   if type(value) ~= "number" or value < 8 or value % 1 ~= 0 then
     return "a whole number of bytes"

@@ -39,6 +39,7 @@ describe("dqlite.node", function()
       { "transaction_size", -1, 1.5, 2 ^ 31 },
       { "idle_in_transaction_timeout", -1, false },
       { "max_wal_size", -1, 1.5, "1" },
+      { "memory_limit", -1, 400, 32e6 - 1, 1e16, "64000000" },
     }
 
     for _, case in ipairs(WRONG) do
@@ -138,7 +139,7 @@ describe("dqlite.node", function()
 
     it("list what the loaded library supports", function()
       local names = { "ipv6", "snapshot_strategy", "statement_timeout", "transaction_size",
-        "idle_in_transaction_timeout", "max_wal_size" }
+        "idle_in_transaction_timeout", "max_wal_size", "memory_limit" }
       for _, name in ipairs(ALWAYS) do
         names[#names + 1] = name
         assert.is_true(node.features[name])
