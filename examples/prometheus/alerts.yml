@@ -44,6 +44,27 @@ groups:
         annotations:
           summary: Only {{ $value | humanizePercentage }} of the disk on {{ $labels.instance }} is free.
 
+      - alert: DqliteQuotaNearlyFull
+        expr: max by (job) (dqlite_quota_state{state="nearly_full"}) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The data is approaching its quota. Run `luadqlite status`.
+
+      - alert: DqliteQuotaFull
+        expr: max by (job) (dqlite_quota_state{state="full"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The data has reached its quota, so writes that need more room fail. Run `luadqlite status`.
+
+      - alert: DqliteQuotaNotEnforced
+        expr: max by (job) (dqlite_quota_state{state="not_enforced"}) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The data exceeds a quota that is not enforced yet, so the nodes may run out of memory. Run `luadqlite status`.
+
       - alert: DqliteWriteLockStuck
         expr: dqlite_write_lock_seconds > 5
         for: 30s

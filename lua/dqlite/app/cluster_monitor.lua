@@ -1,7 +1,8 @@
---- Logs changes of leadership, membership, lag and write locks. The node's process polls for them
--- every few seconds.
+--- Logs changes of leadership, membership, lag, write locks and the quota. The node's process polls
+-- for them every few seconds.
 -- @module dqlite.app.cluster_monitor
 
+local capacity = require "dqlite.cluster.capacity"
 local core = require "dqlite.core"
 local log = require "dqlite.app.log"
 local probe = require "dqlite.cluster.probe"
@@ -90,6 +91,9 @@ local function find_member_problems(self, problems, nodes, followers)
         message = ("the %s %s is %.0f seconds (%d entries) behind"):format(node.role, node.address,
           lag.lag_seconds, lag.lag_entries),
         resolved = node.address .. " has caught up", member = node.id }
+    elseif node.id and node.memory_problem then
+      problems["memory " .. node.id] = { name = "memory", message = node.memory_problem,
+        resolved = node.address .. " can be promoted now", member = node.id }
     end
   end
 end
@@ -119,6 +123,13 @@ local function find_wal_problems(problems, databases)
   end
 end
 
+local function find_quota_problem(problems, quota)
+  local problem, advice = capacity.diagnose(quota)
+  if not problem then return end
+  problems["quota"] = { name = "quota", state = quota.state,
+    message = problem .. ". To fix this, " .. advice, resolved = "the data has enough room again" }
+end
+
 -- Called for a problem that is no longer reported. True if it was really resolved, rather than
 -- having vanished because its member was removed or went down.
 local function is_resolved(self, problem, problems)
@@ -126,24 +137,25 @@ local function is_resolved(self, problem, problems)
   return not member or self.members[member] and not problems["down " .. member]
 end
 
---- Logs members that stop responding or fall behind, stuck write locks, held WALs, and the end of
--- each such problem. Call this while the node is the leader, after `check_members`.
+--- Logs members that stop responding or fall behind, stuck write locks, held WALs, a lack of
+-- memory, and the end of each. Call this while the node is the leader, after `check_members`.
 -- @tparam table nodes from cluster:health()
 function Monitor:check_as_leader(nodes)
-  local followers, holders, databases =
-    probe.show(self.address, self.options, "FOLLOWERS", "LOCKS", "DATABASES")
+  local followers, holders, databases, own =
+    probe.show(self.address, self.options, "FOLLOWERS", "LOCKS", "DATABASES", "NODE")
   if not followers and holders.kind ~= "unsupported" then return end
   local problems = {}
   find_member_problems(self, problems, nodes, followers or {})
   find_lock_problems(problems, followers and holders or {})
   find_wal_problems(problems, databases or {})
+  find_quota_problem(problems, capacity.quota(own and own[1]))
   for key, problem in pairs(self.problems) do
     if not problems[key] and is_resolved(self, problem, problems) then
       log.event("info", problem.name, problem.resolved, problem.address, problem.database)
     end
   end
   for key, new in pairs(problems) do
-    if not self.problems[key] then
+    if not self.problems[key] or self.problems[key].state ~= new.state then
       log.event("warning", new.name, new.message, new.address, new.database, new.sql)
     end
   end

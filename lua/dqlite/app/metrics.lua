@@ -1,6 +1,7 @@
 --- Formats the statistics of `app:stats()` for Prometheus. docs/monitoring.md lists the metrics.
 -- @module dqlite.app.metrics
 
+local capacity = require "dqlite.cluster.capacity"
 local prometheus = require "dqlite.util.prometheus"
 
 local ipairs = ipairs
@@ -21,6 +22,7 @@ local NODE_METRICS = {
   { "writes_total", "writes", "Transactions committed, including single statements." },
   { "commits_total", "commits", "Commits, each of which may contain several writes." },
   { "memory_bytes", "memory_bytes", "Resident memory of the node's process." },
+  { "memory_limit_bytes", "memory_limit_bytes", "The memory that the node may use." },
   { "disk_free_bytes", "disk_free_bytes",
     "Free space on the disk that holds the node's directory." },
   { "slow_disk_operations_total", "slow_disk_operations",
@@ -66,6 +68,15 @@ local function add_state(writer, stats)
     stats.disk and (stats.disk == "full" or stats.disk == "failed"))
 end
 
+local function add_quota(writer, quota)
+  writer:add("dqlite_quota_bytes", "The quota on the size of the data.", quota.bytes)
+  writer:add("dqlite_quota_used_bytes", "The size that counts toward the quota.", quota.used_bytes)
+  for _, state in ipairs(capacity.STATES) do
+    writer:add("dqlite_quota_state", "How full the cluster is.", quota.state == state,
+      { state = state })
+  end
+end
+
 --- Returns the metrics in Prometheus' text format.
 -- @tparam NodeStats stats
 -- @tparam[opt] table labels names and values to add to every sample
@@ -74,6 +85,7 @@ return function(stats, labels)
   local writer = prometheus.writer(labels)
   add_state(writer, stats)
   add_list(writer, NODE_METRICS, { stats }, function() return nil end)
+  if stats.quota then add_quota(writer, stats.quota) end
   if stats.commit_latency then
     writer:add_histogram("dqlite_commit_seconds", "Time until a quorum has stored a commit.",
       stats.commit_latency)

@@ -1,7 +1,7 @@
 --- Decides which member has which role. Voters elect the leader and acknowledge writes, standbys
 -- only replicate the data, and spares do neither. Nodes are given as cluster:health() lists them,
 -- with `id`, `role`, `answers`, `failure_domain` and `weight`, and with `has_bad_disk` if it cannot
--- store writes. A node without a role is not a member.
+-- store writes. One with a `memory_problem` is not promoted. One without a role is not a member.
 -- @module dqlite.app.roles
 
 local math, table, ipairs = math, table, ipairs
@@ -32,7 +32,7 @@ local function split(nodes, role, leader)
     if node.role == role then
       local list = answers and online or offline
       list[#list + 1] = node
-    elseif node.role and answers and RANK[node.role] > RANK[role] then
+    elseif node.role and answers and RANK[node.role] > RANK[role] and not node.memory_problem then
       others[#others + 1] = node
     end
   end

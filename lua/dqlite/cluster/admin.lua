@@ -3,6 +3,7 @@
 -- connection and takes at most the cluster's `timeout`.
 -- @module dqlite.cluster.admin
 
+local capacity = require "dqlite.cluster.capacity"
 local checks = require "dqlite.cluster.admin_checks"
 local errors = require "dqlite.error"
 local health = require "dqlite.cluster.health"
@@ -146,7 +147,7 @@ end
 local function read_members_and_disk(channel, deadline)
   local known, err = requests.nodes(channel, deadline)
   return known and { nodes = known,
-    has_fault = channel.core:node_features() and probe.storage_fault(channel, deadline) }, err
+    has_fault = probe.storage_fault(probe.node_row(channel, deadline)) }, err
 end
 
 -- Returns the member list of a node that is to vote or lead, unless it cannot store writes.
@@ -267,12 +268,23 @@ local function await_following(self, node)
     .. " longer timeout)", node.id)
 end
 
+-- A node that is too small would lower the quota and so stop all writes, or be killed.
+local function check_memory(self, member)
+  local leader, err = probe.node_row(self.channel, self.deadline)
+  if not leader then return nil, err end
+  local problem, advice = capacity.diagnose_candidate(member, self.nodes, leader,
+    function(node) return ask_node(self, node, probe.node_row) end)
+  if not problem then return true end
+  return refuse("value", member, "%s. To fix this, %s", problem, advice)
+end
+
 -- A node becomes a standby before it becomes a voter: promoting a node that cannot follow the
 -- leader blocks all other membership changes for 50 s.
 local function may_vote(self, member)
   if member.role == "voter" then return true end
   local free, err = is_free(self, member)
   if free and member.role == "spare" then free, err = ask_candidate(self, member) end
+  if free then free, err = check_memory(self, member) end
   if not free then return nil, err end
   if member.role == "spare" then
     local fields = { id = member.id, role = "standby" }
@@ -285,7 +297,10 @@ end
 -- ---- assign, remove, transfer, add and set_weight ----
 
 local function may_stand_by(self, member)
-  return (member.role == "spare" and may_follow or may_leave)(self, member)
+  if member.role ~= "spare" then return may_leave(self, member) end
+  local allowed, err = may_follow(self, member)
+  if err then return allowed, err end -- a node that does not respond is allowed
+  return check_memory(self, member)
 end
 
 local ROLE_CHECKS = { voter = may_vote, standby = may_stand_by, spare = may_leave }

@@ -291,6 +291,7 @@ end
 --- Assigns a role to a node. Fails if the node already has that role, if it is the leader (transfer
 -- the leadership first), or if the cluster would lose its quorum without this voter. A spare that
 -- is promoted to voter becomes a standby first, and remains one if it cannot follow the leader.
+-- A node is not promoted if it has too little memory for the data, and less than every voter.
 -- @function Cluster:assign
 -- @tparam NodeId id
 -- @tparam Role role

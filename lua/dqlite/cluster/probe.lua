@@ -73,14 +73,20 @@ local function name_rows(rows)
   return list
 end
 
---- Asks a node whether its disk is full, failing or hung. A request like those of
--- dqlite.protocol.requests.
--- @treturn number|nil if so, the seconds for which its writes have been waiting; nil if the
--- disk works or its state is unknown
-function probe.storage_fault(channel, deadline)
-  local response = requests.request(channel, "QUERY_SQL", { db = 0, sql = "SHOW NODE" }, deadline)
-  local node = response and name_rows(response.rows)[1] or {}
-  if node.can_store == 0 then return node.disk_wait_seconds end
+--- Returns a node's row of SHOW NODE, which is empty if it has no such command. A request like
+-- those of dqlite.protocol.requests.
+function probe.node_row(channel, deadline)
+  if not channel.core:node_features() then return {} end
+  local response, err =
+    requests.request(channel, "QUERY_SQL", { db = 0, sql = "SHOW NODE" }, deadline)
+  if not (response or err.code) then return nil, err end
+  return response and name_rows(response.rows)[1] or {}
+end
+
+--- Tells from that row, if any, whether the node's disk is full, failing or hung.
+-- @treturn number|nil if so, the seconds for which its writes have been waiting
+function probe.storage_fault(row)
+  return row and row.can_store == 0 and row.disk_wait_seconds or nil
 end
 
 local function run_command(conn, text, timeout)

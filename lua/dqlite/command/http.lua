@@ -3,6 +3,7 @@
 -- process.
 -- @module dqlite.command.http
 
+local capacity = require "dqlite.cluster.capacity"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local format_metrics = require "dqlite.app.metrics"
@@ -74,7 +75,8 @@ local function summary_for_page(self, stats, time)
   return output.json { time = time, address = stats.address, problem = stats.problem,
     leader = stats.leader, term_seconds = stats.term_seconds, members = stats.members,
     version = stats.version, libdqlite = stats.libdqlite, lock_seconds = stats.cluster_lock_seconds,
-    wal_held = stats.cluster_wal_held, history = self.history }
+    wal_held = stats.cluster_wal_held, history = self.history, quota = stats.quota,
+    quota_summary = stats.quota and capacity.summary(stats.quota) }
 end
 
 local function publish_all(self, app)

@@ -66,6 +66,10 @@ function stateOf(member, status) {
   return member.lag_seconds > MAX_LAG_SECONDS ? ["lagging", "warn"] : ["follower", "good"];
 }
 
+const QUOTA_PROBLEMS = { nearly_full: "the cluster is nearly full", full: "the cluster is full",
+  not_enforced: "the data exceeds a quota that is not enforced yet" };
+const quotaProblem = status => QUOTA_PROBLEMS[status.quota?.state];
+
 function verdictOf(status) {
   const has = (state, role) => status.members.some(member =>
     stateOf(member, status)[0] === state && (!role || member.role === role));
@@ -74,6 +78,7 @@ function verdictOf(status) {
   if (has("lagging")) return ["Degraded: a member is lagging", "warn"];
   if (status.lock_seconds > MAX_LOCK_SECONDS) return ["Degraded: a write lock is stuck", "warn"];
   if (status.wal_held) return ["Degraded: a reader holds a large WAL", "warn"];
+  if (quotaProblem(status)) return ["Degraded: " + quotaProblem(status), "warn"];
   return status.problem ? ["This node is not ready", "warn"] : ["The cluster is healthy", "good"];
 }
 
@@ -84,6 +89,9 @@ function notesOf(status) {
     status.lock_seconds > MAX_LOCK_SECONDS && `A client has held a write lock for ${
       duration(status.lock_seconds)}. Run "luadqlite status" to identify the client.`,
     status.wal_held && 'Run "luadqlite status" to identify the reader that holds the WAL.',
+    status.quota_summary,
+    quotaProblem(status) && `The memory of ${
+      status.quota.node} determines the quota. Run "luadqlite status" for advice.`,
     status.leader && status.term_seconds && `Leader since ${elected} (${
       duration(status.term_seconds)}), as seen by this node.`,
   ].filter(Boolean).map(text => element("p", text));

@@ -4,6 +4,7 @@ local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
 local http = require "spec.support.http"
 local leashed = require "spec.support.leashed"
+local library = require "dqlite.node.library"
 local ports = require "spec.support.ports"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
@@ -119,7 +120,8 @@ describe("the HTTP port of three nodes #tools", function()
     assert.matches("SUCCESS", subprocess.output_of("promtool check rules 2>&1 " .. RULES))
     local text = leader:await("/metrics", 200)
     for name in scratch.read(RULES):gmatch "dqlite_[%l_]+" do
-      assert(name:find "certificate" or text:find("\n" .. name, 1, true), name)
+      local is_absent = name:find "certificate" or name:find "quota" and not library.has_quota
+      assert(is_absent or text:find("\n" .. name, 1, true), name)
     end
   end)
 
