@@ -11,12 +11,12 @@
 #include "node/lua/values.h"
 #include "node/server/activity.h"
 
-/* open_log(seconds): sends events to the host from now on, including statements
- * that take this long. For the child of a supervisor. */
+/* open_log(seconds [, stderr_prefix]): sends events to the host from now on,
+ * including statements that take this long. For the child of a supervisor. */
 static int core_open_log(lua_State *L)
 {
   dqn_slow_statement_ms = dqn_milliseconds(luaL_checknumber(L, 1));
-  dqn_log_open(STDOUT_FILENO);
+  dqn_log_open(STDOUT_FILENO, luaL_optstring(L, 2, ""));
   return 0;
 }
 

@@ -53,7 +53,7 @@ void dqn_warn_unless_fits(const struct dqn_node *node, uint64_t snapshot_bytes,
                   snapshot_bytes <= (uint64_t)(quota + quota / 8)))
     return;
   dqc_size_text texts[4];
-  dqn_log(DQN_WARNING("memory"),
+  dqn_log(DQN_WARNING("memory", .is_alert = true),
           "the data does not fit in this node's %s of memory: a snapshot of "
           "%s and a log of %s need about %s. The kernel may kill the node, "
           "which leaves its files intact: give it more memory",
