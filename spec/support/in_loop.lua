@@ -144,7 +144,7 @@ local function reason_to_skip(busted, descriptor, element)
     return "this libdqlite has no RETURNING"
   end
   for tag in element.name:gmatch "#([%w_]+)" do
-    if tag == "quota" and require "dqlite.node_core".version_number() < 11807 then
+    if tag == "quota" and not require "dqlite.node.library".has_quota then
       return "this libdqlite has no quota"
     end
     local option = SQLITE_OPTIONS[tag]

@@ -48,7 +48,8 @@ local FILLERS = {
   function() return load:insert(some_database(), some_bytes(), random:pick { 200, 1500 }) end,
   function() return load:insert(some_database(), some_bytes(), random:pick { 1e5, 2e6 }) end,
   function()
-    return load:maintain(some_database(), "CREATE INDEX IF NOT EXISTS i ON t (substr(body, 1, 300))")
+    return load:maintain(some_database(),
+      "CREATE INDEX IF NOT EXISTS i ON t (substr(body, 1, 300))")
   end,
   function()
     for _ = 1, 5 do load:set_key(random:upto(100000)) end

@@ -46,7 +46,7 @@ describe("a node whose data does not fit in its cgroup", function()
     node.process:kill()
     assert.matches(node.address .. ": warning: " .. WARNING, (select(2, node.process:output())))
 
-    group:set_limit(1e6 * warning:match "need about ([%d.]+) MB")
+    group:set_limit(1e6 * warning:match "need up to ([%d.]+) MB")
     node:start()
     node:await("/readyz", 200)
     assert.equal(member, scratch.read(node.dir .. "/member"))

@@ -58,7 +58,9 @@ describe("the quota of a cluster #quota", function()
     for i = 1, 2 do all[i].process:stop "TERM" end
     for i = 1, 2 do all[i]:start() end
     assert.matches("of node " .. all[3].address, refused(pool:execute(INSERT, 100, 4000)).message)
-    eventually("it is removed", function() return select(2, all:run("remove", all[3].address)) == 0 end)
+    eventually("it is removed", function()
+      return select(2, all:run("remove", all[3].address)) == 0
+    end)
     eventually("writes resume", function() return pool:execute(INSERT, 100, 4000) end)
   end)
 
@@ -108,7 +110,10 @@ describe("the quota of a cluster #quota", function()
     quota.fill(pool)
     assert(pool:execute "INSERT /* dqlite_reserve */ INTO t VALUES (zeroblob(500000))")
     refused(pool:execute(INSERT, 10, 4000))
-    for _, node in ipairs(all) do await(node, "quota_enforced", 1) end
+    for _, node in ipairs(all) do
+      eventually("it has the data", function() return show(node).quota_used_bytes > 4e6 end)
+      await(node, "quota_enforced", 1)
+    end
     set_memory "48000000"
     replace_all()
     refused(pool:execute(INSERT, 10, 4000))

@@ -156,7 +156,7 @@ describe("a node with a quota #quota", function()
       assert(conn:execute(REWRITE, 3000))
     end)
 
-    it("refuses a VACUUM that does not fit, and runs it with the memory that it asks for", function()
+    it("refuses a VACUUM that does not fit, and runs it with the memory it asks for", function()
       restart "DQLITE_MEMORY_LIMIT=100000000"
       local _, err = conn:execute "VACUUM"
       assert.same({ "SQLITE_FULL", false }, { err.name, err.ambiguous })

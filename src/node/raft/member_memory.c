@@ -47,7 +47,8 @@ void dqn_warn_unless_fits(const struct dqn_node *node, uint64_t snapshot_bytes,
 {
   int64_t memory = node->memory ? dqn_load(&node->memory->own) : 0;
   uint64_t to_load = DQN_PROCESS_BYTES + 2 * snapshot_bytes + log_bytes;
-  uint64_t to_run = DQN_BASE_MEMORY_BYTES + MEMORY_PER_DATA * snapshot_bytes;
+  uint64_t to_run =
+      DQN_BASE_MEMORY_BYTES + MEMORY_PER_DATA * (snapshot_bytes + log_bytes);
   int64_t quota = dqn_quota_for(memory);
   if (!memory || (to_load <= (uint64_t)memory &&
                   snapshot_bytes <= (uint64_t)(quota + quota / 8)))
@@ -55,13 +56,12 @@ void dqn_warn_unless_fits(const struct dqn_node *node, uint64_t snapshot_bytes,
   dqc_size_text texts[4];
   dqn_log(DQN_WARNING("memory", .is_alert = true),
           "the data does not fit in this node's %s of memory: a snapshot of "
-          "%s and a log of %s need about %s. The kernel may kill the node, "
+          "%s and a log of %s need up to %s. The kernel may kill the node, "
           "which leaves its files intact: give it more memory",
           dqc_format_size(texts[0], (double)memory),
           dqc_format_size(texts[1], (double)snapshot_bytes),
           dqc_format_size(texts[2], (double)log_bytes),
-          dqc_format_size(texts[3],
-                          (double)(to_run > to_load ? to_run : to_load)));
+          dqc_format_size(texts[3], (double)to_run));
 }
 
 /* ---- the records; the caller holds the lock ---- */
@@ -106,13 +106,12 @@ static void set_binding(struct dqn_member_memory *memory)
 }
 
 /* A member that has yet to be upgraded may turn out to be the smallest. */
-static void bind_if_fitted(struct dqn_member_memory *memory)
+static bool have_all_reported(const struct dqn_member_memory *memory)
 {
-  int64_t fitted = dqn_load(&memory->fitted);
   for (size_t i = 0; i < memory->n; i++) {
-    if (!memory->records[i].report) return;
+    if (!memory->records[i].report) return false;
   }
-  if (fitted && fitted <= dqn_load(&memory->least)) set_binding(memory);
+  return memory->knows_members;
 }
 
 static bool stores_data(const struct dqn_members *members, uint64_t id)
@@ -257,23 +256,15 @@ static void poll_members(struct dqn_node *node)
                     : FOLLOWER_POLL_MS);
 }
 
-static void conclude(struct dqn_node *node)
-{
-  pthread_mutex_lock(&node->memory->lock);
-  bind_if_fitted(node->memory);
-  pthread_mutex_unlock(&node->memory->lock);
-  save(node);
-}
-
 static void *run(void *data)
 {
   struct dqn_node *node = data;
   do {
     measure(node);
     poll_members(node);
-    conclude(node);
+    save(node);
   } while (dqn_ticker_wait(&node->memory->ticker, TICK_MS));
-  conclude(node);
+  save(node);
   return NULL;
 }
 
@@ -315,12 +306,25 @@ void dqn_note_member_memory(struct dqn_node *node,
   if (!memory) return;
   pthread_mutex_lock(&memory->lock);
   set_members(node, members);
+  memory->knows_members = true;
   struct dqn_memory_record *record = find(memory, other->id);
   if (record) {
     set_report(memory, record, other);
     record->poll_at = 0;
   }
   publish(node);
+  pthread_mutex_unlock(&memory->lock);
+}
+
+void dqn_note_data_size(const struct dqn_node *node, int64_t bytes)
+{
+  struct dqn_member_memory *memory = node->memory;
+  if (dqn_is_set(&memory->is_binding)) return;
+  pthread_mutex_lock(&memory->lock);
+  if (bytes <= dqn_quota_for(memory->least)) {
+    dqn_store(&memory->fitted, memory->least);
+    if (have_all_reported(memory)) set_binding(memory);
+  }
   pthread_mutex_unlock(&memory->lock);
 }
 

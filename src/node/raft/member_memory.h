@@ -32,7 +32,7 @@ struct dqn_member_memory {
   int is_binding;
 
   pthread_mutex_t lock; /* Protects the rest. Never held during I/O. */
-  bool is_unsaved;
+  bool is_unsaved, knows_members;
   size_t n;
   struct dqn_memory_record records[DQN_MAX_MEMBERS];
 };
@@ -51,6 +51,10 @@ uint64_t dqn_memory_report(const struct dqn_node *node);
 void dqn_note_member_memory(struct dqn_node *node,
                             const struct dqn_members *members,
                             const struct dqn_node_status *other);
+
+/* Records the size of the data, to notice when it fits. Only a leader that commits
+ * may call this, since other nodes may not have applied their whole log. */
+void dqn_note_data_size(const struct dqn_node *node, int64_t bytes);
 
 /* Copies the address of a member with this much memory. Returns true if its
  * option memory_limit has given that amount. */

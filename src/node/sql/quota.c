@@ -45,13 +45,18 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
 /* ---- sizes and limits ---- */
 
+static int64_t used_bytes(const struct dqn_node *node)
+{
+  return dqn_load(&node->usage.pages) * DQN_PAGE_BYTES +
+         dqn_load(&node->usage.databases) * DATABASE_BYTES;
+}
+
 struct dqn_quota dqn_get_quota(const struct dqn_node *node)
 {
   const struct dqn_member_memory *memory = node->memory;
   if (!memory) return (struct dqn_quota){0};
   int64_t least = dqn_load(&memory->least), fitted = dqn_load(&memory->fitted);
-  int64_t used = dqn_load(&node->usage.pages) * DQN_PAGE_BYTES +
-                 dqn_load(&node->usage.databases) * DATABASE_BYTES;
+  int64_t used = used_bytes(node);
   bool has_fitted = dqn_is_set(&memory->is_binding) ||
                     (fitted && fitted <= least) ||
                     used <= dqn_quota_for(least);
@@ -195,19 +200,10 @@ static bool may_use_reserve(const struct dqn_client *client)
          (client->transaction.is_marked || !client->transaction.may_add_data);
 }
 
-/* Only a leader that commits is known to have applied its whole log. */
-static void note_if_fitted(const struct dqn_node *node)
-{
-  if (dqn_is_set(&node->memory->is_binding)) return;
-  int64_t least = dqn_load(&node->memory->least);
-  if (dqn_get_quota(node).used <= dqn_quota_for(least))
-    dqn_store(&node->memory->fitted, least);
-}
-
 int dqn_reserve_pages(struct dqn_client *client, uint32_t pages)
 {
   struct dqn_database *database = client->database;
-  note_if_fitted(client->node);
+  dqn_note_data_size(client->node, used_bytes(client->node));
   if (pages <= dqn_load(&database->pages)) return SQLITE_OK;
   pthread_mutex_lock(&lock);
   struct dqn_quota quota = dqn_get_quota(client->node);
