@@ -145,7 +145,7 @@ function Pool:once(id, fn, opts)
   return exactly_once.run(self, id, fn, opts)
 end
 
---- Deletes old request ids. A later call with one of them is applied again.
+--- Deletes old request ids, in batches. A later call with one of them is applied again.
 -- @tparam number seconds the minimum age of the ids to delete
 -- @treturn int|nil how many were deleted
 -- @treturn dqlite.error|nil the error

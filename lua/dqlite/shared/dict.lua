@@ -12,6 +12,7 @@ local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local entries = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
+local limits = require "dqlite.shared.limits"
 local numbers = require "dqlite.util.number"
 local options = require "dqlite.config.options"
 local retry = require "dqlite.client.retry"
@@ -49,8 +50,9 @@ local EXPIRE = sql [[UPDATE dqlite_dict SET expires = iif(?3 > 0, NOW + ?3, NULL
   WHERE dict = ?1 AND key = ?2 AND LIVE]]
 local DELETE = "DELETE FROM dqlite_dict WHERE dict = ? AND key = ?"
 local FLUSH_ALL = "DELETE FROM dqlite_dict WHERE dict = ?"
-local FLUSH_EXPIRED = sql [[DELETE FROM dqlite_dict WHERE dict = ?1
-  AND key IN (SELECT key FROM dqlite_dict WHERE dict = ?1 AND expires <= NOW LIMIT ?2)]]
+-- The + selects the index on `expires`, so that batches do not scan the live keys again.
+local FLUSH_EXPIRED = sql [[DELETE FROM dqlite_dict WHERE dict = ?3
+  AND key IN (SELECT key FROM dqlite_dict WHERE +dict = ?3 AND expires <= NOW - ?2 LIMIT ?1)]]
 
 --- Creates a dictionary; see Pool:dict.
 -- @local
@@ -243,6 +245,13 @@ local function remove(self, text, params)
   return true
 end
 
+-- Nodes that have filled up may be unable to overwrite a value that they once accepted.
+local function remove_key(self, params)
+  local done, err = remove(self, DELETE, params)
+  if not limits.is_too_large(err) then return done, err end
+  return limits.without_erasing(self.pool, function(conn) return conn:execute(DELETE, params) end)
+end
+
 -- Like entries.write, but looks for its own entry after a lost response. The statement cannot be
 -- sent again: the entry may have been added, and then changed or deleted by another caller.
 local function add(self, params)
@@ -272,7 +281,7 @@ local function store(self, text, refusal, key, value, exptime, flags)
   local kind, count = type(value)
   if value == nil and refusal then return false, "attempt to add or replace nil values", false end
   if value == nil then
-    count, err = remove(self, DELETE, { self.name, param })
+    count, err = remove_key(self, { self.name, param })
   elseif TYPES[kind] and value == value then -- SQLite has no NaN
     local params = { self.name, param, param_of(value), kind, flags, param_of(exptime), random() }
     if text == ADD then
@@ -402,22 +411,28 @@ function Dict:expire(key, exptime)
   return true
 end
 
---- Deletes all keys of this dictionary.
+--- Deletes all keys of this dictionary, atomically.
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error
 function Dict:flush_all()
   errors.check_self(self)
-  return remove(self, FLUSH_ALL, { self.name })
+  local done, err = remove(self, FLUSH_ALL, { self.name })
+  if limits.is_too_large(err) then return entries.rebuild_without(self.pool, self.name) end
+  if not done then return nil, err end
+  return true
 end
 
---- Deletes the keys that have expired. Programs need not call it: each write deletes some.
+--- Deletes the keys that have expired, in batches. This is optional: each write deletes some.
 -- @tparam[opt=0] int max_count 0 for all
 -- @treturn int|nil how many were deleted
 -- @treturn dqlite.error|nil the error
 function Dict:flush_expired(max_count)
   errors.check_self(self)
-  return entries.write(self.pool, FLUSH_EXPIRED, { self.name, limit_of(max_count or 0) },
-    entries.IDEMPOTENT)
+  local limit = limit_of(max_count or 0)
+  local count, err = limits.delete_in_batches(self.pool, FLUSH_EXPIRED, entries.IDEMPOTENT,
+    limit < 0 and math.huge or limit, self.name)
+  if count or entries.is_missing(err) then return count or 0 end
+  return nil, err
 end
 
 classes.lock(Dict)

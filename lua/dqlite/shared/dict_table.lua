@@ -3,6 +3,8 @@
 -- @module dqlite.shared.dict_table
 
 local core = require "dqlite.core"
+local errors = require "dqlite.error"
+local limits = require "dqlite.shared.limits"
 local options = require "dqlite.config.options"
 
 local type = type
@@ -26,8 +28,7 @@ local PURGE = [[ ON dqlite_dict BEGIN
     WHERE expires <= NOW ORDER BY expires DESC LIMIT 20 OFFSET 20);
 END;]]
 
-local CREATE = entries.sql([[
-BEGIN IMMEDIATE;
+local CREATE = entries.sql("BEGIN IMMEDIATE;" .. limits.with_reserve [[
 CREATE TABLE IF NOT EXISTS dqlite_dict (
   dict TEXT NOT NULL,
   key TEXT NOT NULL,
@@ -41,6 +42,11 @@ CREATE TABLE IF NOT EXISTS dqlite_dict (
 CREATE INDEX IF NOT EXISTS dqlite_dict_expires ON dqlite_dict (expires) WHERE expires IS NOT NULL;
 CREATE TRIGGER IF NOT EXISTS dqlite_dict_insert AFTER INSERT]] .. PURGE .. [[
 CREATE TRIGGER IF NOT EXISTS dqlite_dict_update AFTER UPDATE]] .. PURGE .. "COMMIT")
+
+-- Begins with the entries that the triggers would delete next.
+local MAKE_ROOM = entries.sql [[DELETE FROM dqlite_dict WHERE (dict, key) IN
+  (SELECT dict, key FROM dqlite_dict WHERE expires <= NOW - ?2 ORDER BY expires DESC LIMIT ?1)]]
+local MAKE_ROOM_ROWS = 200
 
 --- Writes an entry. Parameters: dict, key, value, type, flags, seconds to live (0: forever), and
 -- mark (a random number that identifies this write).
@@ -70,13 +76,32 @@ function entries.create(pool, busy_timeout)
   return pool:script(CREATE, { idempotent = true, busy_timeout = busy_timeout })
 end
 
---- Calls a pool method, creating the table first if it turns out to be missing.
+-- A small write is too large if its trigger deletes large values.
+local function needs_room(err)
+  return limits.is_full(err) or limits.is_too_large(err)
+end
+
+--- Calls a pool method. While the nodes have no room for it, deletes expired entries of any
+-- dictionary and retries. It retries once even if there are none: another caller may have deleted
+-- them. The arguments and results are those of `call`.
+function entries.call_with_room(pool, name, ...)
+  local result, err = pool[name](pool, ...)
+  if not (err and needs_room(err)) then return result, err end
+  local deadline = pool.loop.now() + pool.settings.timeout
+  repeat
+    local count = limits.delete_in_batches(pool, MAKE_ROOM, entries.IDEMPOTENT, MAKE_ROOM_ROWS)
+    if count then result, err = pool[name](pool, ...) end
+  until count ~= MAKE_ROOM_ROWS or not needs_room(err) or pool.loop.now() >= deadline
+  return result, err
+end
+
+--- Like `call_with_room`, but creates the table first if it turns out to be missing.
 -- @tparam table pool
 -- @tparam string name the method
 -- @param ... its arguments
 -- @return its result, or nil and its error
 function entries.call(pool, name, ...)
-  local result, err = pool[name](pool, ...)
+  local result, err = entries.call_with_room(pool, name, ...)
   if not entries.is_missing(err) then return result, err end
   result, err = entries.create(pool)
   if not result then return nil, err end
@@ -95,6 +120,24 @@ function entries.write(pool, text, params, opts)
   end
   if not done then return nil, err end
   return done.rows_affected
+end
+
+local CANNOT_FLUSH = "the dictionary is unchanged, because flushing it exceeds the nodes'"
+  .. " transaction_size: call `delete` for each key from `get_keys`, until that returns none"
+
+--- Deletes a dictionary by emptying the table, which changes few pages, and putting the others
+-- back. The size of this transaction is that of the other dictionaries.
+-- @treturn true|nil
+-- @treturn table|nil the error
+function entries.rebuild_without(pool, dict)
+  local done, err = limits.without_erasing(pool, function(conn)
+    conn:execute("CREATE TEMP TABLE dqlite_kept AS SELECT * FROM dqlite_dict WHERE dict <> ?", dict)
+    conn:execute "DELETE FROM dqlite_dict"
+    conn:execute "INSERT INTO dqlite_dict SELECT * FROM temp.dqlite_kept"
+    return conn:execute "DROP TABLE temp.dqlite_kept"
+  end)
+  if done then return true end
+  return nil, limits.is_too_large(err) and errors.with(err, { message = CANNOT_FLUSH }) or err
 end
 
 return entries

@@ -10,6 +10,7 @@ local check = require "dqlite.util.check"
 local check_independent = require "dqlite.client.statement_info".check_independent
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local limits = require "dqlite.shared.limits"
 local options = require "dqlite.config.pool_options"
 local retry = require "dqlite.client.retry"
 
@@ -28,7 +29,8 @@ local FIND = "SELECT value, is_boolean FROM dqlite_once WHERE id = ?"
 local STORE = "INSERT INTO dqlite_once (id, value, is_boolean, at)"
   .. " VALUES (?, ?, ?, CAST(strftime('%s', 'now') AS INTEGER))"
 local CLAIM = STORE .. " ON CONFLICT DO NOTHING"
-local FORGET = "DELETE FROM dqlite_once WHERE at <= CAST(strftime('%s', 'now') AS INTEGER) - ?"
+local FORGET = [[DELETE FROM dqlite_once WHERE rowid IN (SELECT rowid FROM dqlite_once
+  WHERE at <= CAST(strftime('%s', 'now') AS INTEGER) - CAST(?2 AS INTEGER) - ?3 LIMIT ?1)]]
 
 -- A list that is sent just before its deadline may time out, which would turn "busy" into an
 -- ambiguous error (src/lua/call/lock_wait.c).
@@ -190,8 +192,8 @@ function exactly_once.forget(pool, seconds)
   if type(seconds) ~= "number" or not (seconds >= 0) then
     errors.misuse("forget_requests takes a number of seconds")
   end
-  local done, err = pool:execute(FORGET, math.floor(seconds))
-  if done then return done.rows_affected end
+  local count, err = limits.delete_in_batches(pool, FORGET, {}, math.huge, math.floor(seconds))
+  if count then return count end
   if is_missing(err) then return 0 end
   return nil, err
 end

@@ -22,6 +22,7 @@ local core = require "dqlite.core"
 local coroutines = require "dqlite.util.coroutine"
 local entries = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
+local limits = require "dqlite.shared.limits"
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.options"
 local retry = require "dqlite.client.retry"
@@ -49,29 +50,33 @@ local SHORT_TIMEOUT = options.new { timeout = 1 }
 local RESERVE_AFTER_SECONDS, RESERVE_AGAIN_SECONDS = 0.1, 0.3
 local ABANDONED_SECONDS = 1 -- a waiter that is inactive for longer is removed from the queue
 
-local TAKE = entries.sql [[
+local TAKE = limits.with_reserve(entries.sql [[
 INSERT INTO dqlite_dict SELECT 'dqlite.locks', ?1, ?3, 'number', 0, NOW + ?4, ?2
   WHERE NOT EXISTS (SELECT 1 FROM dqlite_dict
       WHERE dict = 'dqlite.turns' AND key = ?1 AND mark <> ?2 AND LIVE)
     OR EXISTS (SELECT 1 FROM dqlite_dict WHERE dict = 'dqlite.locks' AND key = ?1 AND mark = ?2)
 ON CONFLICT DO UPDATE SET (value, expires, mark) = (?3, excluded.expires, ?2)
-  WHERE NOT LIVE OR mark = ?2 AND value < ?3]]
+  WHERE NOT LIVE OR mark = ?2 AND value < ?3]])
 -- Reserves the next turn at a lock. The row's value is the time at which the caller began to wait,
 -- so a longer waiter displaces a shorter one. A reservation expires after a second, in case its
 -- caller has died.
-local RESERVE = entries.sql [[
+local RESERVE = limits.with_reserve(entries.sql [[
 INSERT INTO dqlite_dict VALUES ('dqlite.turns', ?1, NOW - ?3, 'number', 0, NOW + 1, ?2)
 ON CONFLICT DO UPDATE SET (value, expires, mark) = (excluded.value, excluded.expires, ?2)
-  WHERE NOT LIVE OR mark = ?2 OR value > excluded.value]]
+  WHERE NOT LIVE OR mark = ?2 OR value > excluded.value]])
 local RENEW = entries.sql [[UPDATE dqlite_dict SET expires = NOW + ?4
   WHERE dict = 'dqlite.locks' AND key = ?1 AND mark = ?2 AND value = ?3]]
 local DELETE = "DELETE FROM dqlite_dict WHERE dict = ?3 AND key = ?1 AND mark = ?2"
 
+-- Returns the parameters of TAKE and RENEW.
+local function params_of(self)
+  return { self.key, self.mark, self.tries, self.ttl }
+end
+
 local function try(self, began, deadline)
   local opts = options.new { timeout = math.max(deadline - self.loop.now(), MIN_TRY_SECONDS) }
   self.tries = self.tries + 1
-  local count, err = entries.write(self.pool, TAKE,
-    { self.key, self.mark, self.tries, self.ttl }, opts)
+  local count, err = entries.write(self.pool, TAKE, params_of(self), opts)
   local now = self.loop.now()
   if count == 0 and now > self.reserve_at and now < deadline then
     local reserved = entries.write(self.pool, RESERVE, { self.key, self.mark, now - began }, opts)
@@ -278,10 +283,9 @@ function locks.take(pool, name, fn, opts)
   return run_locked(new_lock(pool, name, opts), fn)
 end
 
--- Resets the lock's expiry; returns nil and "lost" if the row is no longer this holder's. `db` is
--- the pool, or the connection of a transaction. A restore may have removed the whole table.
-local function renew(self, db, ...)
-  local done, err = db:execute(RENEW, { self.key, self.mark, self.tries, self.ttl }, ...)
+-- Takes the results of RENEW; returns nil and "lost" if the row is no longer this holder's. A
+-- restore may have removed the whole table.
+local function check_renewed(done, err)
   if not done then return nil, entries.is_missing(err) and "lost" or err end
   if done.rows_affected == 0 then return nil, "lost" end
   return true
@@ -293,7 +297,8 @@ end
 function Lock:renew()
   errors.check_self(self)
   self.pool.lock_holders:add_user(self)
-  return renew(self, self.pool, entries.IDEMPOTENT)
+  return check_renewed(entries.call_with_room(self.pool, "execute", limits.with_reserve(RENEW),
+    params_of(self), entries.IDEMPOTENT))
 end
 
 --- Runs a function in a transaction, like `pool:transaction`, but only if nobody else has held the
@@ -308,7 +313,8 @@ function Lock:transaction(fn, opts)
   self.pool.lock_holders:add_user(self)
   local is_lost = false
   local function run(conn)
-    local held, err = renew(self, conn)
+    -- The reserve is not for the caller's writes.
+    local held, err = check_renewed(conn:execute(RENEW, params_of(self)))
     is_lost = err == "lost"
     if not held then return nil, err end
     return fn(conn)
