@@ -9,61 +9,26 @@ local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local exactly_once = require "dqlite.shared.exactly_once"
 local insert = require "dqlite.cluster.bulk_insert"
+local limits = require "dqlite.shared.limits"
 local loops = require "dqlite.loop"
 local schemas = require "dqlite.cluster.restore_schema"
+local sizes = require "dqlite.cluster.restore_size"
 local source = require "dqlite.cluster.restore_source"
 
 local error, math, ipairs, pairs, setmetatable, type =
   error, math, ipairs, pairs, setmetatable, type
-local for_each, refuse = schemas.for_each, errors.refuse
+local for_each, is_too_large, refuse = schemas.for_each, limits.is_too_large, errors.refuse
 
 -- The size limits of a step (one transaction of the restore). If a step blocks other writers for
 -- longer than STEP_SECONDS, the next is smaller. Size alone does not predict the time: with a
 -- UNIQUE constraint, every row may change a different page. Specs lower `max_step_bytes`.
 local restore = { max_step_bytes = 5 * 1024 * 1024 }
 local MIN_STEP_BYTES, STEP_SECONDS = 128 * 1024, 1
+local PARTS_PER_STEP, MIN_SPLIT_BYTES = 8, 1024 -- for splitting a step that is too large
 local MAX_REQUEST_BYTES = 1024 * 1024 * 1024 -- a single value can be this large
+local MAX_REHEARSED_BYTES = 16 * 1024 -- per row, while the old contents still count for the quota
 local TIMEOUT_FACTOR = 5 -- a step with all its retries may take this many timeouts
-
--- Each index is built in one transaction, after its table's rows are copied; creating it first
--- would make a restore five times slower. That transaction blocks other writers while the node
--- reads the data and replicates the index, at roughly these rates on busy machines. An index above
--- MAX_INDEX_BYTES takes so long that the nodes elect another leader and the transaction is lost.
-local READ_BYTES_PER_SECOND, SEND_BYTES_PER_SECOND, MAX_INDEX_BYTES = 300e6, 25e6, 100e6
 local YIELD_BYTES, YIELD_SECONDS = 5e6, 0.1 -- after an index of this size, let other writers run
-
--- ---- the size of indexes ----
-
--- Lists the size of each explicitly created index. Fails on builds of SQLite without dbstat, which
--- gets another name because a user's table can hide it.
-local DBSTAT = "CREATE VIRTUAL TABLE temp.dqlite_restoring USING dbstat(main)"
-local INDEXES = [[
-SELECT printf('"%w"', name), pgsize FROM temp.dqlite_restoring WHERE aggregate = 1
-  AND name IN (SELECT name FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL)]]
-
--- Returns each index's size in bytes by name, and the seconds for which the largest will block
--- other writers. Fails if the cluster cannot build that index.
-local function check_indexes(cluster, file, bytes)
-  local sizes, largest = {}, nil
-  for _, row in ipairs(file:select(DBSTAT) and file:select(INDEXES) or {}) do
-    sizes[row[1]] = row[2]
-    if not largest or row[2] > sizes[largest] then largest = row[1] end
-  end
-  if not largest then return sizes, 0 end
-  local size = sizes[largest]
-  local seconds = bytes / READ_BYTES_PER_SECOND + size / SEND_BYTES_PER_SECOND
-  if size <= MAX_INDEX_BYTES then return sizes, seconds end
-  local voters, nodes, err = 0, cluster:nodes()
-  if not nodes then return nil, err end
-  for _, node in ipairs(nodes) do
-    if node.role == "voter" then voters = voters + 1 end
-  end
-  if voters == 1 then return sizes, seconds end
-  return refuse("the index %s is %s, and building an index of more than %s can make the"
-    .. " cluster lose its leader. Restore into a single-node cluster, and let the other nodes join"
-    .. " afterwards: see \"Rebuild a cluster\" in docs/backups.md", errors.visible(largest),
-    core.format_size(size), core.format_size(MAX_INDEX_BYTES))
-end
 
 -- ---- rows ----
 
@@ -93,6 +58,7 @@ end
 
 local MARKED = [[SELECT count(*) FROM sqlite_schema
 WHERE type = 'table' AND name = 'dqlite_restoring' AND sql GLOB '*(id*, step*)']]
+local ADVANCE = limits.with_reserve "UPDATE dqlite_restoring SET step = ?"
 local FIND = "SELECT id, step FROM dqlite_restoring"
 
 -- Returns the `id` and `step` of the restore in progress, or nil if there is none.
@@ -135,7 +101,7 @@ function Restore:step(actions, is_last)
       if refused then return nil, refused end
     end
     has_run = true
-    return is_last or conn:execute("UPDATE dqlite_restoring SET step = ?", number)
+    return is_last or conn:execute(ADVANCE, number)
   end)
 end
 
@@ -151,11 +117,20 @@ function Restore:report_progress(bytes)
   end
 end
 
--- Runs the pending actions in one transaction.
+-- Runs each action of a step that was too large as a step of its own. The nodes allow less as they
+-- fill up, so starting over would waste most of the work.
+function Restore:split(actions)
+  self.max_bytes = math.max(self.step_bytes / 2, MIN_SPLIT_BYTES)
+  return for_each(self, actions, function(_, action) return self:step { action } end)
+end
+
+-- Runs the pending actions. The first and the last step are never split.
 function Restore:commit(is_last)
   local actions, bytes, begun = self.actions, self.bytes, core.now()
   self.actions, self.bytes = {}, 0
   local done, err = self:step(actions, is_last)
+  local can_split = actions[2] and self.steps > 1 and not is_last
+  if can_split and is_too_large(err) then done, err = self:split(actions) end
   if not done then return nil, err end
   self.has_committed = true
   self:adapt(core.now() - begun)
@@ -198,19 +173,19 @@ function Restore:try(action)
   return nil, err
 end
 
-local function is_too_large(err)
-  return errors.is_error(err) and err.name == "SQLITE_TOOBIG"
-end
-
 local FILL = [[CREATE TABLE dqlite_restoring AS WITH RECURSIVE n (bytes) AS
   (SELECT 1e5 UNION ALL SELECT bytes + 1e5 FROM n WHERE bytes < %.0f) SELECT zeroblob(1e5) FROM n]]
 
 -- An index cannot be built in several transactions, so this tries one of the largest index's size.
+-- Nodes that report max_value_bytes let a transaction add whatever fits in the quota.
 function Restore:check_transaction_size()
   local bytes = 0
   for _, size in pairs(self.indexes) do bytes = math.max(bytes, size) end
-  if bytes < MIN_STEP_BYTES then return true end
-  local _, err = self:try(function(conn) return conn:execute(FILL:format(bytes)) end)
+  if bytes < MIN_STEP_BYTES or self.quota and self.quota.max_value_bytes then return true end
+  local _, err = self:try(function(conn)
+    contents.clear(conn)
+    return conn:execute(FILL:format(bytes))
+  end)
   if not is_too_large(err) then return true end
   return refuse("an index of %s does not fit in one transaction: raise the nodes'"
     .. " transaction_size (--transaction-size)", core.format_size(bytes))
@@ -223,8 +198,10 @@ function Restore:rehearse()
     local done, err = empty(conn, entry)
     if done then done, err = query_rows(self.file, entry) end
     if not done then return nil, err end
-    local rows, odd = self.file:rows(1)
+    local rows, odd, size = self.file:rows(1)
     if not rows then return nil, odd end
+    local may_lack_room = self.quota and self.quota.max_value_bytes and size > MAX_REHEARSED_BYTES
+    if may_lack_room then return true end
     return insert_rows(conn, entry, rows, odd)
   end
   return self:try(function(conn, mark)
@@ -239,7 +216,8 @@ function Restore:copy(entry)
   local done, err = query_rows(self.file, entry)
   if done then done, err = self:add(0, function(conn) return empty(conn, entry) end) end
   while done do
-    local wanted = math.min(self.step_bytes - self.bytes, self.max_bytes)
+    local wanted = math.min(self.step_bytes - self.bytes,
+      math.min(self.step_bytes, self.max_bytes) / PARTS_PER_STEP)
     local rows, odd, size = self.file:rows(wanted)
     if not rows then return nil, odd end
     done, err = self:add(size, function(conn) return insert_rows(conn, entry, rows, odd) end)
@@ -271,13 +249,30 @@ function Restore:compare_count(entry)
   end)
 end
 
+-- Commits the clearing, and gives the free pages back to the quota. Reusing them would count as
+-- rewriting, of which the nodes allow too little for a large index. VACUUM must precede the new
+-- tables, because it changes rowids and may drop sqlite_sequence.
+function Restore:release_pages()
+  self:add(0, function(conn) return schemas.create_mark(conn, self.id) end)
+  local done, err = self:commit()
+  if not done then return nil, err end
+  return self.pool:execute("VACUUM", {}, { idempotent = true })
+end
+
 -- Restores from the beginning: in one transaction if `is_atomic`, otherwise in at least two.
 function Restore:write(is_atomic)
   local schema = self.schema
   self.id, self.steps, self.copied = ("%.0f"):format(core.random() * 2 ^ 53), 0, 0
   self.actions, self.bytes, self.step_bytes = {}, 0, is_atomic and math.huge or self.max_bytes
   self:add(0, function(conn, mark) return self:clear(conn, mark) end)
-  self:add(0, function(conn) return schemas.create_tables(conn, schema, self.id) end)
+  if self.quota and not is_atomic and (self.has_committed or self.old_bytes > MIN_STEP_BYTES) then
+    local released, err = self:release_pages()
+    if not released then return nil, err end
+  end
+  self:add(0, function(conn)
+    conn:execute "DROP TABLE IF EXISTS dqlite_restoring"
+    return schemas.create_tables(conn, schema, self.id)
+  end)
   local done, err = for_each(self, schema.tables, self.copy)
   if done then done, err = for_each(self, schema.indexes, self.create_index) end
   if done and not is_atomic and self.actions[1] then done, err = self:commit() end
@@ -301,14 +296,28 @@ function Restore:protect_old_data(is_atomic)
   return refuse "the function `save` must return true once it has saved the database"
 end
 
+function Restore:check_quota(atomic_bytes)
+  local headers = { [self.database] = self.file.header }
+  local quota, err = sizes.check_quota(self.cluster, headers, atomic_bytes)
+  if err then return nil, err end
+  self.quota, self.old_bytes = quota, quota and quota.databases[self.database].old_bytes
+  return sizes.check_rows(self.file, quota and quota.max_value_bytes)
+end
+
+local function max_atomic_bytes(replace)
+  return replace and restore.max_step_bytes or 0
+end
+
 -- Starts over with smaller steps if one exceeds the nodes' transaction_size.
 function Restore:run()
   local done, err
-  if self.replace and self.size <= self.max_bytes then
+  if self.size <= max_atomic_bytes(self.replace) then
     done, err = self:protect_old_data(true)
     if not done then return nil, err end
     done, err = self:write(true)
     if not is_too_large(err) then return done, err end
+    done, err = self:check_quota(0)
+    if not done then return nil, err end
   end
   done, err = self:protect_old_data(false)
   if not done then return nil, err end
@@ -330,15 +339,19 @@ local function is_guarded(cluster)
 end
 
 -- Checks the file, and returns a Restore that is ready to run.
-local function prepare(cluster, file, settings)
+local function prepare(cluster, database, file, settings)
   local size = file.header.page_count * file.header.page_size
   if size == 0 then return refuse "the file is empty" end
   local indexes, sound, longest
   local schema, err = schemas.read(file)
   if schema then sound, err = file:check(is_guarded(cluster)) end
-  if sound then indexes, longest = check_indexes(cluster, file, size) end
+  if sound then indexes, longest = sizes.check_indexes(cluster, file, size) end
   if not indexes then return nil, err or longest end
   return setmetatable({
+    cluster = cluster,
+    database = database,
+    quota = false, -- from sizes.check_quota, if the leader enforces a quota
+    old_bytes = nil, -- the size of the database in that case
     pool = nil,
     loop = cluster.loop,
     file = file,
@@ -371,8 +384,10 @@ local function advise(err, has_begun)
 end
 
 local function run(cluster, database, file, settings)
-  local self, err = prepare(cluster, file, settings)
+  local self, err = prepare(cluster, database, file, settings)
   if not self then return nil, err end
+  local fits, refused = self:check_quota(max_atomic_bytes(self.replace))
+  if not fits then return nil, advise(refused) end
   self.pool, err = cluster:pool {
     database = database,
     min_size = 1,
@@ -381,8 +396,10 @@ local function run(cluster, database, file, settings)
     timeout = (settings.timeout or cluster.settings.timeout) + 5 * self.longest,
     max_message_size = MAX_REQUEST_BYTES,
     init = function(conn)
-      return conn:script [[PRAGMA foreign_keys = OFF; PRAGMA secure_delete = OFF;
-        PRAGMA ignore_check_constraints = ON; PRAGMA temp_store = MEMORY]]
+      -- Temporary files crash older servers, but a sort in memory is not covered by the quota.
+      return conn:script([[PRAGMA foreign_keys = OFF; PRAGMA secure_delete = OFF;
+        PRAGMA ignore_check_constraints = ON; PRAGMA temp_store = ]]
+        .. (self.quota and "FILE" or "MEMORY"))
     end,
   }
   if not self.pool then return nil, advise(err) end
@@ -391,6 +408,11 @@ local function run(cluster, database, file, settings)
   if not ok then error(done, 0) end
   if done then return true end
   return nil, advise(failed, self.has_committed)
+end
+
+--- Checks that several files fit in the quota together; see `check_quota` in restore_size.
+function restore.check_quota(cluster, headers, replace)
+  return sizes.check_quota(cluster, headers, max_atomic_bytes(replace))
 end
 
 --- See Cluster:restore.

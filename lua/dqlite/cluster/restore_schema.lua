@@ -9,6 +9,7 @@
 
 local contents = require "dqlite.cluster.database"
 local errors = require "dqlite.error"
+local limits = require "dqlite.shared.limits"
 local locks = require "dqlite.shared.lock"
 local source = require "dqlite.cluster.restore_source"
 local statement_info = require "dqlite.client.statement_info"
@@ -135,6 +136,11 @@ end
 function schemas.create_tables(conn, schema, id)
   local done, err = contents.execute_all(conn, schema.before_rows)
   if not done then return nil, err end
+  return schemas.create_mark(conn, id)
+end
+
+--- Creates only the mark.
+function schemas.create_mark(conn, id)
   return contents.execute_all(conn, { "CREATE TABLE dqlite_restoring (id TEXT, step INTEGER)",
     ("INSERT INTO dqlite_restoring VALUES ('%s', 0)"):format(id) })
 end
@@ -182,7 +188,7 @@ function schemas.finish(conn, schema)
   local done, err = schemas.for_each(conn, schema.virtual_tables, create_virtual_table)
   if done then done, err = contents.execute_all(conn, schema.after_rows) end
   if not done then return nil, err end
-  return conn:execute "DROP TABLE dqlite_restoring"
+  return conn:execute(limits.with_reserve "DROP TABLE dqlite_restoring")
 end
 
 --- Restores everything but the rows into an empty database. Calls fill(conn, entry) per table.

@@ -19,7 +19,7 @@ Source.__index = Source
 
 local refuse = errors.refuse
 
-local HEADER = { "application_id", "user_version", "page_count", "page_size" }
+local HEADER = { "application_id", "user_version", "page_count", "page_size", "freelist_count" }
 
 --- Opens a file in a read transaction, so that later changes to it are not seen. Its field `header`
 -- has the values of the PRAGMAs in HEADER.

@@ -3,6 +3,7 @@
 
 local contents = require "dqlite.cluster.database"
 local core = require "dqlite.core"
+local limits = require "dqlite.shared.limits"
 local output = require "dqlite.command.output"
 
 local drop = { summary = "Remove a database." }
@@ -23,10 +24,10 @@ end
 
 -- A node frees a database's memory only in a checkpoint, which is triggered by 1000 changed pages.
 -- A dropped database gets no more writes, so this script forces a checkpoint by creating and
--- dropping a table of that size.
-local FORCE_CHECKPOINT = [[PRAGMA secure_delete = ON;
-BEGIN IMMEDIATE; CREATE TABLE dqlite_filler AS SELECT zeroblob(4200000); DROP TABLE dqlite_filler;
-COMMIT; VACUUM]]
+-- dropping tables of that size in total. Each fits in the quota's reserve.
+local FILL = "BEGIN IMMEDIATE; CREATE TABLE dqlite_filler AS SELECT zeroblob(840000);"
+  .. limits.with_reserve "DROP TABLE dqlite_filler; COMMIT;"
+local FORCE_CHECKPOINT = "PRAGMA secure_delete = ON;" .. FILL:rep(5) .. "VACUUM"
 local LARGE_BYTES = 10e6
 
 -- Shrinks the emptied database. Errors are ignored: with libdqlite 1.13 to 1.18.1, VACUUM fails and

@@ -2,10 +2,12 @@
 -- @module dqlite.command.restore
 
 local backup_set = require "dqlite.command.backup_set"
+local check_quota = require "dqlite.cluster.restore".check_quota
 local copy = require "dqlite.command.copy"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local output = require "dqlite.command.output"
+local source = require "dqlite.cluster.restore_source"
 
 local ipairs, os, table = ipairs, os, table
 
@@ -26,7 +28,7 @@ Examples:
    luadqlite restore --replace shop /var/backups/shop.db
    luadqlite restore --all /var/backups/dqlite
 
-The file is checked and the restore is rehearsed first. Nothing is changed if either fails.
+The file and the quota are checked, and the restore is rehearsed, before anything is changed.
 
 With --replace, the old contents are first saved to a new file in the current directory. Stop any
 applications that write: later writes are not in the saved file. With a file under 5 MB, readers see
@@ -98,13 +100,45 @@ local function restore_entry(context, entry)
   return restore_file(context, entry.database, entry.path)
 end
 
+-- Returns the files' headers by database. A file that cannot be read fails later.
+local function read_headers(entries)
+  local headers = {}
+  for _, entry in ipairs(entries) do
+    local file = entry.path and source.open(entry.path)
+    if file then
+      headers[entry.database] = file.header
+      file:close()
+    end
+  end
+  return headers
+end
+
+-- Checks that a whole set fits, and returns its entries: first those that make room for the others.
+-- All names are opened now, since nodes refuse new ones before the reserve is used up.
+local function prepare_set(context, entries)
+  local cluster, ordered, shrinking = context:cluster(), {}, 0
+  local quota, err = check_quota(cluster, read_headers(entries), context.args.replace)
+  if err then return nil, err end
+  for i, entry in ipairs(entries) do
+    local size = quota and quota.databases[entry.database]
+    local conn = size and cluster:connect { database = entry.database, create = true }
+    if conn then conn:close() end
+    local shrinks = size and size.growth < 0
+    if shrinks then shrinking = shrinking + 1 end
+    table.insert(ordered, shrinks and shrinking or i, entry)
+  end
+  return ordered
+end
+
 -- Restores every database of a backup set, and reports those that failed at the end.
 local function restore_set(context, dir)
   local failures, set, newer = {}, backup_set.choose(dir)
   if set ~= dir then output.write("Restoring the newest complete set, ", set, "\n") end
   for _, path in ipairs(newer) do output.write("Note: ", path, " is newer, but incomplete\n") end
   output.flush()
-  for _, entry in ipairs(backup_set.read(set)) do
+  local entries, refused = prepare_set(context, backup_set.read(set))
+  if not entries then return nil, refused end
+  for _, entry in ipairs(entries) do
     local done, err = restore_entry(context, entry)
     if not done then
       failures[#failures + 1] =

@@ -249,7 +249,7 @@ describe("cluster:restore", function()
       local slow = { timeout = timeout, translate = function() return front.address end }
       return assert(dqlite.cluster(front.address, slow)):restore(new_name(), path)
     end
-    front:hang_after(3500) -- more than the answers of one transaction, and less than all
+    front:hang_after(8000) -- more than the answers of one transaction, and less than all
     attempts.with_growing_timeout(1, function(timeout)
       front:reset()
       assert.is_true(restore(timeout))

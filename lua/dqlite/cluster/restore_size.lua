@@ -1,0 +1,136 @@
+--- Checks that files are not too large for a cluster, before a restore changes anything.
+-- @module dqlite.cluster.restore_size
+
+local contents = require "dqlite.cluster.database"
+local core = require "dqlite.core"
+local errors = require "dqlite.error"
+local member = require "dqlite.cluster.member"
+local node_status = require "dqlite.cluster.node_status"
+
+local ipairs, math, pairs = ipairs, math, pairs
+local format_size, refuse = core.format_size, errors.refuse
+
+local restore_size = {
+  DATABASE_BYTES = 128 * 1024, -- what the quota counts for a name (src/node/sql/quota.c)
+}
+
+-- A backup may include what its cluster had taken from the reserve. The rest is left for locks.
+local RESERVE_SHARE = 0.9
+
+-- Each index is built in one transaction, after its table's rows are copied; creating it first
+-- would make a restore five times slower. That transaction blocks other writers while the node
+-- reads the data and replicates the index, at roughly these rates on busy machines. An index above
+-- MAX_INDEX_BYTES takes so long that the nodes elect another leader and the transaction is lost.
+local READ_BYTES_PER_SECOND, SEND_BYTES_PER_SECOND, MAX_INDEX_BYTES = 300e6, 25e6, 100e6
+
+-- ---- the size of indexes ----
+
+-- Lists the size of each explicitly created index. Fails on builds of SQLite without dbstat, which
+-- gets another name because a user's table can hide it.
+local DBSTAT = "CREATE VIRTUAL TABLE IF NOT EXISTS temp.dqlite_restoring USING dbstat(main)"
+local INDEXES = [[
+SELECT printf('"%w"', name), pgsize FROM temp.dqlite_restoring WHERE aggregate = 1
+  AND name IN (SELECT name FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL)]]
+
+--- Returns each index's size in bytes by name, and the seconds for which the largest will block
+-- other writers. Fails if the cluster cannot build that index.
+function restore_size.check_indexes(cluster, file, bytes)
+  local sizes, largest = {}, nil
+  for _, row in ipairs(file:select(DBSTAT) and file:select(INDEXES) or {}) do
+    sizes[row[1]] = row[2]
+    if not largest or row[2] > sizes[largest] then largest = row[1] end
+  end
+  if not largest then return sizes, 0 end
+  local size = sizes[largest]
+  local seconds = bytes / READ_BYTES_PER_SECOND + size / SEND_BYTES_PER_SECOND
+  if size <= MAX_INDEX_BYTES then return sizes, seconds end
+  local voters, nodes, err = 0, cluster:nodes()
+  if not nodes then return nil, err end
+  for _, node in ipairs(nodes) do
+    if node.role == "voter" then voters = voters + 1 end
+  end
+  if voters == 1 then return sizes, seconds end
+  return refuse("the index %s is %s, and building an index of more than %s can make the"
+    .. " cluster lose its leader. Restore into a single-node cluster, and let the other nodes join"
+    .. " afterwards: see \"Rebuild a cluster\" in docs/backups.md", errors.visible(largest),
+    format_size(size), format_size(MAX_INDEX_BYTES))
+end
+
+-- ---- the quota ----
+
+-- Returns the leader's row of SHOW NODE, which is empty unless it is guarded, and the set of its
+-- databases, if the caller may list them. Opening an unknown name would use up room.
+local function ask_leader(cluster)
+  local leader, err = cluster:leader()
+  if not leader then return nil, err end
+  local reader = node_status.reader(cluster, member.at(cluster, leader.address))
+  local rows, failed = reader:show "NODE"
+  local databases, names = rows and reader:show "DATABASES", {}
+  reader:close()
+  if not rows and failed.kind ~= "unsupported" and failed.name ~= "SQLITE_PERM" then
+    return nil, failed
+  end
+  for _, row in ipairs(databases or {}) do names[row.name] = true end
+  return rows and rows[1] or {}, databases and names
+end
+
+-- Includes free pages. A database that cannot be read counts as empty.
+local function current_size(cluster, database)
+  local conn = cluster:connect { database = database, create = true }
+  local size = conn and contents.size(conn)
+  if conn then conn:close() end
+  return size or 0
+end
+
+local function measure(cluster, database, header, is_new, atomic_bytes)
+  local bytes = (header.page_count - header.freelist_count) * header.page_size
+  local is_atomic = header.page_count * header.page_size <= atomic_bytes
+  local old_bytes = is_new and 0 or current_size(cluster, database)
+  local growth = bytes - old_bytes + (is_new and restore_size.DATABASE_BYTES or 0)
+  if is_atomic then growth = math.max(growth, 0) end -- it keeps its free pages
+  return { old_bytes = old_bytes, growth = growth, needs_room = growth > 0 or not is_atomic }
+end
+
+local function quota_error(node, growth)
+  local message = ("nothing was changed, because the restore would exceed the quota: the data takes"
+    .. " %s and would take %s, but the %s of memory of node %s allow %s. Give each node of that"
+    .. " size more memory (and raise memory_limit, if it is set), or remove an unused database with"
+    .. " `luadqlite drop`"):format(format_size(node.quota_used_bytes),
+    format_size(node.quota_used_bytes + growth), format_size(node.quota_memory_bytes),
+    node.quota_node, format_size(node.quota_bytes))
+  return errors.new { kind = "sql", code = 13, name = "SQLITE_FULL", message = message }
+end
+
+--- Checks that several restores together fit in the quota. Above it, a database can be replaced
+-- only atomically, since it would not get back the pages that it releases.
+-- @tparam table cluster
+-- @tparam table headers database name -> the `header` of its file
+-- @tparam number atomic_bytes the largest file that is restored in one transaction
+-- @treturn table|false|nil `max_value_bytes` as in SHOW NODE, and `databases`: name -> `old_bytes`
+-- and `growth`. False if the leader enforces no quota
+-- @treturn dqlite.error|nil
+function restore_size.check_quota(cluster, headers, atomic_bytes)
+  local node, names = ask_leader(cluster)
+  if not node then return nil, names end
+  if node.quota_enforced ~= 1 then return false end
+  local databases, growth, needs_room = {}, 0, false
+  for name, header in pairs(headers) do
+    local each = measure(cluster, name, header, names and not names[name], atomic_bytes)
+    databases[name], growth, needs_room = each, growth + each.growth, needs_room or each.needs_room
+  end
+  local room = node.quota_bytes + RESERVE_SHARE * node.quota_reserve_bytes - node.quota_used_bytes
+  if needs_room and growth > room then return nil, quota_error(node, growth) end
+  return { max_value_bytes = node.max_value_bytes, databases = databases }
+end
+
+local LARGEST_ROW = "SELECT max(mx_payload) FROM temp.dqlite_restoring WHERE aggregate = 1"
+
+--- Refuses a file with a row above the nodes' `max_value_bytes`, which may be nil.
+function restore_size.check_rows(file, max_bytes)
+  local rows = max_bytes and file:select(DBSTAT) and file:select(LARGEST_ROW)
+  if not rows or rows[1][1] <= max_bytes then return true end
+  return refuse("the file has a row of %s, but the nodes' memory allows at most %s: give them more"
+    .. " memory", format_size(rows[1][1]), format_size(max_bytes))
+end
+
+return restore_size

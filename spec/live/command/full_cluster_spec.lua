@@ -1,0 +1,150 @@
+-- `backup`, `check`, `restore` and `drop` at the quota.
+local dqlite = require "dqlite"
+local full_node = require "spec.support.full_node"
+local nodes = require "spec.support.nodes"
+local patient = require "spec.support.patient"
+local restore_size = require "dqlite.cluster.restore_size"
+local subprocess = require "spec.support.subprocess"
+local watchdog = require "spec.support.watchdog"
+
+local COMMAND = subprocess.output_of "pwd":gsub("\n", "") .. "/bin/luadqlite"
+local REFUSED = "nothing was changed, because the restore would exceed the quota: the data takes %d"
+
+local place
+
+local function try(node, ...)
+  return subprocess.output_of(("mkdir -p %s && cd %s && %s 2>&1 || echo FAILED"):format(place,
+    place, subprocess.lua_command(COMMAND, "--cluster", node.address, "--timeout",
+      tostring(watchdog.SECONDS), ...)))
+end
+
+local function run(...)
+  assert.not_matches("FAILED", try(...))
+end
+
+local function used(node)
+  return full_node.status(node).quota_used_bytes
+end
+
+local function create(node, database, schema)
+  local pool = full_node.pool(node, database)
+  assert(pool:script(schema or "CREATE TABLE t (v)"))
+  return pool
+end
+
+local function row(bytes)
+  return ("INSERT INTO t (v) SELECT randomblob(%d)"):format(bytes)
+end
+
+local function count(node, database)
+  return assert(full_node.pool(node, database):fetchval "SELECT count(*) FROM t")
+end
+
+describe("at the quota,", function()
+  setup(nodes.open)
+  teardown(nodes.close)
+  before_each(function() place = nodes.fresh_dir() end)
+  after_each(full_node.stop_all)
+
+  for name, case in pairs {
+    ["a large index"] = { "CREATE TABLE t (v); CREATE INDEX i ON t (v, hex(v))", 200 },
+    ["UNIQUE constraints"] = { "CREATE TABLE t (v UNIQUE, w AS (hex(v)) UNIQUE)", 200 },
+    ["large rows"] = { "CREATE TABLE t (v); CREATE TABLE u AS SELECT zeroblob(5900000);"
+      .. "CREATE TABLE w AS SELECT zeroblob(5900000)", 100000 },
+  } do
+    it("a backup with " .. name .. " restores in place, and onto an empty node", function()
+      local node, empty = full_node.start(pending, 160e6), full_node.start(pending, 160e6)
+      full_node.fill(create(node, "shop", case[1]), row(case[2]), math.floor(400000 / case[2]))
+      local rows = count(node, "shop")
+      run(node, "check", "shop")
+      run(node, "backup", "shop", "shop.db")
+      run(node, "restore", "--replace", "shop", "shop.db")
+      run(empty, "restore", "shop", "shop.db")
+      assert.same({ rows, rows }, { count(node, "shop"), count(empty, "shop") })
+    end)
+  end
+
+  it("a restore releases the pages that VACUUM cannot, and drop releases all", function()
+    local node = full_node.start(pending, 150e6)
+    local pool = create(node, "shop")
+    full_node.fill(pool, row(100000), 16)
+    assert(pool:execute "DELETE FROM t WHERE rowid <= 20")
+    assert.matches("restore --replace", select(2, pool:execute "VACUUM").message, 1, true)
+    run(node, "backup", "shop", "shop.db")
+    local before = used(node)
+    run(node, "restore", "--replace", "shop", "shop.db")
+    assert.is_true(used(node) < before - 1.9e6)
+    assert.equal(21, pool:fetchval "SELECT min(rowid) FROM t")
+    full_node.fill(pool, row(100000), 16)
+    run(node, "drop", "shop")
+    assert.is_true(used(node) < 1e6)
+  end)
+
+  it("a set is checked as a whole, and may use the reserve", function()
+    local node = full_node.start(pending, 48e6)
+    local pool = create(node, "a")
+    for i = 1, 8 do create(node, "b" .. i) end
+    full_node.fill(pool, row(10000), 64)
+    assert(pool:execute "INSERT /* dqlite_reserve */ INTO t SELECT zeroblob(1400000)")
+    run(node, "backup", "--all", "set")
+    local small, same = full_node.start(pending, 32e6), full_node.start(pending, 48e6)
+    assert.matches(REFUSED, try(small, "restore", "--all", "set"))
+    assert.equal(0, used(small))
+    assert(full_node.pool(small, "unused"):fetchval "SELECT 1")
+    assert.near(restore_size.DATABASE_BYTES, used(small), 4096)
+    run(same, "restore", "--all", "set")
+    run(node, "restore", "--replace", "--all", "set")
+    assert.equal(count(node, "a"), count(same, "a"))
+    assert.matches(REFUSED, try(same, "restore", "--replace", "b1", "set/a.db"))
+    run(same, "drop", "a")
+    run(same, "restore", "--replace", "b1", "set/a.db")
+  end)
+
+  it("a set begins with the databases that shrink", function()
+    local old, node = full_node.start(pending, 150e6), full_node.start(pending, 150e6)
+    assert(create(old, "a"):execute(row(5.5e6)))
+    assert(create(old, "b"):execute(row(5.5e6)))
+    full_node.fill(create(node, "b"), row(100000), 16)
+    run(old, "backup", "--all", "set")
+    assert.equal("b: restored\na: restored\n",
+      try(node, "restore", "--replace", "--no-save", "--all", "set"))
+  end)
+
+  it("and far above it, only a restore that needs room is refused", function()
+    local options = {}
+    local node = full_node.start(pending, 400e6, options)
+    assert(create(node, "a"):execute(row(11e6)))
+    assert(create(node, "b"):execute(row(5.5e6)))
+    create(node, "small")
+    full_node.stop_all()
+    node = full_node.start(pending, 32e6, options)
+    assert(full_node.pool(node, "a"):lock("job", function() end))
+    run(node, "check", "b")
+    run(node, "backup", "--all", "set")
+    assert.matches(REFUSED, try(node, "restore", "--replace", "b", "set/b.db"))
+    run(node, "restore", "--replace", "small", "set/small.db")
+    run(node, "drop", "a")
+    assert.is_true(used(node) < 6.5e6)
+    assert.equal(1, count(node, "b"))
+  end)
+
+  it("a restore whose steps become too large does not start over", function()
+    local old, node = nodes.start {}, nodes.start { transaction_size = 1000000 }
+    assert(full_node.insert(create(old, "shop", "CREATE TABLE t (v UNIQUE)"), row(200), 6000))
+    run(old, "backup", "shop", "shop.db")
+    local cluster, last = assert(dqlite.cluster(node.address, patient())), 0
+    assert(cluster:restore("shop", place .. "/shop.db", { progress = function(copied)
+      assert.is_true(copied >= last)
+      last = copied
+    end }))
+    assert.equal(6000, count(node, "shop"))
+  end)
+
+  it("a row that is too large is refused in advance #dbstat", function()
+    local large, node = full_node.start(pending, 400e6), full_node.start(pending, 150e6)
+    assert(create(large, "shop"):execute(row(7e6)))
+    run(large, "backup", "shop", "shop.db")
+    assert.matches("has a row of 7", try(node, "restore", "shop", "shop.db"))
+    assert.equal(0, used(node))
+  end)
+end)
