@@ -58,7 +58,8 @@ end
 
 local MARKED = [[SELECT count(*) FROM sqlite_schema
 WHERE type = 'table' AND name = 'dqlite_restoring' AND sql GLOB '*(id*, step*)']]
-local ADVANCE = limits.with_reserve "UPDATE dqlite_restoring SET step = ?"
+-- The comment lets a step exceed the quota (docs/internals/quota.md).
+local ADVANCE = "UPDATE /* dqlite_restore */ dqlite_restoring SET step = ?"
 local FIND = "SELECT id, step FROM dqlite_restoring"
 
 -- Returns the `id` and `step` of the restore in progress, or nil if there is none.

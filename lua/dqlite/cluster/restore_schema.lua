@@ -9,7 +9,6 @@
 
 local contents = require "dqlite.cluster.database"
 local errors = require "dqlite.error"
-local limits = require "dqlite.shared.limits"
 local locks = require "dqlite.shared.lock"
 local source = require "dqlite.cluster.restore_source"
 local statement_info = require "dqlite.client.statement_info"
@@ -188,7 +187,7 @@ function schemas.finish(conn, schema)
   local done, err = schemas.for_each(conn, schema.virtual_tables, create_virtual_table)
   if done then done, err = contents.execute_all(conn, schema.after_rows) end
   if not done then return nil, err end
-  return conn:execute(limits.with_reserve "DROP TABLE dqlite_restoring")
+  return conn:execute "DROP /* dqlite_restore */ TABLE dqlite_restoring"
 end
 
 --- Restores everything but the rows into an empty database. Calls fill(conn, entry) per table.

@@ -122,6 +122,9 @@ function entries.write(pool, text, params, opts)
   return done.rows_affected
 end
 
+local KEEP_OTHERS = "CREATE TEMP TABLE dqlite_kept AS SELECT * FROM dqlite_dict WHERE dict <> ?"
+local REBUILD = { "DELETE FROM dqlite_dict",
+  "INSERT INTO dqlite_dict SELECT * FROM temp.dqlite_kept", "DROP TABLE temp.dqlite_kept" }
 local CANNOT_FLUSH = "the dictionary is unchanged, because flushing it exceeds the nodes'"
   .. " transaction_size: call `delete` for each key from `get_keys`, until that returns none"
 
@@ -131,10 +134,11 @@ local CANNOT_FLUSH = "the dictionary is unchanged, because flushing it exceeds t
 -- @treturn table|nil the error
 function entries.rebuild_without(pool, dict)
   local done, err = limits.without_erasing(pool, function(conn)
-    conn:execute("CREATE TEMP TABLE dqlite_kept AS SELECT * FROM dqlite_dict WHERE dict <> ?", dict)
-    conn:execute "DELETE FROM dqlite_dict"
-    conn:execute "INSERT INTO dqlite_dict SELECT * FROM temp.dqlite_kept"
-    return conn:execute "DROP TABLE temp.dqlite_kept"
+    local kept, failed = conn:execute(KEEP_OTHERS, dict)
+    for i = 1, #REBUILD do
+      if kept then kept, failed = conn:execute(REBUILD[i]) end
+    end
+    return kept, failed
   end)
   if done then return true end
   return nil, limits.is_too_large(err) and errors.with(err, { message = CANNOT_FLUSH }) or err

@@ -64,11 +64,26 @@ describe("at the quota,", function()
     end)
   end
 
+  it("a compacted backup restores although its rows then take more pages", function()
+    local roomy, empty = full_node.start(pending, 1e9), full_node.start(pending, 260e6)
+    assert(create(roomy, "shop", "CREATE TABLE t (v PRIMARY KEY) WITHOUT ROWID"):script [[
+      WITH RECURSIVE n (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT 183000)
+      INSERT INTO t SELECT randomblob(200) FROM n; VACUUM]])
+    assert.near(39.5e6, used(roomy), 0.5e6)
+    run(roomy, "backup", "shop", "shop.db")
+    run(empty, "restore", "shop", "shop.db")
+    assert.is_true(used(empty) > 43e6)
+    assert(full_node.pool(empty, "shop"):lock "job"):unlock()
+  end)
+
   it("a restore releases the pages that VACUUM cannot, and drop releases all", function()
     local node = full_node.start(pending, 150e6)
     local pool = create(node, "shop")
     full_node.fill(pool, row(100000), 16)
     assert(pool:execute "DELETE FROM t WHERE rowid <= 20")
+    for _ = 1, 8 do -- lengthens the log
+      assert(pool:execute "UPDATE t SET v = randomblob(100000) WHERE rowid <= 75")
+    end
     assert.matches("restore --replace", select(2, pool:execute "VACUUM").message, 1, true)
     run(node, "backup", "shop", "shop.db")
     local before = used(node)

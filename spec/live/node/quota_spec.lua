@@ -143,9 +143,11 @@ describe("a node with a quota #quota", function()
       assert(conn:execute(INSERT, 3000, 4000))
     end)
 
-    it("limits what a transaction rewrites, unless transaction_size is set", function()
+    it("limits a transaction by the free memory, unless transaction_size is set", function()
       local REWRITE = "UPDATE t SET a = zeroblob(4001) WHERE rowid <= ?"
       restart "DQLITE_MEMORY_LIMIT=160000000"
+      assert(conn:execute("UPDATE t SET a = randomblob(4000) WHERE rowid <= 2000"))
+      restart "DQLITE_MEMORY_LIMIT=64000000"
       local _, err = conn:execute(REWRITE, 2000)
       assert.same({ "SQLITE_TOOBIG", false }, { err.name, err.ambiguous })
       assert.matches("free memory limits to 6.0 MB: use smaller transactions", err.message)

@@ -145,7 +145,7 @@ describe("at the quota,", function()
   end)
 
   it("a value that is too large to overwrite can be deleted", function()
-    use(full_node.start(pending, 180e6))
+    use(full_node.start(pending, 190e6))
     assert(pool:script "CREATE TABLE t (v)")
     assert(pool:dict "live":set("key", ("x"):rep(7e6)))
     assert(pool:execute(entry("old", 7e6, 1)))

@@ -1,14 +1,10 @@
 /* Workarounds for the state machine of every libdqlite so far, which loads
  * snapshots and applies entries. They run in the loop thread, or while a node
  * starts. Each names its entry in docs/internals/server-hazards.md. */
-#define _DEFAULT_SOURCE
-
 #include <stdio.h>
 #include <string.h>
 
 #include "node/compat/raft_io.h"
-#include "node/os/memory.h"
-#include "node/raft/member_memory.h"
 #include "node/sql/quota.h"
 #include "node/state.h"
 #include "node/storage/snapshot.h"
@@ -150,26 +146,15 @@ static void note_size(void *fsm, const char *database, uint32_t pages)
   dqn_note_size(node_of(fsm), database, pages);
 }
 
-/* The copies that a large transaction has freed lie in the heaps of other
- * threads, where the next copies cannot reuse them. */
-static void release_copies(struct fsm *fsm, size_t entry_bytes)
-{
-  enum { MIN_BYTES = 1 << 20, MEMORY_PER_ENTRY = 64 };
-  if (entry_bytes < MIN_BYTES) return;
-  const struct dqn_member_memory *memory = node_of(fsm)->memory;
-  int64_t own = memory ? dqn_load(&memory->own) : 0;
-  if (own && (int64_t)entry_bytes > own / MEMORY_PER_ENTRY)
-    dqn_release_free_memory();
-}
-
 static int apply(struct fsm *fsm, const struct buffer *entry, void **result)
 {
+  struct dqn_node *node = node_of(fsm);
   *cause.database = *cause.reason = '\0';
   dqn_read_entry_size((struct dqc_bytes){entry->bytes, entry->size}, note_size,
                       fsm);
-  release_copies(fsm, entry->size);
+  dqn_note_entry(node, entry->size);
   int rc = original.apply(fsm, entry, result);
-  release_copies(fsm, entry->size);
+  dqn_note_entry(node, entry->size);
   if (rc && rc != RAFT_BUSY) fail(fsm, "a log entry", rc);
   return rc;
 }

@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "core/size.h"
+#include "node/os/memory.h"
 #include "node/raft/member_memory.h"
 #include "node/sql/authorizer.h"
 #include "node/sql/catalog.h"
@@ -28,14 +29,19 @@
 #define QUOTA_PER_RESERVE 50
 #define RESERVE_MARK "/* dqlite_reserve */"
 
+/* Restored rows can take an eighth more pages than those of a compacted file. */
+#define QUOTA_PER_RESTORE_RESERVE 7
+#define RESTORE_MARK "/* dqlite_restore */"
+
 /* A commit holds its changes four times, and the log keeps those of several
  * earlier commits. The minimum is covered by DQN_BASE_MEMORY_BYTES. */
 #define DATA_COPIES 3
 #define COMMIT_COPIES 4
-#define VACUUM_COPIES 7 /* with its temporary file, and a previous VACUUM */
+#define VACUUM_COPIES 6 /* with its temporary file, which may be in a tmpfs */
 #define CHANGE_COPIES 12
 #define MIN_REWRITE_BYTES 6000000
 
+#define MEMORY_PER_LARGE_ENTRY 64
 #define DEFAULT_WAL_BYTES 128000000
 #define MAX_PAGES 1073741823 /* SQLite's default */
 
@@ -84,10 +90,23 @@ int64_t dqn_rewrite_limit(const struct dqn_node *node)
   return rewrite_limit(dqn_get_quota(node));
 }
 
+/* This does not depend on the data, so whatever was stored can be restored. */
+static int64_t value_limit(struct dqn_quota quota)
+{
+  quota.used = 0;
+  return rewrite_limit(quota);
+}
+
+int64_t dqn_value_limit(const struct dqn_node *node)
+{
+  return node->limits.transaction_bytes < 0 ? value_limit(dqn_get_quota(node))
+                                            : INT64_MAX;
+}
+
 static int64_t change_limit(struct dqn_quota quota)
 {
   bool has_room = quota.is_enforced && quota.used < quota.limit;
-  return rewrite_limit(quota) + (has_room ? quota.limit - quota.used : 0);
+  return value_limit(quota) + (has_room ? quota.limit - quota.used : 0);
 }
 
 int64_t dqn_change_limit(const struct dqn_node *node)
@@ -96,31 +115,27 @@ int64_t dqn_change_limit(const struct dqn_node *node)
 }
 
 /* Estimates the memory that a member uses now. A database that has shrunk keeps
- * its pages until a checkpoint. */
+ * its pages until a checkpoint. The last entry may not be in a closed segment
+ * yet, and is then also in that segment's buffer. */
 static int64_t held_bytes(const struct dqn_node *node, int64_t used)
 {
   int64_t checkpointed = dqn_data_bytes(node->snapshot_policy);
   return DQN_PROCESS_BYTES + (used > checkpointed ? used : checkpointed) +
-         dqn_load(&node->snapshot_policy->log_bytes);
+         dqn_load(&node->snapshot_policy->log_bytes) +
+         2 * dqn_load(&node->usage.last_entry_bytes);
 }
 
-/* Growth cannot be repeated as rewriting can, so it needs room only for itself. */
+/* Unlike growth, rewriting can be repeated, so it must also keep the log short
+ * enough for a snapshot to be loaded. */
 bool dqn_commit_fits(const struct dqn_node *node, int64_t bytes,
                      int64_t growth)
 {
   struct dqn_quota quota = dqn_get_quota(node);
   if (bytes <= rewrite_limit(quota)) return true;
-  int64_t needed = held_bytes(node, quota.used - growth) +
-                   COMMIT_COPIES * bytes + bytes / 4;
-  return bytes - growth <= rewrite_limit(quota) && needed <= quota.memory;
-}
-
-/* This does not depend on the data, so whatever was stored can be restored. */
-int64_t dqn_value_limit(const struct dqn_node *node)
-{
-  struct dqn_quota quota = dqn_get_quota(node);
-  quota.used = 0;
-  return node->limits.transaction_bytes < 0 ? rewrite_limit(quota) : INT64_MAX;
+  int64_t free_bytes = quota.memory - held_bytes(node, quota.used - growth);
+  if (COMMIT_COPIES * bytes + bytes / 4 > free_bytes) return false;
+  return bytes - growth <= rewrite_limit(quota) ||
+         (DATA_COPIES - 1) * quota.used + bytes <= free_bytes;
 }
 
 int64_t dqn_wal_limit(const struct dqn_node *node)
@@ -156,6 +171,17 @@ static bool take_room(struct dqn_node *node, struct dqn_quota quota,
   return quota.used + bytes <= (reserve ? *base + reserve : quota.limit);
 }
 
+/* Lets a restore go further. The ordinary reserve then counts from there. */
+static bool take_room_for_restore(struct dqn_node *node,
+                                  struct dqn_quota quota, int64_t bytes)
+{
+  int64_t reserve =
+      dqn_reserve_of(quota) + quota.limit / QUOTA_PER_RESTORE_RESERVE;
+  if (quota.used + bytes > quota.limit + reserve) return false;
+  node->usage.reserve_base = quota.used + bytes;
+  return true;
+}
+
 /* ---- growth ---- */
 
 void dqn_note_size(struct dqn_node *node, const char *name, uint32_t pages)
@@ -166,6 +192,16 @@ void dqn_note_size(struct dqn_node *node, const char *name, uint32_t pages)
   dqn_store(&database->pages, pages);
   set_counted(node, database, pages, NULL);
   pthread_mutex_unlock(&lock);
+}
+
+/* The copies that a large transaction has freed lie in the heaps of other
+ * threads, where the next copies cannot reuse them. */
+void dqn_note_entry(struct dqn_node *node, size_t bytes)
+{
+  int64_t own = node->memory ? dqn_load(&node->memory->own) : 0;
+  dqn_store(&node->usage.last_entry_bytes, (int64_t)bytes);
+  if (own && (int64_t)bytes > own / MEMORY_PER_LARGE_ENTRY)
+    dqn_release_free_memory();
 }
 
 static const char *more_memory(bool is_explicit)
@@ -197,7 +233,8 @@ static bool may_use_reserve(const struct dqn_client *client)
 {
   if (strcmp(client->database->name, DQN_STATUS_DATABASE) == 0) return true;
   return !client->group &&
-         (client->transaction.is_marked || !client->transaction.may_add_data);
+         (client->transaction.is_marked || client->transaction.is_restore ||
+          !client->transaction.may_add_data);
 }
 
 int dqn_reserve_pages(struct dqn_client *client, uint32_t pages)
@@ -207,9 +244,11 @@ int dqn_reserve_pages(struct dqn_client *client, uint32_t pages)
   if (pages <= dqn_load(&database->pages)) return SQLITE_OK;
   pthread_mutex_lock(&lock);
   struct dqn_quota quota = dqn_get_quota(client->node);
-  bool fits = take_room(client->node, quota,
-                        (pages - database->counted_pages) * DQN_PAGE_BYTES,
-                        may_use_reserve(client) ? dqn_reserve_of(quota) : 0);
+  int64_t bytes = (pages - database->counted_pages) * DQN_PAGE_BYTES;
+  int64_t reserve = may_use_reserve(client) ? dqn_reserve_of(quota) : 0;
+  bool fits = take_room(client->node, quota, bytes, reserve) ||
+              (client->transaction.is_restore &&
+               take_room_for_restore(client->node, quota, bytes));
   if (fits) set_counted(client->node, database, pages, client);
   pthread_mutex_unlock(&lock);
   client->has_reserved |= fits;
@@ -258,7 +297,7 @@ static int check_vacuum(struct dqn_client *client, struct dqn_quota quota)
       client->refusal_text, sizeof client->refusal_text,
       "a VACUUM of %s needs about %s of memory, but node %.128s has %s. This "
       "database reuses its free pages without one. To release them, %s "
-      "the nodes, or stop the database's writers and run `luadqlite "
+      "the nodes, or stop all writers and run `luadqlite "
       "backup` and `luadqlite restore --replace`",
       dqc_format_size(size, (double)bytes),
       dqc_format_size(wanted, (double)needed * 1.2), address,
@@ -328,6 +367,7 @@ int dqn_step_within_quota(struct dqn_client *client, sqlite3_stmt *stmt)
   if (!client->group) {
     client->transaction.may_add_data |= may_add;
     client->transaction.is_marked |= strstr(sql, RESERVE_MARK) != NULL;
+    client->transaction.is_restore |= strstr(sql, RESTORE_MARK) != NULL;
     if (dqn_begins_with(sql, "VACUUM") && check_vacuum(client, quota))
       return SQLITE_FULL;
   }

@@ -31,8 +31,11 @@ int64_t dqn_reserve_of(struct dqn_quota quota);
 /* Records the size that an entry or a snapshot gives to a database. */
 void dqn_note_size(struct dqn_node *node, const char *name, uint32_t pages);
 
-/* Return how many bytes of existing pages one transaction can safely rewrite,
- * and that plus the room for new pages. Without a quota, both are INT64_MAX. */
+/* Call this both before and after an entry is applied. */
+void dqn_note_entry(struct dqn_node *node, size_t bytes);
+
+/* Return how many bytes a transaction can always change, and roughly how many it
+ * can change at most. Without a quota, both are INT64_MAX. */
 int64_t dqn_rewrite_limit(const struct dqn_node *node);
 int64_t dqn_change_limit(const struct dqn_node *node);
 
