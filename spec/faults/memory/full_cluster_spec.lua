@@ -174,7 +174,7 @@ describe("a cluster that fills up #quota", function()
       memory = 1e6 * (os.getenv "MEMORY_MB" or MEMORY_MB[(seed - 1) % #MEMORY_MB + 1])
       if not start() then return pending "needs the right to create memory cgroups" end
       step("filling", fill)
-      local operations = table.move(OPERATIONS, 1, #OPERATIONS, 1, {})
+      local operations = { table.unpack(OPERATIONS) }
       while operations[1] do
         step(table.unpack(table.remove(operations, random:upto(#operations))))
       end

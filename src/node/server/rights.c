@@ -43,6 +43,12 @@ int dqn_is_admin(const struct dqn_client *client)
   return !client->rights || has_word(client->rights, "admin");
 }
 
+/* A colon in a name is encoded, so only a right can contain this text. */
+bool dqn_may_write_somewhere(const struct dqn_client *client)
+{
+  return dqn_is_admin(client) || strstr(client->rights, "write:");
+}
+
 static int refuse(struct dqn_client *client, const char *message)
 {
   char address[DQN_ADDRESS_SIZE];

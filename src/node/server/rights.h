@@ -20,6 +20,9 @@ int dqn_check_rights(struct dqn_client *client,
 /* Forces the error for a request that needs that right, and returns its code. */
 int dqn_refuse_without_admin(struct dqn_client *client);
 
+/* True if the client may write to at least one database. */
+bool dqn_may_write_somewhere(const struct dqn_client *client);
+
 #pragma GCC visibility pop
 
 #endif

@@ -319,7 +319,10 @@ static void limit_pages(struct dqn_client *client, struct dqn_quota quota)
   if (client->max_pages < 0 || llabs(pages - client->max_pages) <= tolerance)
     return;
   snprintf(sql, sizeof sql, "PRAGMA main.max_page_count = %" PRId64, pages);
+  /* That can count as a transaction, whose end resets this setting. */
+  bool defers = dqn_run_pragma(client, "PRAGMA defer_foreign_keys") != 0;
   client->max_pages = dqn_run_pragma(client, sql);
+  if (defers) dqn_run_pragma(client, "PRAGMA defer_foreign_keys = ON");
 }
 
 static bool may_add_data(const char *sql)
