@@ -179,6 +179,28 @@ describe("a node with a quota #quota", function()
     assert.is_true(quota.is_sanitized or one[1]:peak_bytes() < 50e6)
   end)
 
+  for title, sql in pairs {
+    ["a long list of rows"] = "INSERT INTO t VALUES " .. ("(1),"):rep(1e6) .. "(1)",
+    ["a temporary table"] = "CREATE TEMP TABLE u AS SELECT zeroblob(5e6) FROM t",
+    ["a high max_page_count"] = "PRAGMA max_page_count = 999999; UPDATE t SET a = zeroblob(5e6)",
+    ["the trigger of a DELETE"] = [[CREATE TRIGGER g AFTER DELETE ON t
+      BEGIN SELECT randomblob(3e8); END; DELETE FROM t WHERE rowid = 1]],
+    ["a full-text index"] = [[CREATE VIRTUAL TABLE f USING fts5 (a, content = '');
+      WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 800000)
+      INSERT INTO f SELECT group_concat(i, ' ') FROM n]],
+  } do
+    it("limits the memory of a statement with " .. title, function()
+      start()
+      assert(conn:execute(INSERT, 50, 1))
+      local _, err = conn:script(sql)
+      assert.same({ "SQLITE_TOOBIG", false }, { err.name, err.ambiguous }, tostring(err))
+      assert.matches("split it into smaller ones", err.message)
+      assert.is_true(quota.is_sanitized or one[1]:peak_bytes() < 80e6)
+      assert(conn:execute "INSERT INTO t SELECT sum(length(hex(zeroblob(1e6 + rowid)))) FROM t")
+      assert.equal(51, count())
+    end)
+  end
+
   it("leaves a client's own max_page_count alone", function()
     start()
     assert(conn:execute "PRAGMA max_page_count = 20")

@@ -15,6 +15,7 @@
 #include "node/raft/member_memory.h"
 #include "node/sql/authorizer.h"
 #include "node/sql/catalog.h"
+#include "node/sql/heap.h"
 #include "node/sql/schema.h"
 #include "node/storage/disk.h"
 #include "node/storage/snapshot_policy.h"
@@ -39,6 +40,7 @@
 #define COMMIT_COPIES 4
 #define VACUUM_COPIES 6 /* with its temporary file, which may be in a tmpfs */
 #define CHANGE_COPIES 12
+#define VALUE_COPIES 6 /* while a statement rewrites an indexed value */
 #define MIN_REWRITE_BYTES 6000000
 
 #define MEMORY_PER_LARGE_ENTRY 64
@@ -136,6 +138,16 @@ bool dqn_commit_fits(const struct dqn_node *node, int64_t bytes,
   if (COMMIT_COPIES * bytes + bytes / 4 > free_bytes) return false;
   return bytes - growth <= rewrite_limit(quota) ||
          (DATA_COPIES - 1) * quota.used + bytes <= free_bytes;
+}
+
+int64_t dqn_heap_limit(const struct dqn_node *node)
+{
+  struct dqn_quota quota = dqn_get_quota(node);
+  if (!quota.is_enforced || node->limits.transaction_bytes >= 0)
+    return INT64_MAX;
+  int64_t bytes = (quota.memory - held_bytes(node, quota.used)) / 2;
+  int64_t least = VALUE_COPIES * value_limit(quota);
+  return bytes > least ? bytes : least;
 }
 
 int64_t dqn_wal_limit(const struct dqn_node *node)
@@ -350,6 +362,7 @@ static int step_with_limits(struct dqn_client *client, sqlite3_stmt *stmt,
   int before = sqlite3_limit(client->db, SQLITE_LIMIT_LENGTH, length);
   errno = 0;
   int rc = sqlite3_step(stmt);
+  dqn_end_heap_limit(client, rc);
   bool is_ours = !client->request.refusal && !dqn_is_no_space(errno);
   sqlite3_limit(client->db, SQLITE_LIMIT_LENGTH, before);
   if (is_ours && rc == SQLITE_TOOBIG && max_length < before)
@@ -371,9 +384,11 @@ int dqn_step_within_quota(struct dqn_client *client, sqlite3_stmt *stmt)
     client->transaction.may_add_data |= may_add;
     client->transaction.is_marked |= strstr(sql, RESERVE_MARK) != NULL;
     client->transaction.is_restore |= strstr(sql, RESTORE_MARK) != NULL;
-    if (dqn_begins_with(sql, "VACUUM") && check_vacuum(client, quota))
-      return SQLITE_FULL;
   }
+  if (client->group || !dqn_begins_with(sql, "VACUUM"))
+    dqn_limit_heap(dqn_heap_limit(client->node));
+  else if (check_vacuum(client, quota))
+    return SQLITE_FULL;
   return step_with_limits(client, stmt,
                           may_add ? dqn_value_limit(client->node) : INT64_MAX);
 }

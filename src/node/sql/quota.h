@@ -44,6 +44,9 @@ int64_t dqn_change_limit(const struct dqn_node *node);
 bool dqn_commit_fits(const struct dqn_node *node, int64_t bytes,
                      int64_t growth);
 
+/* Returns how much SQLite may allocate for one statement, or INT64_MAX. */
+int64_t dqn_heap_limit(const struct dqn_node *node);
+
 /* Returns the option max_wal_size or its default; 0 if there is no limit. */
 int64_t dqn_wal_limit(const struct dqn_node *node);
 
