@@ -109,6 +109,23 @@ describe("a node with a quota #quota", function()
     assert(conn:execute(INSERT, 700, 4000))
   end)
 
+  it("does not let other writes use up the reserve through the pages that locks free", function()
+    start()
+    assert(conn:execute "CREATE TABLE locks (a)")
+    fill(conn)
+    for _ = 1, 15 do
+      assert(conn:execute "INSERT /* dqlite_reserve */ INTO locks VALUES (zeroblob(200000))")
+      assert(conn:execute "DELETE FROM locks")
+      conn:execute(INSERT, 1, 190000)
+    end
+    refused(conn:execute(INSERT, 1, 190000))
+    assert(conn:execute "INSERT /* dqlite_reserve */ INTO locks VALUES (zeroblob(200000))")
+    assert(conn:execute "UPDATE t SET a = randomblob(4000) WHERE rowid = 1")
+    assert(conn:execute "UPDATE t SET a = 1 WHERE rowid <= 5")
+    assert(conn:script "DELETE FROM locks; DELETE FROM t WHERE rowid <= 100")
+    assert(conn:execute(INSERT, 1, 190000))
+  end)
+
   it("counts each database, and opens existing ones when it is full", function()
     start()
     local opened, other, err = 0, connect "d0"

@@ -19,6 +19,7 @@ struct dqn_database {
   /* These belong to sql/quota.c. */
   int64_t pages; /* as of the last entry; atomic */
   int64_t counted_pages; /* more if `reserver` has a commit under way */
+  int64_t kept_pages; /* free pages that belong to the reserve; atomic */
   const struct dqn_client *reserver;
   char name[];
 };

@@ -249,6 +249,36 @@ static bool may_use_reserve(const struct dqn_client *client)
           !client->transaction.may_add_data);
 }
 
+/* Locks soon free the pages that they take from the reserve. If other writes
+ * could fill those, the reserve would run out. So the pages from its second half
+ * are kept for locks. The caller holds the lock. */
+static void note_use_of_reserve(const struct dqn_client *client,
+                                struct dqn_quota quota, int64_t bytes)
+{
+  int64_t *kept = &client->database->kept_pages;
+  int64_t half = client->node->usage.reserve_base + dqn_reserve_of(quota) / 2;
+  if (client->transaction.is_marked && quota.used + bytes > half)
+    dqn_store(kept, *kept + bytes / DQN_PAGE_BYTES);
+}
+
+/* Call this before the first write of a transaction. */
+static int64_t min_free_pages(struct dqn_client *client,
+                              struct dqn_quota quota)
+{
+  if (quota.used < quota.limit) dqn_store(&client->database->kept_pages, 0);
+  int64_t kept = dqn_load(&client->database->kept_pages);
+  int64_t now =
+      kept ? dqn_run_pragma(client, "PRAGMA main.freelist_count") : 0;
+  return now < kept ? now : kept;
+}
+
+int dqn_check_free_pages(struct dqn_client *client, uint32_t pages)
+{
+  return pages >= client->transaction.min_free_pages || may_use_reserve(client)
+             ? SQLITE_OK
+             : refuse_for_quota(client);
+}
+
 int dqn_reserve_pages(struct dqn_client *client, uint32_t pages)
 {
   struct dqn_database *database = client->database;
@@ -261,6 +291,7 @@ int dqn_reserve_pages(struct dqn_client *client, uint32_t pages)
   bool fits = take_room(client->node, quota, bytes, reserve) ||
               (client->transaction.is_restore &&
                take_room_for_restore(client->node, quota, bytes));
+  if (fits) note_use_of_reserve(client, quota, bytes);
   if (fits) set_counted(client->node, database, pages, client);
   pthread_mutex_unlock(&lock);
   client->has_reserved |= fits;
@@ -379,6 +410,8 @@ int dqn_step_within_quota(struct dqn_client *client, sqlite3_stmt *stmt)
   if (client->database && (quota.is_enforced || client->max_pages))
     limit_pages(client, quota);
   if (!quota.is_enforced || !client->database) return sqlite3_step(stmt);
+  if (sqlite3_txn_state(client->db, "main") != SQLITE_TXN_WRITE)
+    client->transaction.min_free_pages = min_free_pages(client, quota);
   bool may_add = client->group || may_add_data(sql);
   if (!client->group) {
     client->transaction.may_add_data |= may_add;

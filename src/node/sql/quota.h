@@ -61,6 +61,9 @@ int dqn_check_new_database(struct dqn_client *client);
 /* Takes the first step of a write, unless it is a VACUUM that would not fit. */
 int dqn_step_within_quota(struct dqn_client *client, sqlite3_stmt *stmt);
 
+/* Returns SQLITE_OK if a commit may leave this many free pages, or refuses it. */
+int dqn_check_free_pages(struct dqn_client *client, uint32_t pages);
+
 /* Reserves room for a commit that leaves its database with this many pages.
  * Returns SQLITE_OK, or refuses it. */
 int dqn_reserve_pages(struct dqn_client *client, uint32_t pages);
