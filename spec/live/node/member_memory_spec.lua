@@ -64,6 +64,19 @@ describe("the quota of a cluster #quota", function()
     eventually("writes resume", function() return pool:execute(INSERT, 100, 4000) end)
   end)
 
+  it("counts a standby", function()
+    all = services.plan(2)
+    all[1].variables = "DQLITE_MEMORY_LIMIT=128000000"
+    all[2].variables = "DQLITE_MEMORY_LIMIT=64000000 DQLITE_MEMBERS=" .. all[1].address
+    for _, node in ipairs(all) do
+      node:start()
+      node:await("/readyz", 200)
+    end
+    all[2]:await("/metrics", 200, 'dqlite_role{role="standby"} 1')
+    await(all[1], "quota_node", all[2].address)
+    assert.equal(4e6, show(all[1]).quota_bytes)
+  end)
+
   it("follows the limits of cgroups, also of an ancestor", function()
     all = services.plan(1)
     local prefix, set = imitate_cgroup()

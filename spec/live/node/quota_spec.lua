@@ -120,10 +120,24 @@ describe("a node with a quota #quota", function()
     end
     refused(conn:execute(INSERT, 1, 190000))
     assert(conn:execute "INSERT /* dqlite_reserve */ INTO locks VALUES (zeroblob(200000))")
-    assert(conn:execute "UPDATE t SET a = randomblob(4000) WHERE rowid = 1")
-    assert(conn:execute "UPDATE t SET a = 1 WHERE rowid <= 5")
+    assert(conn:script [[BEGIN; UPDATE t SET a = randomblob(4000) WHERE rowid = 1;
+      PRAGMA user_version = 1; COMMIT]])
     assert(conn:script "DELETE FROM locks; DELETE FROM t WHERE rowid <= 100")
     assert(conn:execute(INSERT, 1, 190000))
+  end)
+
+  it("bounds the reserve of a restore", function()
+    start()
+    fill(conn)
+    local RESTORE = "INSERT /* dqlite_restore */ INTO t VALUES (zeroblob(?))"
+    refused(conn:execute(RESTORE, 2.8e6))
+    assert(conn:execute(RESTORE, 2.5e6))
+  end)
+
+  it("refuses growth whose commit would not fit in memory", function()
+    start "DQLITE_MEMORY_LIMIT=500000000"
+    local _, err = conn:execute(INSERT:gsub("INTO", "/* dqlite_restore */ INTO"), 114, 1e6)
+    assert.matches("use smaller transactions", err.message)
   end)
 
   it("counts each database, and opens existing ones when it is full", function()
@@ -173,6 +187,25 @@ describe("a node with a quota #quota", function()
       assert.equal(12e6, show(one[1], "DATABASES").max_wal_bytes)
       restart "DQLITE_TRANSACTION_SIZE=0"
       assert(conn:execute(REWRITE, 3000))
+    end)
+
+    it("stops a large transaction early, and releases the room of a refused commit", function()
+      restart "DQLITE_MEMORY_LIMIT=64000000"
+      assert(conn:execute "BEGIN")
+      assert.equal("SQLITE_TOOBIG", select(2, conn:execute "UPDATE t SET a = zeroblob(4001)").name)
+      conn:execute "ROLLBACK"
+      local before = show(one[1]).quota_used_bytes
+      local _, err = conn:execute [[UPDATE /* dqlite_reserve */ t
+        SET a = zeroblob(iif(rowid = 1, 1e6, 4001)) WHERE rowid <= 1600]]
+      assert.equal("SQLITE_TOOBIG", err.name)
+      assert.near(before, show(one[1]).quota_used_bytes, 140000) -- the node's own database
+    end)
+
+    it("deletes a value that it would no longer accept", function()
+      assert(conn:execute(INSERT, 1, 7e6))
+      restart "DQLITE_MEMORY_LIMIT=160000000"
+      assert(conn:execute "DELETE FROM t WHERE rowid = 3001 AND a <> x'00'")
+      assert.equal(3000, count())
     end)
 
     it("refuses a VACUUM that does not fit, and runs it with the memory it asks for", function()
