@@ -76,6 +76,9 @@ function capacity.diagnose_candidate(node, nodes, leader, row_of)
   local own = used and row_of(node)
   if not (own and own.own_quota_bytes) or own.own_quota_bytes >= used then return nil end
   local least = least_voter_memory(nodes, leader, row_of)
+  if leader.quota_node == node.address then -- it, or the member that it replaces, counts already
+    least = math.min(least, leader.quota_memory_bytes)
+  end
   if own.memory_limit_bytes >= SAME_MEMORY_RATIO * least then return nil end
   return ("node %s is too small to be promoted: its %s of memory allow %s of data, but the cluster"
     .. " has %s"):format(node.address, format_size(own.memory_limit_bytes),

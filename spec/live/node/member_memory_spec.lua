@@ -77,6 +77,22 @@ describe("the quota of a cluster #quota", function()
     assert.equal(4e6, show(all[1]).quota_bytes)
   end)
 
+  it("stays the same while the smallest voter is replaced, but not once it is a spare", function()
+    all = services.plan(3, "DQLITE_LATENCY=0.1")
+    start { "", "", "DQLITE_MEMORY_LIMIT=128000000" }
+    quota.fill(pool)
+    quota.restart(all[3], "DQLITE_MEMORY_LIMIT=64000000")
+    await(all[1], "quota_bytes", 4e6)
+    all[3].dir = all.place:fresh "node"
+    quota.restart(all[3])
+    all[3]:await("/metrics", 200, 'dqlite_role{role="voter"} 1')
+    refused(pool:execute(INSERT, 100, 4000))
+    local id = show(all[3]).id
+    all[3]:crash()
+    assert(assert(dqlite.cluster(all.addresses, patient())):assign(id, "spare"))
+    eventually("writes resume", function() return pool:execute(INSERT, 100, 4000) end)
+  end)
+
   it("follows the limits of cgroups, also of an ancestor", function()
     all = services.plan(1)
     local prefix, set = imitate_cgroup()

@@ -114,10 +114,21 @@ static bool have_all_reported(const struct dqn_member_memory *memory)
   return memory->knows_members;
 }
 
-static bool stores_data(const struct dqn_members *members, uint64_t id)
+/* Returns false if a record no longer counts. A member that has lost its data
+ * rejoins as a spare with a new id, and inherits the record when it is promoted.
+ * Otherwise the data could outgrow it in between. */
+static bool follow_member(struct dqn_memory_record *record,
+                          const struct dqn_members *members)
 {
   for (size_t i = 0; i < members->n; i++) {
-    if (members->list[i].id == id) return members->list[i].role != DQN_SPARE;
+    const struct dqc_server *member = &members->list[i];
+    char address[DQN_ADDRESS_SIZE];
+    dqn_copy_address(member, address);
+    if (member->id == record->id) return member->role != DQN_SPARE;
+    if (strcmp(address, record->address) != 0) continue;
+    if (member->role != DQN_SPARE) record->id = member->id;
+    record->poll_at = 0;
+    return true;
   }
   return false;
 }
@@ -128,9 +139,11 @@ static void set_members(struct dqn_node *node,
 {
   struct dqn_member_memory *memory = node->memory;
   for (size_t i = memory->n; i-- > 0;) {
-    if (stores_data(members, memory->records[i].id)) continue;
-    memory->records[i] = memory->records[--memory->n];
-    memory->is_unsaved = true;
+    struct dqn_memory_record *record = &memory->records[i];
+    uint64_t id = record->id;
+    bool counts = follow_member(record, members) && record->id != node->id;
+    memory->is_unsaved |= !counts || record->id != id;
+    if (!counts) *record = memory->records[--memory->n];
   }
   for (size_t i = 0; i < members->n; i++) {
     const struct dqc_server *member = &members->list[i];

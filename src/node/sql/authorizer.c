@@ -30,11 +30,15 @@ static int read_number(void *number, int n, char **values, char **names)
   return 0;
 }
 
+/* The PRAGMA can count as a transaction, whose end resets defer_foreign_keys. */
 int64_t dqn_run_pragma(struct dqn_client *client, const char *sql)
 {
-  int64_t number = 0;
+  int64_t number = 0, defers = 0;
   is_trusted++;
+  sqlite3_exec(client->db, "PRAGMA defer_foreign_keys", read_number, &defers,
+               NULL);
   sqlite3_exec(client->db, sql, read_number, &number, NULL);
+  if (defers) exec_trusted(client->db, "PRAGMA defer_foreign_keys = ON");
   is_trusted--;
   return number;
 }

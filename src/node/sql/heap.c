@@ -1,6 +1,9 @@
 /* The memory of one statement (heap.h). Runs in any thread that uses SQLite. */
+#define _GNU_SOURCE /* dladdr */
+
 #include "node/sql/heap.h"
 
+#include <dlfcn.h>
 #include <malloc.h>
 #include <stdlib.h>
 
@@ -33,13 +36,18 @@ static void release(void *memory)
   free(memory);
 }
 
-/* SQLITE_CONFIG_MALLOC would fail if the process has already used SQLite. */
+/* SQLITE_CONFIG_MALLOC would fail if the process has already used SQLite. If
+ * SQLite is linked into the same file as these hooks, they would call themselves. */
 int dqn_install_heap_limit(void)
 {
   static const struct dqn_hook hooks[] = {{"malloc", allocate},
                                           {"realloc", reallocate},
                                           {"free", release},
                                           {NULL, NULL}};
+  Dl_info sqlite, own;
+  if (!dladdr(sqlite3_sourceid(), &sqlite) || !dladdr(hooks, &own) ||
+      sqlite.dli_fbase == own.dli_fbase)
+    return 0;
   return dqn_install_hooks(sqlite3_sourceid(), hooks);
 }
 

@@ -231,7 +231,8 @@ static int refuse_for_quota(struct dqn_client *client)
   snprintf(client->refusal_text, sizeof client->refusal_text,
            "the write would exceed the quota: the data takes %s, and the %s "
            "of memory of node %.128s allow %s. Delete rows that you no longer "
-           "need from this database, remove an unused one with `luadqlite "
+           "need from this database in batches, remove an unused one with "
+           "`luadqlite "
            "drop`, or %s each node of that size",
            dqc_format_size(used, (double)quota.used),
            dqc_format_size(memory, (double)quota.memory), address,
@@ -362,10 +363,7 @@ static void limit_pages(struct dqn_client *client, struct dqn_quota quota)
   if (client->max_pages < 0 || llabs(pages - client->max_pages) <= tolerance)
     return;
   snprintf(sql, sizeof sql, "PRAGMA main.max_page_count = %" PRId64, pages);
-  /* That can count as a transaction, whose end resets this setting. */
-  bool defers = dqn_run_pragma(client, "PRAGMA defer_foreign_keys") != 0;
   client->max_pages = dqn_run_pragma(client, sql);
-  if (defers) dqn_run_pragma(client, "PRAGMA defer_foreign_keys = ON");
 }
 
 static bool may_add_data(const char *sql)
