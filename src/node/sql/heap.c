@@ -7,14 +7,38 @@
 #include <malloc.h>
 #include <stdlib.h>
 
-static __thread struct {
-  bool is_limited, is_exceeded;
-  int64_t bytes_left;
-} heap;
+/* Tracking every allocation would make bulk writes a tenth slower. So that begins
+ * only with a large one, or once those of medium size, such as pages, add up to a
+ * fraction of the limit. */
+#define SMALL_BYTES 1024
+#define LARGE_BYTES (256 << 10)
+#define LIMIT_PER_UNTRACKED 8
 
-static void *reallocate(void *old, size_t size)
+static __thread struct {
+  int64_t limit;
+  int64_t bytes_left; /* until the tracking begins, and then until the limit */
+  bool is_tracked, is_exceeded;
+} heap = {.limit = INT64_MAX};
+
+static int n_tracked; /* threads; atomic, and faster to read than `heap` */
+
+static void set_tracked(bool is_tracked)
 {
-  if (!heap.is_limited) return realloc(old, size);
+  if (is_tracked == heap.is_tracked) return;
+  heap.is_tracked = is_tracked;
+  __atomic_add_fetch(&n_tracked, is_tracked ? 1 : -1, __ATOMIC_RELAXED);
+}
+
+void dqn_track_heap(void)
+{
+  if (heap.is_tracked || heap.limit == INT64_MAX) return;
+  heap.bytes_left = heap.limit;
+  set_tracked(true);
+}
+
+static void *reallocate_tracked(void *old, size_t size)
+{
+  dqn_track_heap();
   int64_t left = heap.bytes_left + (int64_t)malloc_usable_size(old);
   if ((int64_t)size > left) {
     heap.is_exceeded = true;
@@ -25,14 +49,31 @@ static void *reallocate(void *old, size_t size)
   return memory;
 }
 
+/* Counts a request. Returns false if it has to be tracked. */
+static inline bool take_untracked(size_t size)
+{
+  if ((size < SMALL_BYTES && !dqn_is_set(&n_tracked)) ||
+      heap.limit == INT64_MAX)
+    return true;
+  return !heap.is_tracked && size < LARGE_BYTES &&
+         (heap.bytes_left -= (int64_t)size) >= 0;
+}
+
 static void *allocate(size_t size)
 {
-  return heap.is_limited ? reallocate(NULL, size) : malloc(size);
+  return take_untracked(size) ? malloc(size) : reallocate_tracked(NULL, size);
+}
+
+static void *reallocate(void *old, size_t size)
+{
+  return take_untracked(size) ? realloc(old, size)
+                              : reallocate_tracked(old, size);
 }
 
 static void release(void *memory)
 {
-  if (heap.is_limited) heap.bytes_left += (int64_t)malloc_usable_size(memory);
+  if (dqn_is_set(&n_tracked) && heap.is_tracked)
+    heap.bytes_left += (int64_t)malloc_usable_size(memory);
   free(memory);
 }
 
@@ -53,9 +94,10 @@ int dqn_install_heap_limit(void)
 
 void dqn_limit_heap(int64_t bytes)
 {
-  heap.is_limited = bytes < INT64_MAX;
+  set_tracked(false);
+  heap.limit = bytes;
   heap.is_exceeded = false;
-  heap.bytes_left = bytes;
+  heap.bytes_left = bytes / LIMIT_PER_UNTRACKED;
 }
 
 void dqn_end_heap_limit(struct dqn_client *client, int rc)

@@ -11,8 +11,11 @@
 /* Replaces SQLite's imports of the allocator. Returns 0 or an errno. */
 int dqn_install_heap_limit(void);
 
-/* Lets SQLite's memory grow by at most this much, or freely with INT64_MAX. */
+/* Lets SQLite's memory grow by about this much, or freely with INT64_MAX. */
 void dqn_limit_heap(int64_t bytes);
+
+/* Makes small allocations count from the start, as a parse tree needs. */
+void dqn_track_heap(void);
 
 /* Ends the limit. If it has caused the result `rc`, refuses the statement. */
 void dqn_end_heap_limit(struct dqn_client *client, int rc);

@@ -129,6 +129,8 @@ int dqn_check_transaction_size(struct dqn_client *client)
   const struct dqn_node *node = client->node;
   int64_t limit = node->limits.transaction_bytes, for_memory = INT64_MAX;
   if (limit < 0) {
+    if (dqn_cached_bytes(client->db) <= DQN_MIN_REWRITE_BYTES)
+      return SQLITE_OK;
     limit = dqn_is_set(&node->has_other_voters) ? MAX_REPLICATED_BYTES
                                                 : MAX_SOLE_VOTER_BYTES;
     for_memory = dqn_change_limit(node);

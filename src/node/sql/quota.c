@@ -35,13 +35,12 @@
 #define RESTORE_MARK "/* dqlite_restore */"
 
 /* A commit holds its changes four times, and the log keeps those of several
- * earlier commits. The minimum is covered by DQN_BASE_MEMORY_BYTES. */
+ * earlier commits. */
 #define DATA_COPIES 3
 #define COMMIT_COPIES 4
 #define VACUUM_COPIES 6 /* with its temporary file, which may be in a tmpfs */
 #define CHANGE_COPIES 12
 #define VALUE_COPIES 6 /* while a statement rewrites an indexed value */
-#define MIN_REWRITE_BYTES 6000000
 
 #define MEMORY_PER_LARGE_ENTRY 64
 #define DEFAULT_WAL_BYTES 128000000
@@ -84,7 +83,7 @@ static int64_t rewrite_limit(struct dqn_quota quota)
   int64_t bytes =
       (quota.memory - DQN_BASE_MEMORY_BYTES - DATA_COPIES * quota.used) /
       CHANGE_COPIES;
-  return bytes > MIN_REWRITE_BYTES ? bytes : MIN_REWRITE_BYTES;
+  return bytes > DQN_MIN_REWRITE_BYTES ? bytes : DQN_MIN_REWRITE_BYTES;
 }
 
 int64_t dqn_rewrite_limit(const struct dqn_node *node)
@@ -140,14 +139,18 @@ bool dqn_commit_fits(const struct dqn_node *node, int64_t bytes,
          (DATA_COPIES - 1) * quota.used + bytes <= free_bytes;
 }
 
-int64_t dqn_heap_limit(const struct dqn_node *node)
+static int64_t heap_limit(const struct dqn_node *node, struct dqn_quota quota)
 {
-  struct dqn_quota quota = dqn_get_quota(node);
   if (!quota.is_enforced || node->limits.transaction_bytes >= 0)
     return INT64_MAX;
   int64_t bytes = (quota.memory - held_bytes(node, quota.used)) / 2;
   int64_t least = VALUE_COPIES * value_limit(quota);
   return bytes > least ? bytes : least;
+}
+
+int64_t dqn_heap_limit(const struct dqn_node *node)
+{
+  return heap_limit(node, dqn_get_quota(node));
 }
 
 int64_t dqn_wal_limit(const struct dqn_node *node)
@@ -417,7 +420,7 @@ int dqn_step_within_quota(struct dqn_client *client, sqlite3_stmt *stmt)
     client->transaction.is_restore |= strstr(sql, RESTORE_MARK) != NULL;
   }
   if (client->group || !dqn_begins_with(sql, "VACUUM"))
-    dqn_limit_heap(dqn_heap_limit(client->node));
+    dqn_limit_heap(heap_limit(client->node, quota));
   else if (check_vacuum(client, quota))
     return SQLITE_FULL;
   return step_with_limits(client, stmt,
