@@ -251,6 +251,15 @@ describe("a node with a quota #quota", function()
     end)
   end
 
+  it("gives back the memory of a large transaction that it has refused", function()
+    start "DQLITE_MEMORY_LIMIT=300000000"
+    local before = show(one[1]).memory_bytes
+    for _, rows in ipairs { 13000, 100000 } do -- refused at the commit, and before it
+      refused(conn:execute(INSERT, rows, 4000))
+      assert.is_true(quota.is_sanitized or show(one[1]).memory_bytes < before + 15e6)
+    end
+  end)
+
   it("leaves a client's own max_page_count alone", function()
     start()
     assert(conn:execute "PRAGMA max_page_count = 20")

@@ -102,10 +102,12 @@ void dqn_limit_heap(int64_t bytes)
 
 void dqn_end_heap_limit(struct dqn_client *client, int rc)
 {
-  if (heap.is_exceeded && (rc == SQLITE_NOMEM || rc == SQLITE_IOERR_NOMEM))
+  if (heap.is_exceeded && (rc == SQLITE_NOMEM || rc == SQLITE_IOERR_NOMEM)) {
+    client->peak_bytes = heap.limit;
     dqn_refuse_for_limit(client, SQLITE_TOOBIG,
                          "the statement needs more memory than the nodes have "
                          "free: split it into smaller ones, or give the nodes "
                          "more memory");
+  }
   dqn_limit_heap(INT64_MAX);
 }

@@ -122,19 +122,17 @@ static bool has_changed_more(const struct dqn_client *client, int64_t bytes)
   return dqn_cached_bytes(client->db) > bytes;
 }
 
-/* The cache needs a little more than its pages. The margin also lets a
- * transaction that only adds pages reach the quota's error first. */
 int dqn_check_transaction_size(struct dqn_client *client)
 {
   const struct dqn_node *node = client->node;
   int64_t limit = node->limits.transaction_bytes, for_memory = INT64_MAX;
   if (limit < 0) {
-    if (dqn_cached_bytes(client->db) <= DQN_MIN_REWRITE_BYTES)
-      return SQLITE_OK;
+    int64_t bytes = dqn_cached_bytes(client->db);
+    if (bytes <= DQN_MIN_REWRITE_BYTES) return SQLITE_OK;
+    if (bytes > client->peak_bytes) client->peak_bytes = bytes;
     limit = dqn_is_set(&node->has_other_voters) ? MAX_REPLICATED_BYTES
                                                 : MAX_SOLE_VOTER_BYTES;
     for_memory = dqn_change_limit(node);
-    if (for_memory < limit) for_memory += for_memory / 2;
   }
   if (!has_changed_more(client, for_memory < limit ? for_memory : limit))
     return SQLITE_OK;

@@ -9,6 +9,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "core/size.h"
 #include "node/os/memory.h"
@@ -110,11 +111,6 @@ static int64_t change_limit(struct dqn_quota quota)
   return value_limit(quota) + (has_room ? quota.limit - quota.used : 0);
 }
 
-int64_t dqn_change_limit(const struct dqn_node *node)
-{
-  return change_limit(dqn_get_quota(node));
-}
-
 /* Estimates the memory that a member uses now. A database that has shrunk keeps
  * its pages until a checkpoint. The last entry may not be in a closed segment
  * yet, and is then also in that segment's buffer. */
@@ -124,6 +120,17 @@ static int64_t held_bytes(const struct dqn_node *node, int64_t used)
   return DQN_PROCESS_BYTES + (used > checkpointed ? used : checkpointed) +
          dqn_load(&node->snapshot_policy->log_bytes) +
          2 * dqn_load(&node->usage.last_entry_bytes);
+}
+
+/* A commit has a second copy of its pages before it can be refused. The margin
+ * is for the cache's overhead, and lets mere growth reach the quota's error. */
+int64_t dqn_change_limit(const struct dqn_node *node)
+{
+  struct dqn_quota quota = dqn_get_quota(node);
+  if (!quota.is_enforced) return INT64_MAX;
+  int64_t bytes = (quota.memory - held_bytes(node, quota.used)) / 3;
+  bytes = MAX(rewrite_limit(quota), MIN(bytes, change_limit(quota)));
+  return bytes + bytes / 3;
 }
 
 /* Unlike growth, rewriting can be repeated, so it must also keep the log short
@@ -143,9 +150,11 @@ static int64_t heap_limit(const struct dqn_node *node, struct dqn_quota quota)
 {
   if (!quota.is_enforced || node->limits.transaction_bytes >= 0)
     return INT64_MAX;
-  int64_t bytes = (quota.memory - held_bytes(node, quota.used)) / 2;
-  int64_t least = VALUE_COPIES * value_limit(quota);
-  return bytes > least ? bytes : least;
+  int64_t free_bytes = quota.memory - held_bytes(node, quota.used);
+  int64_t for_value =
+      MIN(VALUE_COPIES * value_limit(quota), free_bytes / 4 * 3);
+  return MAX(MAX(free_bytes / 2, for_value),
+             VALUE_COPIES * DQN_MIN_REWRITE_BYTES);
 }
 
 int64_t dqn_heap_limit(const struct dqn_node *node)
@@ -211,12 +220,16 @@ void dqn_note_size(struct dqn_node *node, const char *name, uint32_t pages)
 
 /* The copies that a large transaction has freed lie in the heaps of other
  * threads, where the next copies cannot reuse them. */
-void dqn_note_entry(struct dqn_node *node, size_t bytes)
+void dqn_release_copies(const struct dqn_node *node, int64_t bytes)
 {
   int64_t own = node->memory ? dqn_load(&node->memory->own) : 0;
+  if (own && bytes > own / MEMORY_PER_LARGE_ENTRY) dqn_release_free_memory();
+}
+
+void dqn_note_entry(struct dqn_node *node, size_t bytes)
+{
   dqn_store(&node->usage.last_entry_bytes, (int64_t)bytes);
-  if (own && (int64_t)bytes > own / MEMORY_PER_LARGE_ENTRY)
-    dqn_release_free_memory();
+  dqn_release_copies(node, (int64_t)bytes);
 }
 
 static const char *more_memory(bool is_explicit)
@@ -399,8 +412,10 @@ static int step_with_limits(struct dqn_client *client, sqlite3_stmt *stmt,
   sqlite3_limit(client->db, SQLITE_LIMIT_LENGTH, before);
   if (is_ours && rc == SQLITE_TOOBIG && max_length < before)
     dqn_refuse_large_value(client);
-  if (is_ours && rc == SQLITE_FULL && client->max_pages > 0)
+  if (is_ours && rc == SQLITE_FULL && client->max_pages > 0) {
+    client->peak_bytes = INT64_MAX;
     refuse_for_quota(client);
+  }
   return rc;
 }
 

@@ -34,6 +34,9 @@ int64_t dqn_reserve_of(struct dqn_quota quota);
 /* Records the size that an entry or a snapshot gives to a database. */
 void dqn_note_size(struct dqn_node *node, const char *name, uint32_t pages);
 
+/* Returns free memory to the system if a transaction of this size is large. */
+void dqn_release_copies(const struct dqn_node *node, int64_t bytes);
+
 /* Call this both before and after an entry is applied. */
 void dqn_note_entry(struct dqn_node *node, size_t bytes);
 
