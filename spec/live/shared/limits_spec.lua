@@ -2,6 +2,7 @@
 local full_node = require "spec.support.full_node"
 local nodes = require "spec.support.nodes"
 local session = require "resty.dqlite.session"
+local subprocess = require "spec.support.subprocess"
 
 local node, pool
 
@@ -39,6 +40,19 @@ describe("with a small transaction_size,", function()
   local function add_large(dict)
     for _ = 1, 10 do assert(full_node.insert(pool, entry(dict, 100000, 4e9), 5)) end
   end
+
+  it("another writer gets through in the middle of a clean-up", function()
+    assert(pool:once("recent", function() end))
+    assert(full_node.insert(pool, "INSERT INTO dqlite_once SELECT random(), 0, 0, 1", 500))
+    assert(pool:execute "CREATE TABLE seen (remaining)")
+    local cleaner = full_node.pool(node, "shop", function(event)
+      if event.name ~= "query_end" then return end
+      subprocess.output_of(subprocess.lua_command("bin/luadqlite", "--cluster", node.address, "sql",
+        "shop", "INSERT INTO seen SELECT count(*) FROM dqlite_once"))
+    end)
+    assert.equal(500, cleaner:forget_requests(3600))
+    assert.is_true(pool:fetchval "SELECT count(*) FROM seen WHERE remaining BETWEEN 2 AND 500" > 0)
+  end)
 
   it("forget_requests deletes in batches", function()
     assert(pool:once("recent", function() end))
