@@ -87,6 +87,14 @@ function Service:await(path, status, text)
   return body
 end
 
+--- Waits until the node is a voter, and the cluster would keep it as one if the leader failed. The
+-- metrics show the leader's list, which may include a change that no other node has stored.
+function Service:await_voter()
+  self:await("/metrics", 200, 'dqlite_role{role="voter"} 1')
+  local node = assert(dqlite.cluster(self.address, patient())):node(self.address)
+  eventually("it knows the leader, as only voters do", function() return node:leader() end)
+end
+
 local Cluster = {}
 Cluster.__index = Cluster
 
@@ -112,7 +120,7 @@ function services.start(count, variables)
   local self = services.plan(count, variables)
   for _, service in ipairs(self) do service:start() end
   for _, service in ipairs(self) do
-    service:await("/metrics", 200, 'dqlite_role{role="voter"} 1')
+    service:await_voter()
     service:await("/readyz", 200)
   end
   return self

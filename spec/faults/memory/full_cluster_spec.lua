@@ -120,7 +120,7 @@ local OPERATIONS = {
     follower:crash()
     follower.dir = disk:fresh "node"
     follower:start()
-    follower:await("/metrics", 200, 'dqlite_role{role="voter"} 1')
+    follower:await_voter()
   end },
   { "a backup", function() succeeds("backup", "--all", disk:fresh "backups") end },
 }

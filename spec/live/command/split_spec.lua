@@ -29,7 +29,7 @@ local function await_log(service, text)
 end
 
 local function await_voters()
-  for _, each in ipairs(all) do each:await("/metrics", 200, 'dqlite_role{role="voter"} 1') end
+  for _, each in ipairs(all) do each:await_voter() end
 end
 
 describe("a split #slow", function()

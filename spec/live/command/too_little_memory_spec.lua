@@ -23,7 +23,7 @@ describe("a node whose data does not fit in its cgroup", function()
     if not group then return pending "needs the right to create a memory cgroup" end
     node.dir = disk:fresh "node"
     for _, each in ipairs(cluster) do each:start() end
-    node:await("/metrics", 200, 'dqlite_role{role="voter"} 1')
+    node:await_voter()
     local conn = cluster:connect()
     assert(conn:execute "CREATE TABLE t (a)")
     for _ = 1, 60 do assert(conn:execute "INSERT INTO t VALUES (zeroblob(1e6))") end

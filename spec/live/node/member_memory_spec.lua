@@ -20,7 +20,7 @@ describe("the quota of a cluster #quota", function()
       node.variables = node.variables .. " " .. (variables[i] or "")
       node:start()
     end
-    for _, node in ipairs(all) do node:await("/metrics", 200, 'dqlite_role{role="voter"} 1') end
+    for _, node in ipairs(all) do node:await_voter() end
     pool = assert(dqlite.create_pool(all.addresses, patient()))
     assert(pool:execute "CREATE TABLE t (a)")
   end
@@ -85,7 +85,7 @@ describe("the quota of a cluster #quota", function()
     await(all[1], "quota_bytes", 4e6)
     all[3].dir = all.place:fresh "node"
     quota.restart(all[3])
-    all[3]:await("/metrics", 200, 'dqlite_role{role="voter"} 1')
+    all[3]:await_voter()
     refused(pool:execute(INSERT, 100, 4000))
     local id = show(all[3]).id
     all[3]:crash()
@@ -123,7 +123,7 @@ describe("the quota of a cluster #quota", function()
       for _, node in ipairs(all) do
         node.dir = all.place:fresh "node"
         quota.restart(node)
-        node:await("/metrics", 200, 'dqlite_role{role="voter"} 1')
+        node:await_voter()
       end
     end
     set_memory "64000000"
