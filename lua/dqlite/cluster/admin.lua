@@ -278,6 +278,23 @@ local function check_memory(self, member)
   return refuse("value", member, "%s. To fix this, %s", problem, advice)
 end
 
+local function has_been_promoted(self, id)
+  local nodes, err = requests.nodes(self.channel, self.deadline)
+  local member = nodes and find(nodes, id)
+  return member and member.role ~= "spare", err
+end
+
+-- Makes a spare a standby, unless another client promotes it first, as both the leader and a new
+-- member try to. The role is read again because the checks take time, and ASSIGN would demote a
+-- voter.
+local function make_standby(self, id)
+  local done, err = has_been_promoted(self, id)
+  if done or err then return done, err end
+  done, err = requests.change(self.channel, self.deadline, "ASSIGN", { id = id, role = "standby" })
+  if done or has_been_promoted(self, id) then return true end
+  return nil, err
+end
+
 -- A node becomes a standby before it becomes a voter: promoting a node that cannot follow the
 -- leader blocks all other membership changes for 50 s.
 local function may_vote(self, member)
@@ -285,12 +302,8 @@ local function may_vote(self, member)
   local free, err = is_free(self, member)
   if free and member.role == "spare" then free, err = ask_candidate(self, member) end
   if free then free, err = check_memory(self, member) end
+  if free and member.role == "spare" then free, err = make_standby(self, member.id) end
   if not free then return nil, err end
-  if member.role == "spare" then
-    local fields = { id = member.id, role = "standby" }
-    local done, failed = requests.change(self.channel, self.deadline, "ASSIGN", fields)
-    if not done then return nil, failed end
-  end
   return await_following(self, member)
 end
 
