@@ -140,6 +140,20 @@ describe("a node with a quota #quota", function()
     assert.matches("use smaller transactions", err.message)
   end)
 
+  -- In 150 MB, the copies of this commit fit beside the data, but three times the data do not.
+  it("refuses a large rewrite that leaves no memory for loading a snapshot", function()
+    local REWRITE = "UPDATE t SET a = randomblob(4000) WHERE rowid <= 1600"
+    start "DQLITE_MEMORY_LIMIT=0"
+    for _ = 1, 20 do assert(conn:execute(INSERT, 500, 4000)) end
+    restart "DQLITE_MEMORY_LIMIT=150000000"
+    local done, err = conn:execute(REWRITE)
+    assert.is_nil(done)
+    assert.same({ "SQLITE_TOOBIG", false }, { err.name, err.ambiguous })
+    assert.matches("free memory limits to 6.0 MB", err.message)
+    restart "DQLITE_MEMORY_LIMIT=260000000"
+    assert(conn:execute(REWRITE))
+  end)
+
   it("counts each database, and opens existing ones when it is full", function()
     start()
     local opened, other, err = 0, connect "d0"
