@@ -111,6 +111,32 @@ describe("the quota of a cluster #quota", function()
     end
   end)
 
+  -- Like a node of 3.0.0, one that has been down since the upgrade has never reported its memory.
+  it("only warns if the last node to be upgraded is too small for the data", function()
+    all = services.plan(3, "DQLITE_LATENCY=0.1 DQLITE_MEMORY_LIMIT=0")
+    local prefix, set = imitate_cgroup()
+    local function insert()
+      eventually("a write", function() return pool:execute(INSERT, 250, 4000) end)
+    end
+    set("memory.max", "64000000")
+    set("memory/memory.limit_in_bytes", "64000000")
+    start {}
+    for _ = 1, 5 do insert() end
+    for i, node in ipairs(all) do
+      node:crash()
+      os.remove(node.dir .. "/lua-dqlite.memory")
+      node.variables = node.variables .. " DQLITE_MEMORY_LIMIT= " .. (i == 3 and prefix or "")
+    end
+    for i = 1, 2 do all[i]:start() end
+    insert()
+    all[3]:start()
+    for i = 1, 2 do all[i]:await("/readyz", 200) end
+    local leader = all:by_role()
+    await(leader, "quota_node", all[3].address)
+    assert.equal(0, show(leader).quota_enforced)
+    insert()
+  end)
+
   -- Nodes without a quota stand in for those of 3.0.0.
   it("only warns until the data has been below it, even if all nodes are replaced", function()
     all = services.plan(3, "DQLITE_LATENCY=0.1 DQLITE_MEMORY_LIMIT=0")
