@@ -5,14 +5,16 @@ local cgroups = require "spec.support.cgroups"
 local eventually = require "spec.support.eventually"
 local new_random = require "spec.support.random"
 local new_workload = require "spec.faults.memory.workload"
+local quota = require "spec.support.quota"
 local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
 
 local FIRST_SEED = tonumber(os.getenv "SEED" or 1)
-local MEMORY_MB = { 180, 220, 400, 140, 260 } -- by seed
+local MEMORY_MB = { 180, 220, 400, 140, 260, 700 } -- by seed
 
-local all, groups, disk, load, random, memory
+local all, groups, disk, load, random, memory, rounds
+local bulk -- a database that is empty between the steps
 
 local function succeeds(...)
   local output, status = all:run("--timeout", "60", ...)
@@ -73,6 +75,42 @@ local function fill()
   return err
 end
 
+local function fill_half()
+  local bytes = quota.show(all[1]).quota_bytes / 16
+  for _ = 1, 8 do load:insert(load.databases[1], bytes, random:pick { 200, 1300, 1e5 }) end
+end
+
+-- ---- the largest transactions ----
+
+-- The first of these transactions are stopped early, and the next ones only at their commit.
+local function insert_largest(node, row_bytes)
+  local room = node.quota_bytes - node.quota_used_bytes
+  for _, excess in ipairs { 1, 0.25, 0.05 } do
+    load:insert(bulk, room + excess * node.quota_bytes, row_bytes)
+  end
+  local bytes = 0.96 * room
+  while bytes > 1e6 and load:insert(bulk, bytes, row_bytes) do bytes = bytes * 0.85 end
+end
+
+-- Stays close to the limit, which changes with every commit and snapshot.
+local function rewrite_largest(database)
+  local share = 1
+  for _ = 1, 10 do
+    share = math.min(1, share * (load:scramble(database, share) and 0.75 or 1.1))
+  end
+end
+
+-- Leaves as much room as there was, since the VACUUM of an empty database is always allowed.
+local function strain()
+  local node = quota.show((all:by_role()))
+  for round = 1, rounds do
+    insert_largest(node, random:pick { 4000, 20000, 1e6 })
+    rewrite_largest(load:largest())
+    for number in pairs(bulk.batches) do load:delete(bulk, number) end
+    if round == rounds or random:upto(2) == 1 then assert.is_nil(load:maintain(bulk, "VACUUM")) end
+  end
+end
+
 -- ---- at the quota ----
 
 -- Rewrites as much in each transaction as the nodes allow, as fast as they allow.
@@ -100,6 +138,7 @@ end
 
 local OPERATIONS = {
   { "rewrites", rewrite },
+  { "the largest transactions at the quota", strain },
   { "deletions", function()
     follow_advice()
     for i = 1, math.min(3, #load.databases) do load:maintain(load.databases[i], "VACUUM") end
@@ -143,7 +182,9 @@ local function start()
     node:start()
   end
   await_health()
-  return not load:add_database()
+  assert.is_nil(load:add_database() or load:add_database())
+  bulk = load:set_aside()
+  return true
 end
 
 local function step(title, operation)
@@ -171,8 +212,12 @@ describe("a cluster that fills up #quota", function()
   for seed = FIRST_SEED, FIRST_SEED + scale.count(1) - 1 do
     it("stays up, with SEED=" .. seed, function()
       random = new_random(seed)
+      rounds = seed == 1 and 1 or 2 -- the gate's seed is short, and stays further from the limit
       memory = 1e6 * (os.getenv "MEMORY_MB" or MEMORY_MB[(seed - 1) % #MEMORY_MB + 1])
       if not start() then return pending "needs the right to create memory cgroups" end
+      step("the largest transactions without data", strain)
+      step("filling half of the quota", fill_half)
+      step("the largest transactions at half of the quota", strain)
       step("filling", fill)
       local operations = { table.unpack(OPERATIONS) }
       while operations[1] do

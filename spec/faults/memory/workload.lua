@@ -13,6 +13,8 @@ local INSERT = [[WITH RECURSIVE n (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n
   INSERT INTO t SELECT ?1 * 1000000 + i, 0, randomblob(?3) FROM n]]
 local IN_BATCHES = " WHERE id >= ?1 * 1000000 AND id < (?2 + 1) * 1000000"
 local REWRITE = "UPDATE t SET version = version + 1, body = randomblob(length(body))" .. IN_BATCHES
+local SCRAMBLE = [[UPDATE t SET body = randomblob(length(body))
+  WHERE id IN (SELECT id FROM t LIMIT (SELECT round(count(*) * ?) FROM t))]]
 local SUMMARY = "SELECT id / 1000000 AS batch, count(*) AS n, avg(version) AS version FROM t"
   .. " GROUP BY 1"
 
@@ -52,7 +54,7 @@ end
 
 --- Creates a database. Returns the error of a refusal.
 function Workload:add_database()
-  local name = "db" .. self.created + 1
+  local name = "db" .. #self.created + 1
   local pool = assert(dqlite.create_pool(self.addresses,
     patient { database = name, min_size = 0, max_size = 1 }))
   local err = eventually("a table", function()
@@ -60,8 +62,25 @@ function Workload:add_database()
     return done or is_refusal(failed) and failed, failed
   end)
   if err.message then return pool:close() and err end
-  self.created = self.created + 1
-  self.databases[#self.databases + 1] = { name = name, pool = pool, batches = {}, last = 0 }
+  local database = { name = name, pool = pool, batches = {}, last = 0 }
+  self.created[#self.created + 1], self.databases[#self.databases + 1] = database, database
+end
+
+--- Takes the newest database out of `databases`, and returns it. It is still verified.
+function Workload:set_aside()
+  return table.remove(self.databases)
+end
+
+--- Returns the database with the most data.
+function Workload:largest()
+  local largest, most = nil, -1
+  for _, database in ipairs(self.created) do
+    local bytes = eventually("a read", function()
+      return database.pool:fetchval "SELECT total(length(body)) FROM t"
+    end)
+    if bytes > most then largest, most = database, bytes end
+  end
+  return largest
 end
 
 --- Inserts a batch of about `bytes`. Returns the error of a refusal.
@@ -82,6 +101,11 @@ function Workload.rewrite(_, database, first, last)
   return write(database, changed(database, first, last, function(batch)
     return batch and { n = batch.n, version = batch.version + 1 }
   end), REWRITE, first, last)
+end
+
+--- Rewrites a share of the rows, and keeps their versions. Returns the error of a refusal.
+function Workload.scramble(_, database, share)
+  return write(database, database.batches, SCRAMBLE, share)
 end
 
 --- Deletes a batch, and follows the advice to do that in smaller transactions.
@@ -110,7 +134,7 @@ end
 
 --- Asserts that exactly the confirmed writes are stored.
 function Workload:verify()
-  for _, database in ipairs(self.databases) do
+  for _, database in ipairs(self.created) do
     assert.same(database.batches, read_batches(database), database.name)
   end
   local dict = self.databases[1].pool:dict "keys"
@@ -121,9 +145,9 @@ function Workload:verify()
 end
 
 function Workload:close()
-  for _, database in ipairs(self.databases) do database.pool:close(0) end
+  for _, database in ipairs(self.created) do database.pool:close(0) end
 end
 
 return function(addresses)
-  return setmetatable({ addresses = addresses, databases = {}, created = 0, keys = {} }, Workload)
+  return setmetatable({ addresses = addresses, databases = {}, created = {}, keys = {} }, Workload)
 end
