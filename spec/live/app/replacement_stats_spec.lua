@@ -52,6 +52,14 @@ describe("the statistics of a replacement", function()
     assert.equal("spare", collect().role)
   end)
 
+  search.it("call it a voter only once it has received its promotion", function()
+    replace()
+    new.role, new.list[3] = nil, { id = new.id, address = new.address, role = "standby" }
+    assert.equal("standby", collect().role)
+    members.form { leader, other, new }
+    assert.equal("voter", collect().role)
+  end)
+
   search.it("have no role, rather than the predecessor's, without a leader", function()
     replace()
     leader.leader, other.leader = nil, nil
