@@ -91,6 +91,14 @@ describe("a promotion that races with another", function()
     assert.same({ "4 standby" }, assigned)
   end)
 
+  search.it("does not demote a spare that became a voter during the survey", function()
+    local cluster = start(2)
+    leader.list[4].role = "voter"
+    overtake(spare, "QUERY_SQL", "voter")
+    maintain(cluster)
+    assert.same({}, assigned)
+  end)
+
   search.it("still moves on to the next candidate if the leader refuses the first", function()
     local cluster, answer = start(2), leader.answers.ASSIGN
     function leader.answers.ASSIGN(request)
