@@ -1,5 +1,6 @@
 -- The command and the administrative calls, when advertised addresses do not lead to the members.
 -- The nodes advertise proxies. These keep the nodes' own connections, but treat new ones otherwise.
+local attempts = require "spec.support.attempts"
 local cjson = require "cjson"
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
@@ -57,19 +58,33 @@ local function check_commands()
   conn:close()
 end
 
-describe("a cluster behind other addresses", function()
-  before_each(function()
-    three = cluster.start { cuttable = true }
-    leader, followers, ports = three:leader(), three:followers(), {}
-    for i, node in ipairs(three.nodes) do ports[i] = node.inner end
-    assert.equal("", run(three:addresses(), "sql", "shop", "CREATE TABLE t AS SELECT 'mine' AS v"))
-  end)
-  after_each(function()
-    cluster.stop_all()
-    proxy.stop_all()
-  end)
+local function start()
+  three = cluster.start { cuttable = true }
+  leader, followers, ports = three:leader(), three:followers(), {}
+  for i, node in ipairs(three.nodes) do ports[i] = node.inner end
+  assert.equal("", run(three:addresses(), "sql", "shop", "CREATE TABLE t AS SELECT 'mine' AS v"))
+end
 
-  it("is administered without waiting for the advertised ones", function()
+local function stop()
+  cluster.stop_all()
+  proxy.stop_all()
+end
+
+-- The leader must not change, and `status` reports a node that takes half a second to respond.
+local function scenario(name, fn)
+  it(name, function()
+    attempts.until_undisturbed(function()
+      stop()
+      start()
+      fn()
+    end)
+  end)
+end
+
+describe("a cluster behind other addresses", function()
+  after_each(stop)
+
+  scenario("is administered without waiting for the advertised ones", function()
     with_proxies "vanish"
     check_commands()
     local object = open(ports)
@@ -83,7 +98,7 @@ describe("a cluster behind other addresses", function()
     assert.matches("is now the leader", run(ports, "transfer", followers[1].address))
   end)
 
-  it("is not confused with the cluster to which the advertised ones lead", function()
+  scenario("is not confused with the cluster to which the advertised ones lead", function()
     local other = start_other()
     with_proxies("lead_to", other.address)
     check_commands()
@@ -107,7 +122,7 @@ describe("a cluster behind other addresses", function()
     assert.equal("", files[".luadqlite"] or "")
   end)
 
-  it("does not report another cluster's statistics", function()
+  scenario("does not report another cluster's statistics", function()
     with_proxies("lead_to", start_other().address)
     local collector = stats.collector(followers[1].address, followers[1].inner)
     local result = collector:collect(followers[1].dir, { state = "ready" })
@@ -116,7 +131,7 @@ describe("a cluster behind other addresses", function()
     assert.matches("the leader, .* is not responding", result.problem)
   end)
 
-  it("is not replaced by another one when the given address stops responding", function()
+  scenario("is not replaced by another one when the given address stops responding", function()
     local port = proxy.start(followers[1].inner)
     local object = open(port.address)
     assert(object:nodes())
@@ -126,7 +141,7 @@ describe("a cluster behind other addresses", function()
     assert.same({ 3, 0 }, { health.voters, health.answering, health.leader })
   end)
 
-  it("gets a request to the intended member behind a load balancer", function()
+  scenario("gets a request to the intended member behind a load balancer", function()
     local balancer = proxy.start(ports[1])
     balancer:lead_to(table.concat(ports, ","))
     local object = open(balancer.address)
@@ -142,7 +157,7 @@ describe("a cluster behind other addresses", function()
     assert.equal(9, weight_at(three:node(reached.id).inner))
   end)
 
-  it("has not lost its quorum if only the command cannot reach it", function()
+  scenario("has not lost its quorum if only the command cannot reach it", function()
     with_proxies "refuse"
     for node, verdict in pairs { [leader] = "can survive the loss of 1 more voter",
       [followers[1]] = " follower\n.*leader is unreachable from here.*status 1" } do
@@ -159,7 +174,7 @@ describe("a cluster behind other addresses", function()
   end)
 
   for _, role in ipairs { "leader", "follower" } do
-    it("has lost its quorum if only the " .. role .. " is left", function()
+    scenario("has lost its quorum if only the " .. role .. " is left", function()
       local survivor = role == "leader" and leader or followers[1]
       for _, node in ipairs(three.nodes) do
         if node ~= survivor then node:freeze() end
@@ -170,7 +185,7 @@ describe("a cluster behind other addresses", function()
     end)
   end
 
-  it("is not backed up in a tie with another cluster, even without a leader", function()
+  scenario("is not backed up in a tie with another cluster, even without a leader", function()
     local given = { followers[1].address, start_other().address }
     leader:kill()
     followers[2]:kill()
@@ -179,7 +194,7 @@ describe("a cluster behind other addresses", function()
     assert.matches("unavailable.*none of them has a majority", run(given, "status"))
   end)
 
-  it("has not split if a member was removed", function()
+  scenario("has not split if a member was removed", function()
     assert(open(ports):remove(followers[1].id))
     local output = eventually("status works", function()
       return run(ports, "status"):match ".*The cluster works.*"

@@ -1,5 +1,6 @@
 -- What an operator sees of a cluster that fills up, and of a node that is too small for it.
 local app_timing = require "spec.support.app_timing"
+local attempts = require "spec.support.attempts"
 local browser = require "spec.support.browser"
 local cjson = require "cjson"
 local dqlite = require "dqlite"
@@ -58,10 +59,13 @@ describe("a cluster that fills up", function()
   end
 
   local function assert_state(state, pattern)
-    local output, status = cluster:run("status", "--strict")
-    assert.matches("The data takes [%d.]+ .B, or %d+%% of the quota of 4.0 MB.*" .. pattern, output)
-    assert.equal(state == "ok" and 0 or 3, status)
-    local quota = cjson.decode((cluster:run("status", "--json"))).quota
+    local SIZES = "The data takes [%d.]+ .B, or %d+%% of the quota of 4.0 MB.*"
+    local quota = attempts.until_undisturbed(function() -- a slow response also counts as degraded
+      local output, status = cluster:run("status", "--strict")
+      assert.matches(SIZES .. pattern, output)
+      assert.equal(state == "ok" and 0 or 3, status)
+      return assert(cjson.decode((cluster:run("status", "--json"))).quota)
+    end)
     assert.same({ state = state, bytes = 4e6, used_bytes = quota.used_bytes, node = node.address,
       memory_bytes = 64e6 }, quota)
     node:await("/metrics", 200, ('dqlite_quota_state{state="%s"} 1'):format(state))
