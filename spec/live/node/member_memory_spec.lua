@@ -29,6 +29,11 @@ describe("the quota of a cluster #quota", function()
     eventually(column, function() return show(node)[column] == value, show(node)[column] end)
   end
 
+  local function await_binding(node)
+    eventually("it has the data", function() return show(node).quota_used_bytes > 4e6 end)
+    await(node, "quota_enforced", 1)
+  end
+
   -- Returns what goes before a command, and a function that writes one of its cgroup files.
   local function imitate_cgroup()
     if subprocess.output_of "unshare -m mount -t tmpfs none /sys/fs/cgroup 2>&1" ~= "" then
@@ -145,11 +150,13 @@ describe("the quota of a cluster #quota", function()
       set("memory.max", bytes)
       set("memory/memory.limit_in_bytes", bytes)
     end
-    local function replace_all()
+    -- A new node may become a voter before it has asked the others whether the quota is binding.
+    local function replace_all(is_binding)
       for _, node in ipairs(all) do
         node.dir = all.place:fresh "node"
         quota.restart(node)
         node:await_voter()
+        if is_binding then await_binding(node) end
       end
     end
     set_memory "64000000"
@@ -165,12 +172,9 @@ describe("the quota of a cluster #quota", function()
     quota.fill(pool)
     assert(pool:execute "INSERT /* dqlite_reserve */ INTO t VALUES (zeroblob(500000))")
     refused(pool:execute(INSERT, 10, 4000))
-    for _, node in ipairs(all) do
-      eventually("it has the data", function() return show(node).quota_used_bytes > 4e6 end)
-      await(node, "quota_enforced", 1)
-    end
+    for _, node in ipairs(all) do await_binding(node) end
     set_memory "48000000"
-    replace_all()
+    replace_all(true)
     refused(pool:execute(INSERT, 10, 4000))
     for _, node in ipairs(all) do node.process:stop "TERM" end
     for _, node in ipairs(all) do node:start() end
