@@ -93,6 +93,8 @@ $(BUILD)/sanitize/spec/core/file_hooks_test: $(node_parsers) \
   $(patsubst %,$(BUILD)/sanitize/src/node/%.o,state io/work os/log os/thread \
     $(addprefix storage/,disk files listing retention snapshot_policy))
 $(BUILD)/sanitize/spec/core/file_hooks_test: LDLIBS += -luv -ldl
+$(BUILD)/sanitize/spec/core/schema_refresh_test: $(BUILD)/sanitize/src/node/sql/schema.o
+$(BUILD)/sanitize/spec/core/schema_refresh_test: LDLIBS += -lsqlite3
 $(BUILD)/sanitize/spec/core/abi_test: LDLIBS += -lmicrohttpd -llz4 -ldl
 $(BUILD)/sanitize/spec/core/luv_abi_test: LDLIBS += -luv
 $(BUILD)/sanitize/spec/core/luv_abi_test.o: private sanitize += \

@@ -2,9 +2,12 @@
  * Runs in the thread of the statement. */
 #include "node/sql/schema.h"
 
+#include <poll.h>
 #include <string.h>
 
 #include "core/token.h"
+
+#define MAX_RECOVERY_WAIT_MS 1000
 
 /* ---- the text ---- */
 
@@ -149,9 +152,20 @@ void dqn_schema_end(sqlite3 *db, int has_written)
     sqlite3_exec(db, "PRAGMA writable_schema = RESET", NULL, NULL, NULL);
 }
 
+/* Only a connection that rebuilds the WAL index in another thread locks a
+ * reader out. SQLite would then silently keep the outdated schema. */
+static int await_recovery(void *unused, int waited_ms)
+{
+  (void)unused;
+  poll(NULL, 0, 1);
+  return waited_ms < MAX_RECOVERY_WAIT_MS;
+}
+
 /* A missing table makes SQLite check its copy of the schema. A real query
  * would also fix the snapshot of a deferred transaction. */
 void dqn_refresh_schema(sqlite3 *db)
 {
+  sqlite3_busy_handler(db, await_recovery, NULL);
   sqlite3_exec(db, "SELECT 1 FROM main.sqlite_missing", NULL, NULL, NULL);
+  sqlite3_busy_handler(db, NULL, NULL);
 }
