@@ -74,6 +74,8 @@ function verdictOf(status) {
   const has = (state, role) => status.members.some(member =>
     stateOf(member, status)[0] === state && (!role || member.role === role));
   if (!status.leader) return ["This node cannot serve requests", "bad"];
+  if (status.members.filter(member => member.role === "voter").length === 2)
+    return ["Degraded: only two members are voters", "warn"];
   if (has("no contact")) return ["Degraded: a member is down", "warn"];
   if (has("lagging")) return ["Degraded: a member is lagging", "warn"];
   if (status.lock_seconds > MAX_LOCK_SECONDS) return ["Degraded: a write lock is stuck", "warn"];

@@ -52,6 +52,14 @@ describe("the status of a replacement", function()
     assert.matches("^try again[^\n]*$", advice_on(new.address, report))
   end)
 
+  search.it("advises more nodes only if there is none to promote", function()
+    start()
+    new.role, new.leader = "standby", nil
+    assert.matches("^wait until another member", diagnosis.problems(read())[1].advice)
+    members.form { leader, other }
+    assert.matches("^add more nodes", diagnosis.problems(read())[1].advice)
+  end)
+
   search.it("does not advise removing the placeholder at once", function()
     start()
     leader.list[3] = { id = "99", address = "127.83.5.190:1", role = "spare" }
