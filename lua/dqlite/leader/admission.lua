@@ -284,7 +284,7 @@ local function may_be_split(cluster, theirs, known)
 end
 
 -- After a split, a client stays with the side that has kept the most of the members that it knows.
--- Between equal ones, the majority rule decides.
+-- Between equal ones, or if none has kept half of them, the majority rule decides.
 local function refuse_side(cluster, theirs, known, deadline)
   local omitted, is_even = split.count_omitted(known, theirs), false
   local function is_decided(asked)
@@ -293,11 +293,12 @@ local function refuse_side(cluster, theirs, known, deadline)
   end
   local asked = poll_sides(cluster, cluster.known, theirs, deadline, is_decided)
   for _, side in ipairs(asked.sides or {}) do
-    if split.count_omitted(known, side) < omitted then
+    local lead = split.count_kept(known, theirs) - split.count_kept(known, side)
+    if lead < 0 then
       cluster.polls.rivals[theirs.name] = theirs
       return refuse_conflict(cluster, theirs, names_with(asked, theirs), names_with(asked, side))
     end
-    is_even = is_even or split.count_omitted(known, side) == omitted
+    is_even = is_even or lead == 0
   end
   if is_even then return refuse_minority(cluster, asked, theirs), asked end
   local is_rushed = omitted > 0 and asked.cut_at and not has_waited(cluster.polls, asked)

@@ -90,6 +90,13 @@ function split.count_omitted(known, theirs)
   return count
 end
 
+--- Returns how many members of `known` a side has kept, or 0 for fewer than half. So few may only
+-- mean that `known` is out of date.
+function split.count_kept(known, side)
+  local kept = #known.members - split.count_omitted(known, side)
+  return kept >= #known.members / 2 and kept or 0
+end
+
 --- Sets `side` if a node belongs to a side that the client has rejected. Once our own side has lost
 -- its quorum, that can no longer be proven.
 -- @tparam table rivals an identity for each rejected side

@@ -468,3 +468,24 @@ describe("a poll", function()
     task:wait()
   end)
 end)
+
+describe("a split after most of the known members were replaced", function()
+  it("is a tie, although the client knows the member of one side", function()
+    local cluster, a, b, c = running()
+    b.id, c.id = "22", "23"
+    for _, node in ipairs { a, b, c } do form { node } end
+    assert.is_true(cluster:health().tie)
+    for _, node in ipairs { a, b, c } do
+      assert.equal("tie", refuses("different", node, cluster).cause.name)
+    end
+  end)
+
+  it("is decided by the majority, and not for an old image of a known member", function()
+    local cluster, a, b, c = running()
+    b.id, c.id = "22", "23"
+    form { a }
+    form { b, c }
+    refuses("different", a, cluster)
+    accepts(b, cluster)
+  end)
+end)
