@@ -10,6 +10,7 @@ local nodes = require "spec.support.nodes"
 local ports = require "spec.support.ports"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
+local uv = require "luv"
 
 local make, start, answer = nodes.make, nodes.start, nodes.answer
 local fresh_dir, quote, output_of = nodes.fresh_dir, subprocess.quote, subprocess.output_of
@@ -194,14 +195,19 @@ describe("dqlite.node", function()
     end)
   end)
 
+  -- Another node must not hold the port, since its threads open files and sockets at any time.
   it("leaves no descriptor open if the port is taken, and starts once it is free", function()
-    local first = start {}
-    local second = make { address = first.address }
+    local listener, port = uv.new_tcp(), ports.free()
+    assert(listener:bind("127.0.0.1", port))
+    assert(listener:listen(1, function() end))
+    local made = make { address = "127.0.0.1:" .. port }
+    finalizers.collect() -- what other specs have dropped
     local before = handles.descriptors()
-    for _ = 1, 3 do assert.is_nil((second:start())) end
+    for _ = 1, 3 do assert.is_nil((made:start())) end
     assert.equal(before, handles.descriptors())
-    first:stop()
-    assert.is_true(second:start())
+    listener:close()
+    uv.run "nowait" -- luv crashes at exit if a handle is still closing
+    assert.is_true(made:start())
   end)
 
   it("is not held up by an address of another machine", function()
