@@ -161,6 +161,18 @@ local function run(self, exchange)
   end
 end
 
+-- A new coroutine runs whichever exchange is current by then. If every turn of the loop takes
+-- longer than STALL_SECONDS, the one that it was started for may always have been replaced.
+local function run_current(self)
+  local exchange = self.exchange
+  if not exchange or exchange.has_started then return end
+  exchange.has_started = true
+  pcall(run, self, exchange)
+  if self.exchange ~= exchange then return end
+  self.exchange = false
+  exchange.queue:flush(self.kind)
+end
+
 --- Ends the current exchange's right to take calls, and starts a new one if any are queued.
 -- @treturn table|false the new exchange
 function Sender:restart()
@@ -170,6 +182,7 @@ function Sender:restart()
   local exchange = setmetatable({
     queue = queue,
     call = records.new(loop.now(), math.huge), -- for its own checkouts
+    has_started = false, -- a coroutine runs it
     conn = false, -- the pooled connection, while one is checked out
     is_waiting = false, -- for a connection to be released
     is_idle = false, has_work = loops.cond(loop),
@@ -179,12 +192,7 @@ function Sender:restart()
     has_failed = false, -- the last response was an error
   }, Exchange)
   self.exchange = exchange
-  loop.start(function()
-    pcall(run, self, exchange)
-    if self.exchange ~= exchange then return end
-    self.exchange = false
-    queue:flush(self.kind)
-  end)
+  loop.start(function() run_current(self) end)
   return self.exchange
 end
 

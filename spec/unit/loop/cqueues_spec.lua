@@ -82,6 +82,21 @@ describe("connections under cqueues", function()
     assert.equal(400, right)
   end)
 
+  it("of a pool serve a queued read even if every step of the controller is late", function()
+    local pool = assert(run(dqlite.create_pool, here.server.address, { max_size = 1 }))
+    local held, answer = assert(run(pool.acquire, pool)), nil
+    here.controller:wrap(function() answer = { pool:fetchval "SELECT 1" } end)
+    assert(here.controller:step(0))
+    held:release()
+    eventually("the read has ended", function()
+      core.sleep(1.5 * require "dqlite.pool.sender".STALL_SECONDS)
+      assert(here.controller:step(0))
+      return answer
+    end)
+    run(pool.close, pool)
+    assert.same({ 1 }, answer)
+  end)
+
   it("that failed to open leave nothing to the next one with the same descriptor", function()
     with_full_queue(function(address)
       run(function()
