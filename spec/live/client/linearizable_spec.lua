@@ -218,9 +218,10 @@ describe("a read while leaders change", function()
     assert.is_true(trial.reads >= READS)
   end)
 
-  -- After a pause of the machine, the former leader may have stepped down before it is asked.
+  -- The former leader may have stepped down before it is asked: after a pause of the machine, or if
+  -- its periodic check of the quorum came just before it was frozen.
   it("may be older otherwise, on nodes that are not guarded", function()
-    attempts.until_undisturbed(function()
+    local seen = attempts.until_undisturbed(function()
       cluster.stop_all()
       three = cluster.start { cuttable = true, guarded = false }
       local pool = assert(dqlite.create_pool(three:addresses(), patient()))
@@ -235,17 +236,18 @@ describe("a read while leaders change", function()
           return pool:execute "UPDATE c SET n = 2"
         end)
       end)
-      local stale = plain:fetchval(READ) -- the node does not know of the new leader yet
+      local stale, refusal = plain:fetchval(READ) -- the node does not know of the new leader yet
       local value, err = strict:fetchval(READ, {}, LINEARIZABLE)
       local fresh = pool:fetchval(READ, {}, LINEARIZABLE)
       plain:close()
       strict:close()
       pool:close()
-      assert.is_nil(value)
-      assert.is_true(err.retryable, tostring(err))
-      assert.is_false(err.ambiguous)
-      assert.equal(2, fresh)
-      assert.equal(1, stale)
-    end)
+      assert.equal(1, stale, tostring(refusal))
+      return { value = value, err = err, fresh = fresh }
+    end, { needs_leader = true })
+    assert.is_nil(seen.value)
+    assert.is_true(seen.err.retryable, tostring(seen.err))
+    assert.is_false(seen.err.ambiguous)
+    assert.equal(2, seen.fresh)
   end)
 end)
