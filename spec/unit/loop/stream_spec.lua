@@ -8,6 +8,7 @@ local fake = require "spec.support.fake"
 local fake_tcp = require "spec.support.fake.tcp"
 local handles = require "spec.support.handles"
 local luv = require "dqlite.loop.backend.luv"
+local no_probes = require "spec.support.no_probes"
 local watchdog = require "spec.support.watchdog"
 
 local HELLO = fake.frame("WELCOME", { heartbeat = 15000 })
@@ -55,6 +56,8 @@ local function ask(stream, session, deadline)
   return session:next()
 end
 
+setup(no_probes.install)
+teardown(no_probes.remove)
 after_each(clock.reset)
 
 describe("a stream with a request", function()
