@@ -3,6 +3,7 @@
 -- Tags: #quick
 local dqlite = require "dqlite"
 local live = require "spec.support.live"
+local proxy = require "spec.support.proxy"
 local state_of = require "dqlite.util.class".state_of
 
 local VIOLATE, MISSPELL = "INSERT INTO t VALUES (1)", "SELECT nobody FROM t"
@@ -113,10 +114,16 @@ live.each("the outcome of a transaction", function(server)
   end)
 
   it("is a statement's own timeout, without a retry", function()
-    local runs = 0
+    local runs, front = 0, proxy.start(server.address)
+    finally(function() front:stop() end)
+    pool:close(0)
+    pool = assert(dqlite.create_pool(front.address,
+      server:options { translate = function() return front.address end }))
     live.fails("timeout", pool:transaction(function(conn)
       runs = runs + 1
-      conn:fetchval(live.NUMBERS .. "SELECT count(*) FROM c", { 2000000 }, { timeout = 0.01 })
+      front:hang_after(0)
+      conn:fetchval("SELECT 1", {}, { timeout = 0.01 })
+      front:pass()
       return nil, "mine"
     end))
     assert.equal(1, runs)
