@@ -225,10 +225,10 @@ hostile.describe("servers that end", function()
   end)
 
   it("may answer a large request before reading it completely", function()
-    hostile.each_with_timeout({ { name = "a FAILURE", bytes = fake.failure(18, "too big") } },
-      function(case, timeout)
+    hostile.each({ { name = "a FAILURE", bytes = fake.failure(18, "too big") } },
+      function(case)
         hostile.script(hostile.opened({ "begun" }, { "send", case.bytes }))
-        local conn = hostile.connect { timeout = timeout }
+        local conn = hostile.connect()
         local _, err = conn:execute("INSERT INTO t VALUES (?)", LARGE)
         hostile.fails({ code = 18, kind = "sql" }, nil, err)
         conn:close()

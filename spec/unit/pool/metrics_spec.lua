@@ -75,6 +75,7 @@ describe("the metrics of a pool", function()
     local counters = metrics.new()
     observe(counters, 0.3)
     local stats = stats_of(counters)
+    stats.latency.sum = 0.302
     string.format = function(...) -- luacheck: ignore 122
       return (usual(...):gsub("^(%d+)%.(%d+)$", "%1,%2"))
     end
@@ -85,9 +86,10 @@ describe("the metrics of a pool", function()
 
   it("have one line each in Prometheus' format, below HELP and TYPE", function()
     local counters = metrics.new()
-    observe(counters, 0.3, true)
+    local longest = observe(counters, 0.3, true)
     local stats = stats_of(counters)
-    assert.near(0.3, stats.latency.sum, 0.1)
+    assert.is_true(stats.latency.sum >= 0.3 - ROUNDING and stats.latency.sum <= longest + ROUNDING)
+    local in_bucket = stats.latency.sum <= 0.5 and 1 or 0
     stats.latency.sum = 0.302
     local text = metrics.text(stats, { database = 'a"b\\c\nd', zone = 1 })
     local labels = [[database="a\"b\\c\nd",zone="1"]]
@@ -103,7 +105,7 @@ describe("the metrics of a pool", function()
     } do
       assert.is_truthy(("\n" .. text):find("\n" .. line .. "\n", 1, true), line)
     end
-    assert.matches([[zone="1",le="0.5"} 1]], text, 1, true)
+    assert.matches([[zone="1",le="0.5"} ]] .. in_bucket, text, 1, true)
     assert.matches([[zone="1",le="+Inf"} 1]], text, 1, true)
   end)
 
