@@ -135,8 +135,8 @@ describe("a node that is sent a snapshot", function()
     node:stop()
     leader:stop()
     damage.rewrite_snapshot(leader:snapshot().path) -- 1.18.7 expects one encoding throughout
+    leader.snapshot_entries = 100000 -- so that no intact snapshot follows the damaged one
     leader:restart()
-    nodes:compact_log()
     damage.rewrite_snapshot(leader:snapshot().path, "shop", cut_last_page)
     assert(embed(node))
     assert.is_nil(held:failure())
