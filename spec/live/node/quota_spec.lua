@@ -1,5 +1,6 @@
 -- The quota of a single node. The option memory_limit stands in for a cgroup.
 local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
 local patient = require "spec.support.patient"
 local quota = require "spec.support.quota"
 local services = require "spec.support.services"
@@ -175,7 +176,10 @@ describe("a node with a quota #quota", function()
       other:close()
     end
     fill(conn)
-    one[1]:await_event("snapshot", "wrote")
+    eventually("there is a snapshot", function() -- one is only ever taken after a write
+      assert(conn:execute "UPDATE t SET a = randomblob(4000) WHERE rowid = 1")
+      return one[1]:events "snapshot"[1]
+    end)
     local before = show(one[1]).quota_used_bytes
     restart()
     refused(conn:execute(INSERT, 50, 4000))
