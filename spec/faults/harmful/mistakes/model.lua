@@ -97,7 +97,9 @@ end
 -- Returns the number of running voters.
 function model.settle(cluster)
   return eventually(cluster.name .. " has all the voters that it can have", function()
-    local nodes, running, voting, voters = model.administer(cluster):nodes() or {}, 0, 0, 0
+    local nodes, err = model.administer(cluster):nodes()
+    if not nodes then return nil, err end
+    local running, voting, voters = 0, 0, 0
     for _, member in ipairs(nodes) do
       local runs, votes = is_running(cluster, member), member.role == "voter"
       running, voters = running + (runs and 1 or 0), voters + (votes and 1 or 0)
