@@ -142,7 +142,7 @@ describe("a transaction in nginx", function()
 
   it("keeps a function's lock while that function waits, even after the response", function()
     start()
-    nginx_cluster.send_inside(server, [[pool:lock("b", function(lock)
+    local sent = nginx_cluster.send_inside(server, [[pool:lock("b", function(lock)
       ngx.req.set_uri "/other"
       ngx.ctx = {}
       ngx.eof()
@@ -150,6 +150,7 @@ describe("a transaction in nginx", function()
       pool:execute("INSERT INTO t VALUES (?)", tostring(lock:renew()))
     end)]])
     assert.equal("true", eventually("a row", function() return db:fetchval "SELECT a FROM t" end))
+    sent.request:close() -- if it were collected earlier, nginx would abort the request
   end)
 
   it("is rolled back if its function ends the access phase", function()
