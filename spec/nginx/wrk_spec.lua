@@ -54,8 +54,17 @@ local LOCATIONS = {
     local steps, id = require "spec_steps", tonumber(ngx.var.arg_id)
     local conn, err = require "dqlite".connect(require "spec_where")
     if not conn then return steps.failed("connect", id, "connect", err) end
+    local seen = ngx.shared.seen
+    if seen:get "hold" and seen:add("held", true) then
+      repeat ngx.sleep(0.005) until not seen:get "hold"
+    end
     steps.run(conn, "connect", id)
     if conn:is_open() then conn:set_keepalive(10, 64) end]],
+  -- Keeps one request between connecting and reading. If wrk is delayed, no other is under way.
+  ["= /hold"] = [[
+    ngx.shared.seen:set("hold", true)
+    repeat ngx.sleep(0.005) until ngx.shared.seen:get "held"]],
+  ["= /release"] = [[ngx.shared.seen:delete "hold"]],
   ["= /done"] = [[ngx.print(ngx.shared.seen:get(ngx.var.arg_by) or 0)]],
 }
 
@@ -90,7 +99,9 @@ describe("wrk, while the leader is killed", function()
       .. " -s spec/nginx/wrk_checked.lua http://%s/"):format(results, CLIENTS, watchdog.SECONDS,
       both.server.address), place:fresh "wrk")
     await_answers(both.server)
+    assert(both.server:get "/hold")
     both.cluster:leader():kill()
+    assert(both.server:get "/release")
     await_answers(both.server)
     wrk:stop "INT"
     printed = wrk:output()
