@@ -38,6 +38,7 @@ describe("a pool in a worker of nginx", function()
     start()
     assert.same({ 1, true, true }, { inside [[
       local own = assert(dqlite.create_pool(where, { max_size = 1, timeout = WATCHDOG }))
+      require "dqlite.core".IDLE_CHECK_SECONDS = HOUR -- so that `first` sends at once
       assert(own:ping())
       local first = ngx.thread.spawn(own.ping, own)
       local second = ngx.thread.spawn(own.ping, own)
