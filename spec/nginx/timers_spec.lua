@@ -43,7 +43,7 @@ local ALL_WAYS = [[
 describe("a worker of nginx", function()
   local three, server, inside
 
-  setup(function() three = cluster.start { latency = 0.05 } end)
+  setup(function() three = cluster.start() end)
   before_each(function()
     server = nginx_cluster.start_inside(three, { workers = 1, http = LIMITS })
     inside = nginx_cluster.inside(server)
