@@ -1,4 +1,5 @@
 -- Requests while the whole cluster is down. spec/unit/pool/outage_spec.lua has the exact times.
+local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
 local eventually = require "spec.support.eventually"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
@@ -115,7 +116,7 @@ describe("a worker that starts during an outage, with shared_dict,", function()
     nodes.reach = reach
     return kinds, longest]]
 
-  it("fails fast, but not once the cluster is back", function()
+  local function reload_during_and_after_outage()
     local one = cluster.start { nodes = 1 }
     local server = nginx_cluster.start_inside(one,
       { workers = 1, http = "lua_shared_dict dqlite 1m;" })
@@ -135,5 +136,10 @@ describe("a worker that starts during an outage, with shared_dict,", function()
     one:settle()
     assert.same({ none = true }, (inside(BURST)))
     assert.is_true(select(2, inside("kept.own = nil " .. BURST)) > 1)
+  end
+
+  -- A new worker has only half a second to find that the outage is over.
+  it("fails fast, but not once the cluster is back", function()
+    attempts.until_undisturbed(reload_during_and_after_outage)
   end)
 end)
