@@ -16,6 +16,7 @@ local replacement = {}
 
 -- Returns a dummy loopback address for the placeholder member. It is a hash of the machine's
 -- address, so that a retry finds the placeholder left by an interrupted attempt.
+-- src/node/raft/member_memory.c recognizes such addresses.
 local function placeholder_address(address)
   local hash = node_core.storage.checksum(addresses.canonical(address))
   local function byte(n) return math.floor(hash / 256 ^ n) % 256 end

@@ -12,6 +12,17 @@ local refused, show, INSERT = quota.refused, quota.show, quota.INSERT
 -- Runs a command in a mount namespace whose cgroup files are those of a directory.
 local ENTER = [[exec unshare -m sh -c 'mount --bind %s /sys/fs/cgroup && exec "$@"' - "$@"]]
 
+-- Makes a node that rejoins wait for the leader's next poll while its address is not listed.
+local SLOW_REJOIN = [[
+  local admin = require "dqlite.cluster.admin"
+  local remove = admin.remove
+  function admin.remove(...)
+    local done, err = remove(...)
+    admin.remove = remove
+    require "dqlite.core".sleep(2.5)
+    return done, err
+  end]]
+
 describe("the quota of a cluster #quota", function()
   local all, pool
 
@@ -89,7 +100,7 @@ describe("the quota of a cluster #quota", function()
     quota.restart(all[3], "DQLITE_MEMORY_LIMIT=64000000")
     await(all[1], "quota_bytes", 4e6)
     all[3].dir = all.place:fresh "node"
-    quota.restart(all[3])
+    quota.restart(all[3], "LUA_INIT=" .. subprocess.quote(SLOW_REJOIN))
     all[3]:await_voter()
     refused(pool:execute(INSERT, 100, 4000))
     local id = show(all[3]).id

@@ -5,6 +5,7 @@
 #include "node/raft/member_memory.h"
 
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
@@ -114,23 +115,32 @@ static bool have_all_reported(const struct dqn_member_memory *memory)
   return memory->knows_members;
 }
 
+/* True for the spare that stands in for a member between its removal and its
+ * return (lua/dqlite/app/replacement.lua). */
+static bool is_placeholder(const char *address)
+{
+  return fnmatch("127.*:1", address, 0) == 0;
+}
+
 /* Returns false if a record no longer counts. A member that has lost its data
  * rejoins as a spare with a new id, and inherits the record when it is promoted.
  * Otherwise the data could outgrow it in between. */
 static bool follow_member(struct dqn_memory_record *record,
                           const struct dqn_members *members)
 {
+  bool has_placeholder = false;
   for (size_t i = 0; i < members->n; i++) {
     const struct dqc_server *member = &members->list[i];
     char address[DQN_ADDRESS_SIZE];
     dqn_copy_address(member, address);
     if (member->id == record->id) return member->role != DQN_SPARE;
+    has_placeholder |= member->role == DQN_SPARE && is_placeholder(address);
     if (strcmp(address, record->address) != 0) continue;
     if (member->role != DQN_SPARE) record->id = member->id;
     record->poll_at = 0;
     return true;
   }
-  return false;
+  return has_placeholder;
 }
 
 /* Keeps one record for each other voter and standby. */
