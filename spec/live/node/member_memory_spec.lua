@@ -66,10 +66,10 @@ describe("the quota of a cluster #quota", function()
   end)
 
   it("is that of its smallest member, even while that is down, until it is removed", function()
-    all = services.plan(3, "DQLITE_LATENCY=0.1")
+    all = services.plan(3)
     start { "", "DQLITE_MEMORY_LIMIT=0", "DQLITE_MEMORY_LIMIT=64000000" }
-    assert.matches("of node " .. all[3].address, quota.fill(pool).message, 1, true)
     for i = 1, 2 do await(all[i], "quota_node", all[3].address) end
+    assert.matches("of node " .. all[3].address, quota.fill(pool).message, 1, true)
     all[3]:crash()
     for i = 1, 2 do all[i].process:stop "TERM" end
     for i = 1, 2 do all[i]:start() end
@@ -94,8 +94,9 @@ describe("the quota of a cluster #quota", function()
   end)
 
   it("stays the same while the smallest voter is replaced, but not once it is a spare", function()
-    all = services.plan(3, "DQLITE_LATENCY=0.1")
+    all = services.plan(3)
     start { "", "", "DQLITE_MEMORY_LIMIT=128000000" }
+    await(all[1], "quota_node", all[3].address)
     quota.fill(pool)
     quota.restart(all[3], "DQLITE_MEMORY_LIMIT=64000000")
     await(all[1], "quota_bytes", 4e6)
@@ -129,7 +130,7 @@ describe("the quota of a cluster #quota", function()
 
   -- Like a node of 3.0.0, one that has been down since the upgrade has never reported its memory.
   it("only warns if the last node to be upgraded is too small for the data", function()
-    all = services.plan(3, "DQLITE_LATENCY=0.1 DQLITE_MEMORY_LIMIT=0")
+    all = services.plan(3, "DQLITE_MEMORY_LIMIT=0")
     local prefix, set = imitate_cgroup()
     local function insert()
       eventually("a write", function() return pool:execute(INSERT, 250, 4000) end)
@@ -155,7 +156,7 @@ describe("the quota of a cluster #quota", function()
 
   -- Nodes without a quota stand in for those of 3.0.0.
   it("only warns until the data has been below it, even if all nodes are replaced", function()
-    all = services.plan(3, "DQLITE_LATENCY=0.1 DQLITE_MEMORY_LIMIT=0")
+    all = services.plan(3, "DQLITE_MEMORY_LIMIT=0")
     local prefix, set = imitate_cgroup()
     local function set_memory(bytes)
       set("memory.max", bytes)
