@@ -12,23 +12,33 @@ local scratch = require "spec.support.scratch"
 local DAMAGED = "this node's data is damaged"
 
 local rig
+local marks = 0 -- written so far
+
+-- A node may be killed while it writes the next one.
+local function complete_snapshot(node)
+  return files.newest_snapshot(files.list(node.data))
+end
 
 -- Flips a bit in the newest snapshot, which only libdqlite reads at a normal start.
 local function corrupt_snapshot(node)
-  local snapshots = files.list(node.data).snapshots
-  damage.flip(snapshots[#snapshots].path, 200)
+  damage.flip(complete_snapshot(node).path, 200)
 end
 
 -- Writes marked rows, kills the machines, and flips a bit in the first of these rows on each. Each
 -- row reaches the disks separately. No writers run: they could push the rows out of the log.
 local function corrupt_recent_write(nodes)
-  for i = 1, 3 do -- random(), so that a replica without the write differs
-    rig:execute(("REPLACE INTO large VALUES (%d, 'mark %d.' || random())"):format(i, i))
-    rig:await_replicas()
+  local texts = {}
+  for i = 1, 3 do
+    marks = marks + 1
+    texts[i] = ("mark %d."):format(marks)
+    rig:execute(("REPLACE INTO large VALUES (%d, '%s')"):format(i, texts[i]))
+    for _, node in ipairs(rig) do -- a node can apply a write before it has stored it
+      rig:await("it is stored", function() return damage.is_stored(node.data, texts[i]) end)
+    end
   end
   machine.crash(nodes)
   for _, node in ipairs(nodes) do
-    damage.flip(damage.find(node.data, "mark 1."))
+    damage.flip(damage.find(node.data, texts[1]))
     scratch.run(node.data, "sync -f .")
   end
 end
@@ -37,6 +47,9 @@ local function start(count, megabytes)
   rig = rigs.start(count, megabytes)
   rig:write(80)
   rig:verify()
+  for _, node in ipairs(rig) do
+    rig:await("it has a snapshot", function() return complete_snapshot(node) end)
+  end
 end
 
 describe("a damaged node", function()
