@@ -98,9 +98,14 @@ local function command_of(self)
   return ("LUA_INIT=%s %s %s"):format(subprocess.quote(init), command, words)
 end
 
+-- A plan must not kill the node before the command is among the victims, or that would restart it.
+local AWAIT_VICTIMS = [[sh -c 'until [ -e "$0" ]; do sleep 0.01; done; exec "$@"' %s.victims %s]]
+
 function Machine:start()
   self.starts = self.starts + 1
-  self.process = leashed.start(faults.preload(self.disk, command_of(self)),
+  faults.set(self.disk, "victims")
+  self.process = leashed.start(
+    AWAIT_VICTIMS:format(self.disk, faults.preload(self.disk, command_of(self))),
     ("%s.log%d"):format(self.disk, self.starts))
   self:die_with {}
 end
