@@ -1,8 +1,8 @@
 -- Atomic lists in the groups of a guarded node (docs/internals/group-commit.md).
 local atomic = require "dqlite.client.atomic"
-local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
 local lifecycle = require "dqlite.client.lifecycle"
 local patient = require "spec.support.patient"
 local plain = require "spec.faults.harmful.plain"
@@ -61,13 +61,14 @@ describe("atomic lists on a node", function()
   end
 
   it("share a commit with the lists and writes around them, and fail independently", function()
-    attempts.until_undisturbed(function() -- a group takes no more writes after 10 ms
-      assert.equal(1, (check(OPEN .. list("SELECT 1", insert(1)) .. statement(insert(2))
+    eventually("they take one commit", function() -- a group takes no more writes after 10 ms
+      local commits = check(OPEN .. list("SELECT 1", insert(1)) .. statement(insert(2))
         .. list(insert(3), insert(1), insert(4)) .. list(insert(5), "SELECT 1 WHERE 0")
         .. list("SELECT a FROM t", insert(3)) .. list(insert(6)),
         "ROWS RESULT RESULT RESULT taken skipped RESULT no_row ROWS RESULT RESULT",
-        { 1, 2, 3, 6 })))
-    end, { margin = 0.01 })
+        { 1, 2, 3, 6 })
+      return commits == 1, commits
+    end)
   end)
 
   it("are refused as a whole, without disturbing their neighbors", function()
