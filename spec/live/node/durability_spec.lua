@@ -301,10 +301,9 @@ describe("a cluster", function()
       followers[2]:kill()
       send(old, "INSERT INTO t VALUES ('second')") -- its commit starts the next snapshot
       eventually("a follower has it", function() return has_stored(followers[1], "second") end)
-      dqlite.sleep(0.3)
-      followers[1]:kill()
+      followers[1]:set_fault("plan", "hang 0 0 append *") -- it still acknowledges that write
       local add = old:send("ADD", NEW_MEMBER)
-      dqlite.sleep(0.2)
+      await_fault(followers[1])
       old:set_fault "plan"
       local next_one = eventually("the next one is written", function() return snapshot(2) end)
       add:close()
