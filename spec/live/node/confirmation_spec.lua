@@ -242,6 +242,9 @@ describe("a lease", function()
   end)
 
   it("is not requested from a former member", function()
+    -- Its requests for pre-votes could leave the other followers dialing it to answer them.
+    uv.os_setenv("DQLITE_FAST_FAILOVER", "0")
+    finally(function() uv.os_unsetenv "DQLITE_FAST_FAILOVER" end)
     local nodes = cluster.start { nodes = 4, cuttable = true }
     local raw, former = open(nodes:leader()), nodes:followers()[1]
     assert.equal("EMPTY", raw:request("REMOVE", { id = former.id }).name)
