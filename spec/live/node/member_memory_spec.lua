@@ -6,8 +6,11 @@ local quota = require "spec.support.quota"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
 local subprocess = require "spec.support.subprocess"
+local uv = require "luv"
 
 local refused, show, INSERT = quota.refused, quota.show, quota.INSERT
+
+local REPORTS = "/data/lua-dqlite.memory"
 
 -- Runs a command in a mount namespace whose cgroup files are those of a directory.
 local ENTER = [[exec unshare -m sh -c 'mount --bind %s /sys/fs/cgroup && exec "$@"' - "$@"]]
@@ -139,9 +142,12 @@ describe("the quota of a cluster #quota", function()
     set("memory/memory.limit_in_bytes", "64000000")
     start {}
     for _ = 1, 5 do insert() end
+    for _, node in ipairs(all) do
+      eventually("it has saved reports", function() return uv.fs_stat(node.dir .. REPORTS) end)
+    end
     for i, node in ipairs(all) do
       node:crash()
-      os.remove(node.dir .. "/lua-dqlite.memory")
+      assert(os.remove(node.dir .. REPORTS))
       node.variables = node.variables .. " DQLITE_MEMORY_LIMIT= " .. (i == 3 and prefix or "")
     end
     for i = 1, 2 do all[i]:start() end
