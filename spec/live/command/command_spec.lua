@@ -474,7 +474,7 @@ END
       luadqlite node --dir $HOME/restarted --address $DQLITE_CLUSTER >$HOME/log & node=$!
       until grep -qs ready $HOME/log; do sleep 0.05; done
       until kill -9 $(cat /proc/$node/task/*/children); do sleep 0.05; done # may miss one
-      until grep -q restarted $HOME/log; do sleep 0.05; done
+      until grep -q " restarted: " $HOME/log; do sleep 0.05; done
       kill $node
       wait $node
       cat $HOME/log]])
