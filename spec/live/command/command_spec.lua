@@ -653,7 +653,7 @@ END
         run(("luadqlite %s >/dev/full"):format(command)), command)
     end
     -- whoever reads it has seen enough; the lock is free again
-    local head = "(luadqlite sql shop %s; echo status $? >&2) | head -n 1"
+    local head = "(luadqlite sql shop %s; echo status $? >$HOME/log) | head -n 1; cat $HOME/log"
     assert.equal("n    name\nstatus 1\n", run(head:format(ROWS)))
     assert.equal("", run [[luadqlite sql shop "DELETE FROM t"]])
     shows("ulimit -f 0; trap '' XFSZ; luadqlite certificates $HOME/full 2>&1 | cat; ls $HOME/full",
