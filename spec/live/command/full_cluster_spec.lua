@@ -1,5 +1,7 @@
 -- `backup`, `check`, `restore` and `drop` at the quota.
 local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local files = require "dqlite.node.files"
 local full_node = require "spec.support.full_node"
 local nodes = require "spec.support.nodes"
 local patient = require "spec.support.patient"
@@ -40,6 +42,12 @@ local function count(node, database)
   return assert(full_node.pool(node, database):fetchval "SELECT count(*) FROM t")
 end
 
+-- Only closed segments count as log, and a node closes them in the background. It keeps one open
+-- for writing, and two in reserve.
+local function await_closed_segments(dir)
+  eventually("the full segments are closed", function() return #files.list(dir).open <= 3 end)
+end
+
 describe("at the quota,", function()
   setup(nodes.open)
   teardown(nodes.close)
@@ -77,12 +85,14 @@ describe("at the quota,", function()
   end)
 
   it("a restore releases the pages that VACUUM cannot, and drop releases all", function()
-    local node = full_node.start(pending, 150e6)
+    local dir = nodes.fresh_dir()
+    local node = full_node.start(pending, 150e6, { dir = dir })
     local pool = create(node, "shop")
     full_node.fill(pool, row(100000), 16)
     assert(pool:execute "DELETE FROM t WHERE rowid <= 20")
     for _ = 1, 8 do -- lengthens the log
       assert(pool:execute "UPDATE t SET v = randomblob(100000) WHERE rowid <= 75")
+      await_closed_segments(dir)
     end
     assert.matches("restore --replace", select(2, pool:execute "VACUUM").message, 1, true)
     run(node, "backup", "shop", "shop.db")
