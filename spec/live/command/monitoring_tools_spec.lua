@@ -110,7 +110,7 @@ describe("the HTTP port of three nodes #tools", function()
 
   it("has metrics and rules that promtool accepts", function()
     local leader, follower = cluster:by_role()
-    leader:await("/metrics", 200, 'database="shop"')
+    local text = leader:await("/metrics", 200, 'database="shop"')
     for _, node in ipairs { leader, follower } do
       local path = cluster.place:fresh "metrics"
       scratch.write(path, node:await("/metrics", 200))
@@ -118,7 +118,6 @@ describe("the HTTP port of three nodes #tools", function()
         .. "; echo $?"))
     end
     assert.matches("SUCCESS", subprocess.output_of("promtool check rules 2>&1 " .. RULES))
-    local text = leader:await("/metrics", 200)
     for name in scratch.read(RULES):gmatch "dqlite_[%l_]+" do
       local is_absent = name:find "certificate" or name:find "quota" and not library.has_quota
       assert(is_absent or text:find("\n" .. name, 1, true), name)
