@@ -1,6 +1,8 @@
 --- Machines on which dqlite.app runs, each with a directory and an address of its own. All of them
 -- are apps of this process.
 local apps = require "dqlite.app"
+local eventually = require "spec.support.eventually"
+local node_list = require "dqlite.util.node_list"
 local ports = require "spec.support.ports"
 local scratch = require "spec.support.scratch"
 local watchdog = require "spec.support.watchdog"
@@ -47,6 +49,30 @@ end
 --- Waits until all machines are members of the cluster.
 function Machines:await_all()
   for _, machine in ipairs(self) do assert(machine.app:ready(watchdog.SECONDS)) end
+end
+
+local function count_roles(cluster)
+  local counts, nodes, err = { voter = 0, standby = 0, spare = 0 }, cluster:nodes()
+  if not nodes then return tostring(err) end
+  for _, node in ipairs(nodes) do
+    if node.role == "voter" then
+      local own = node_list.find_id(cluster:node(node.address):nodes() or {}, node.id)
+      if not own or own.role ~= "voter" then return node.address .. " is not a voter yet" end
+    end
+    counts[node.role] = counts[node.role] + 1
+  end
+  return ("%d %d %d"):format(counts.voter, counts.standby, counts.spare)
+end
+
+--- Waits until the members have these roles. The leader lists a promotion before it is committed,
+-- so each voter must confirm its own.
+-- @tparam table cluster a dqlite.cluster
+-- @tparam string expected the numbers of voters, standbys and spares, such as "3 1 0"
+function machines.await_roles(cluster, expected)
+  eventually("the voters, standbys and spares are " .. expected, function()
+    local found = count_roles(cluster)
+    return found == expected, found
+  end)
 end
 
 --- Ends all apps, and removes the directories.

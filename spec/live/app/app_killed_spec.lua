@@ -3,6 +3,7 @@
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local leashed = require "spec.support.leashed"
+local machines_of = require "spec.support.machines"
 local patient = require "spec.support.patient"
 local ports = require "spec.support.ports"
 local random = require "spec.support.random"
@@ -108,6 +109,7 @@ local SCENES = {
   end,
   ["a machine has lost its disk"] = function(generator)
     form(3)
+    machines_of.await_roles(assert(dqlite.cluster(addresses)), "3 0 0")
     local machine = generator:pick(machines)
     machine.host:kill()
     machine.dir = place:fresh "machine"

@@ -13,23 +13,8 @@ local watchdog = require "spec.support.watchdog"
 local start, stop = machines_of.start, machines_of.stop
 local machines
 
--- How many members of the cluster have each role, such as "3 voters, 1 standby".
-local function count_roles()
-  local counts = { voter = 0, standby = 0, spare = 0 }
-  for _, node in ipairs(assert(machines.known.app:cluster():nodes())) do
-    counts[node.role] = counts[node.role] + 1
-  end
-  return ("%d %d %d"):format(counts.voter, counts.standby, counts.spare)
-end
-
 local function await_roles(expected)
-  machines.known = machines[1].app and machines[1] or machines[2]
-  local found
-  local ok = pcall(eventually, "the roles " .. expected, function()
-    found = count_roles()
-    return found == expected
-  end)
-  assert(ok, ("voters, standbys, spares: %s, not %s"):format(found, expected))
+  machines_of.await_roles((machines[1].app or machines[2].app):cluster(), expected)
 end
 
 -- One that has handed over may be made a standby again before it ends.
