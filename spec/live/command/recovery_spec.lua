@@ -34,6 +34,11 @@ local function start(count)
   run "status" -- waits until all have stored that
 end
 
+local function stop()
+  pool:close()
+  cluster:stop()
+end
+
 local function order(item)
   eventually("the pool is connected", function() return pool:fetchval "SELECT 1" end)
   assert(pool:execute("INSERT INTO orders VALUES (?)", item))
@@ -70,10 +75,7 @@ local function recover_too_early()
 end
 
 describe("after a recovery", function()
-  after_each(function()
-    pool:close()
-    cluster:stop()
-  end)
+  after_each(stop)
 
   it("old nodes stop, their writes can be rescued, and they can rejoin", function()
     local survivor, first, second = recover_too_early()
@@ -160,6 +162,8 @@ describe("after a recovery", function()
 end)
 
 describe("a directory of 2.1.0", function()
+  after_each(stop)
+
   it("keeps its cluster id, and a damaged one is learned again", function()
     start(3)
     local function path_of(service) return service.dir .. "/data/lua-dqlite.cluster" end
@@ -192,7 +196,10 @@ describe("luadqlite recover", function()
       (cluster:run("recover", "--dir", original.dir, "--dir", copy)))
     local app = assert(require "dqlite.app".new { dir = copy, address = address,
       members = { address, cluster[1].address, cluster[2].address } })
-    finally(function() app:close(0) end)
+    finally(function()
+      app:close(0)
+      stop()
+    end)
     assert(app:ready(patient().timeout))
     local conn = assert(app:cluster():connect(patient { database = "shop" }))
     assert.equal(address, conn.address)
