@@ -23,7 +23,7 @@ local math, table, error, ipairs, setmetatable = math, table, error, ipairs, set
 
 local searches = {}
 
-local STAGGER_SECONDS = 0.025 -- the delay before the next node is tried in parallel
+searches.STAGGER_SECONDS = 0.025 -- the delay before the next node is tried in parallel
 local MAX_IN_FLIGHT = 10 -- nodes being tried at once
 local LIMIT_CHECK_SECONDS = 1 -- how often a waiting caller checks the loop's `wait_limit`
 
@@ -244,7 +244,7 @@ local function run(self)
     if now >= self.deadline or delays_exit(self) then return finish(self, no_leader.error(self)) end
     if due <= now then
       node.in_flight, node.sent_at, self.pending = true, now, self.pending + 1
-      self.next_start = now + STAGGER_SECONDS
+      self.next_start = now + searches.STAGGER_SECONDS
       start(self, try_node, node)
     elseif due == math.huge and self.pending == 0 then -- no node may be dialled
       finish(self, self.nodes[1].refusal)

@@ -12,6 +12,7 @@ local node_core = require "dqlite.node_core"
 local patient = require "spec.support.patient"
 local ports = require "spec.support.ports"
 local proxy = require "spec.support.proxy"
+local searches = require "dqlite.leader.search"
 
 local LARGEST, HALF = "18446744073709551615", "9223372036854775808"
 local NOWHERE = "127.0.0.1:1" -- nobody listens there
@@ -686,7 +687,11 @@ describe("three voters", function()
 
     it("is the only node that is asked from then on, as long as calls only read", function()
       local object = through_proxies(three, {})
-      -- If the leader is slow, the other nodes are asked as well.
+      -- If the leader is slow, the other nodes are asked as well: by a search after the stagger,
+      -- and by a connection when a response is overdue.
+      local stagger = searches.STAGGER_SECONDS
+      finally(function() searches.STAGGER_SECONDS = stagger end)
+      searches.STAGGER_SECONDS = HOUR
       attempts.until_undisturbed(function()
         local leader = three:leader()
         assert(object:leader())
@@ -701,7 +706,7 @@ describe("three voters", function()
           if node ~= leader then others = others + count(node) end
         end
         assert.same({ 0, 5 }, { others, count(leader) })
-      end, { margin = 0.025, cluster = three })
+      end, { margin = 0.25, cluster = three })
     end)
 
     it("is searched for again after each change, including refused ones", function()
