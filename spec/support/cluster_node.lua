@@ -6,6 +6,7 @@ local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
 local files = require "dqlite.node.files"
+local http = require "spec.support.http"
 local leashed = require "spec.support.leashed"
 local patient = require "spec.support.patient"
 local ports = require "spec.support.ports"
@@ -63,7 +64,8 @@ end
 local DEMO = { ending = "TERM" }
 
 function DEMO.command(self)
-  local words = { "dqlite-demo", "-a", free_address(), "-d", self.address, "-D", self.dir }
+  self.api = free_address()
+  local words = { "dqlite-demo", "-a", self.api, "-d", self.address, "-D", self.dir }
   for _, address in ipairs(self.join) do
     words[#words + 1] = "-j"
     words[#words + 1] = address
@@ -72,7 +74,11 @@ function DEMO.command(self)
   return table.concat(words, " ")
 end
 
+-- A demo creates its table before it serves HTTP, and exits if another one is creating it too.
 function DEMO.is_ready(self)
+  if self.creates_table then
+    return http.request(self.api, { path = "/key", timeout = watchdog.SECONDS }) ~= nil
+  end
   return ask(self.address, "LEADER") ~= nil
 end
 
@@ -127,7 +133,7 @@ local function bootstrap(self)
   assert(output == "renamed\n", output)
 end
 
---- Starts a node without waiting until it is ready.
+--- Starts a node without waiting until it is ready, unless it is the first demo of a cluster.
 -- @tparam table fields `kind`, "node" or "demo"; `id`; `role`; `scratch`; `latency` in seconds;
 -- `first`, if it starts a new cluster; `join`, addresses for a demo; `cuttable`, if the other
 -- nodes also reach it through its proxy; `faulty`, see set_fault; `snapshot_entries`
@@ -148,6 +154,8 @@ function cluster_node.start(fields)
     snapshot_entries = fields.snapshot_entries,
     release = nil, -- of Debian, whose libdqlite its next start uses; spec/suites.sh builds for it
     join = fields.join,
+    api = nil, -- the HTTP address of a demo
+    creates_table = fields.first and fields.kind == "demo", -- until it has done so
     process = nil, -- the current or last one
     pid = nil,
     ready = false,
@@ -159,6 +167,8 @@ function cluster_node.start(fields)
   end
   if fields.first and self.id ~= "1" and self.kind == NODE then bootstrap(self) end
   try_start(self)
+  if self.creates_table then await(self) end
+  self.creates_table = false
   return self
 end
 
