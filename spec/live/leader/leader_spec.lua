@@ -9,15 +9,18 @@ local eventually = require "spec.support.eventually"
 local finalizers = require "spec.support.finalizers"
 local in_loop = require "spec.support.in_loop"
 local live = require "spec.support.live"
+local no_probes = require "spec.support.no_probes"
 local proxy = require "spec.support.proxy"
 local raises = require "spec.support.raises"
 local scratch = require "spec.support.scratch"
+local searches = require "dqlite.leader.search"
 local watchdog = require "spec.support.watchdog"
 
 local IDS = { "18446744073709551615", "9223372036854775809", "3", "4", "5" }
 local ROLES = { "voter", "voter", "voter", "standby", "standby" }
 local MANY = 200
 local HOUR = 3600
+local STAGGER_SECONDS = searches.STAGGER_SECONDS
 
 local opened = {} -- connections of the current test
 
@@ -104,15 +107,20 @@ describe("the leader of a healthy cluster", function()
 
   before_each(begin)
   after_each(close_all)
+  after_each(no_probes.remove)
+  after_each(function() searches.STAGGER_SECONDS = STAGGER_SECONDS end)
 
-  -- A test that counts connections. If an answer is slow, the client asks other nodes as well.
+  -- A test that counts connections. A client normally asks other nodes as well if an answer is
+  -- slow; here it waits. Only its wait for another caller's connection still has a limit.
   local function it_counts(title, body)
     it(title, function()
+      searches.STAGGER_SECONDS = HOUR
+      no_probes.install()
       attempts.until_undisturbed(function()
         close_all()
         begin()
         body()
-      end, { margin = 0.025, cluster = five })
+      end, { cluster = five })
     end)
   end
 
@@ -179,6 +187,7 @@ describe("the leader of a healthy cluster", function()
     end)
 
     it_counts("in spite of a node that accepts connections and says nothing", function()
+      searches.STAGGER_SECONDS = STAGGER_SECONDS
       local silent = followers[2].proxy
       silent:black_hole()
       leads(proxied { followers[2].address, followers[1].address }:connect())
