@@ -188,6 +188,8 @@ live.each("the holder of the write lock", function(server)
       is_slow = true
       local other = dqlite.spawn(read_on, pool)
       await("in_use", 2)
+      -- Once that read counts as slow, the next one would get a second extra connection.
+      pool.slots.extra.statement.extra_since = math.huge
       assert.same({ 0, 0 }, { read_on(pool), other:wait() })
     end))
   end)
