@@ -99,8 +99,17 @@ function live.hide_pause()
   set_clock(skipped - 5)
 end
 
+-- Background probes pause for less than a second. Setting the clock back would prolong such a pause
+-- by all the time that was skipped, and its timer would then count as left open.
+local function end_background_pauses()
+  dqlite.sleep(0) -- a probe may not have started yet
+  live.advance_clock(1)
+  dqlite.sleep(0.001)
+end
+
 --- For after_each, outside of live.each.
 function live.reset_clock()
+  if skipped > 0 and live.loop == "luv" then end_background_pauses() end
   set_clock(0)
 end
 
