@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "node/compat/raft_io.h"
+#include "node/server/throttle.h"
 #include "node/sql/quota.h"
 #include "node/state.h"
 #include "node/storage/snapshot.h"
@@ -155,6 +156,7 @@ static int apply(struct fsm *fsm, const struct buffer *entry, void **result)
   dqn_note_entry(node, entry->size);
   int rc = original.apply(fsm, entry, result);
   dqn_note_entry(node, entry->size);
+  dqn_throttle_on_entry(node, entry->size);
   if (rc && rc != RAFT_BUSY) fail(fsm, "a log entry", rc);
   return rc;
 }

@@ -21,6 +21,9 @@ enum { ENTRY_CONFIGURATION = 3 };
 #define PING (UINT64_C(1) << 62)
 #define PING_FOR_LEASE (UINT64_C(1) << 61)
 
+/* Our bit among the features of an AppendEntriesResult, which raft ignores */
+#define STORING_SNAPSHOT (UINT64_C(1) << 63)
+
 /* ---- parsing ---- */
 
 static int read_u64(struct dqc_bytes *cursor, uint64_t *value)
@@ -93,11 +96,13 @@ static int read_append_entries(struct dqc_bytes *cursor,
 static int read_append_entries_result(struct dqc_bytes *cursor,
                                       struct dqn_raft_message *message)
 {
-  uint64_t rejected_index;
+  uint64_t rejected_index, features;
   if (!read_u64(cursor, &message->term) ||
       !read_u64(cursor, &rejected_index) ||
       !read_u64(cursor, &message->stored_index))
     return 0;
+  message->is_storing_snapshot =
+      read_u64(cursor, &features) && (features & STORING_SNAPSHOT);
   read_ping(rejected_index, message);
   if (rejected_index > 0 && rejected_index <= message->stored_index)
     message->stored_index = rejected_index - 1;
@@ -211,6 +216,17 @@ void dqn_raft_disregard_leader(uint8_t *bytes,
 {
   enum { FLAGS = PREAMBLE_BYTES + 4 * DQC_WORD };
   if (request->header_size > FLAGS) bytes[FLAGS] |= FLAG_DISRUPT_LEADER;
+}
+
+void dqn_raft_report_snapshot(uint8_t *bytes,
+                              const struct dqn_raft_message *message)
+{
+  enum { FEATURES = PREAMBLE_BYTES + 3 * DQC_WORD };
+  if (message->type != DQN_APPEND_ENTRIES_RESULT ||
+      message->header_size < FEATURES + DQC_WORD)
+    return;
+  uint64_t features = dqc_load64(bytes + FEATURES);
+  dqc_store64(bytes + FEATURES, features | STORING_SNAPSHOT);
 }
 
 /* Encodes a message of `size` bytes whose header consists of words. */

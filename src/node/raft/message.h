@@ -11,6 +11,8 @@
 #ifndef DQN_RAFT_MESSAGE_H
 #define DQN_RAFT_MESSAGE_H
 
+#include <stdbool.h>
+
 #include "core/buf.h"
 
 #pragma GCC visibility push(hidden)
@@ -47,6 +49,7 @@ struct dqn_raft_message {
   int changes_members; /* AppendEntries that contains a configuration */
   /* AppendEntriesResult: the follower has no more entries of the leader */
   uint64_t stored_index;
+  bool is_storing_snapshot; /* AppendEntriesResult of a guarded follower */
   int64_t ping; /* a ping or its answer: the id, which is positive */
   int is_for_lease; /* the ping asks for the lease, or the answer grants it */
   int is_granted; /* RequestVoteResult */
@@ -70,6 +73,11 @@ size_t dqn_raft_shorten(uint8_t *bytes, const struct dqn_raft_message *message,
 /* Makes a RequestVote that has parsed apply even if the receiver has a leader. */
 void dqn_raft_disregard_leader(uint8_t *bytes,
                                const struct dqn_raft_message *request);
+
+/* Sets is_storing_snapshot in a message that has parsed, if that is an
+ * AppendEntriesResult with a word for features. */
+void dqn_raft_report_snapshot(uint8_t *bytes,
+                              const struct dqn_raft_message *message);
 
 #define DQN_TIMEOUT_NOW_SIZE 40 /* bytes */
 #define DQN_PRE_VOTE_SIZE 56 /* bytes */

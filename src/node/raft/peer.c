@@ -297,6 +297,8 @@ int dqn_raft_write(uv_write_t *request, uv_stream_t *handle,
   struct dqc_bytes header = {(const uint8_t *)bufs->base, bufs->len};
   struct dqn_raft_message message;
   if (dqn_loop_node && dqn_raft_parse(header, &message) == DQN_PARSED) {
+    if (dqn_loop_node->log.snapshot_stored)
+      dqn_raft_report_snapshot((uint8_t *)bufs->base, &message);
     dqn_progress_on_send(dqn_loop_node, handle, &message);
     dqn_lease_on_send(dqn_loop_node, handle, &message);
   }

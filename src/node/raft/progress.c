@@ -107,6 +107,7 @@ static void note_result(struct dqn_progress *progress, uint64_t id,
   if (result->term != progress->own_term) return;
   struct dqn_follower *follower = follower_of(progress, id);
   follower->heard_at = dqn_now();
+  follower->is_storing_snapshot = result->is_storing_snapshot;
   follower->index = result->stored_index;
   if (follower->index < follower->target_index) return;
   if (follower->target_at > follower->caught_up_at)

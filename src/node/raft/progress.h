@@ -1,6 +1,7 @@
 /* Follows raft's messages to learn who leads and how far each follower is
  * behind, which libdqlite does not tell. It logs elections, and snapshots that
- * are sent or received. Only the log, the metrics and promotions use it.
+ * are sent or received. Only the log, the metrics, promotions and the throttle
+ * use it.
  *
  * The progress belongs to the loop thread. These functions do nothing for a node
  * that has none. */
@@ -24,6 +25,7 @@ struct dqn_follower {
   int64_t caught_up_at;
   uint64_t target_index; /* the leader's last index at target_at */
   int64_t target_at;
+  bool is_storing_snapshot; /* as of heard_at */
 };
 
 struct dqn_progress {

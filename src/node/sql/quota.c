@@ -122,6 +122,13 @@ static int64_t held_bytes(const struct dqn_node *node, int64_t used)
          2 * dqn_load(&node->usage.last_entry_bytes);
 }
 
+int64_t dqn_free_bytes(const struct dqn_node *node)
+{
+  struct dqn_quota quota = dqn_get_quota(node);
+  if (!quota.is_enforced) return INT64_MAX;
+  return quota.memory - held_bytes(node, quota.used);
+}
+
 /* A commit has a second copy of its pages before it can be refused. The margin
  * is for the cache's overhead, and lets mere growth reach the quota's error. */
 int64_t dqn_change_limit(const struct dqn_node *node)

@@ -40,6 +40,10 @@ void dqn_release_copies(const struct dqn_node *node, int64_t bytes);
 /* Call this both before and after an entry is applied. */
 void dqn_note_entry(struct dqn_node *node, size_t bytes);
 
+/* Estimates the free memory of the smallest member, which can be negative.
+ * Returns INT64_MAX without a quota. */
+int64_t dqn_free_bytes(const struct dqn_node *node);
+
 /* Return how many bytes a transaction can always change, and roughly how many it
  * can change at most. Without a quota, both are INT64_MAX. */
 int64_t dqn_rewrite_limit(const struct dqn_node *node);

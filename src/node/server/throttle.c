@@ -1,0 +1,50 @@
+/* Slows writers down during a snapshot (throttle.h). Runs in the loop thread,
+ * or while a node starts. */
+#define _GNU_SOURCE
+
+#include "node/server/throttle.h"
+
+#include <sys/param.h>
+
+#include "node/raft/progress.h"
+#include "node/sql/quota.h"
+
+/* A share of the free memory can be written at full speed. Writers then get as
+ * much again in each period, so that a snapshot that hangs does not stop them. */
+#define FREE_MEMORY_PER_BURST 10
+#define MIN_BURST_BYTES 3000000
+#define PERIOD_MS 10000
+
+/* A follower that has been silent this long has probably crashed. */
+#define MAX_SILENCE_MS 3000
+
+static bool is_any_storing_snapshot(const struct dqn_node *node)
+{
+  for (size_t i = 0; node->progress && i < node->progress->n; i++) {
+    const struct dqn_follower *follower = &node->progress->followers[i];
+    if (follower->is_storing_snapshot &&
+        dqn_now() - follower->heard_at < MAX_SILENCE_MS)
+      return true;
+  }
+  return node->log.snapshot_stored != NULL;
+}
+
+/* The last entry before a snapshot counts too, since a follower's report can
+ * arrive after the commit. */
+void dqn_throttle_on_entry(struct dqn_node *node, size_t bytes)
+{
+  if (!is_any_storing_snapshot(node)) {
+    node->throttle.began_at = dqn_now();
+    node->throttle.written_bytes = 0;
+  }
+  node->throttle.written_bytes += (int64_t)bytes;
+}
+
+bool dqn_is_throttled(const struct dqn_node *node)
+{
+  if (!is_any_storing_snapshot(node)) return false;
+  int64_t share = dqn_free_bytes(node) / FREE_MEMORY_PER_BURST;
+  int64_t burst = MAX(share, MIN_BURST_BYTES);
+  int64_t excess = node->throttle.written_bytes - burst;
+  return excess / (burst / PERIOD_MS) > dqn_now() - node->throttle.began_at;
+}
