@@ -10,18 +10,18 @@ local ipairs, math = ipairs, math
 
 local POLL_SECONDS = 0.05
 local DEFAULT_ELECTION_SECONDS = 3
--- In election timeouts: a follower responds to a heartbeat within the first, and a node that has
--- lost its leader or its quorum notices within the second.
-local HEARTBEAT, NOTICE = 0.25, 2.2
+-- A node that has lost its leader or its quorum notices within this many election timeouts.
+local NOTICE = 2.2
 
 local function election_seconds(reader)
   return (reader:status() or {}).election_timeout or DEFAULT_ELECTION_SECONDS
 end
 
 -- Sets `heard` to whether the leader hears from a node from now on, so that one which has just
--- stopped does not count. Returns false if the leader does not tell.
+-- stopped does not count. Like Raft, it allows an election timeout of silence. Returns false if the
+-- leader does not tell.
 local function ask_leader(reader, silent, timeout)
-  local max_silence, began = election_seconds(reader) * HEARTBEAT, core.now()
+  local max_silence, began = election_seconds(reader), core.now()
   repeat
     core.sleep(POLL_SECONDS)
     local elapsed, is_settled = core.now() - began, true

@@ -169,6 +169,7 @@ describe("a cluster behind other addresses", function()
       end
     end
     followers[1]:kill()
+    with_proxies "refuse" -- returns once they have passed on its last message
     assert.matches("cannot survive.*luadqlite remove " .. followers[1].address,
       run({ leader.inner }, "status"))
   end)
