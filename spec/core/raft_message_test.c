@@ -87,6 +87,7 @@ static void test_other_versions(void)
   CHECK_EQ(m.stored_index, 12);
   CHECK_EQ(PARSE(&m, DQN_APPEND_ENTRIES_RESULT, 32, 7, 9, 12, 1), DQN_PARSED);
   CHECK_EQ(m.stored_index, 8);
+  CHECK(!m.is_storing_snapshot);
   /* Without flags. The last word belongs to the next message. */
   CHECK_EQ(PARSE(&m, DQN_REQUEST_VOTE, 32, 7, 2, 10, 4, 1), DQN_PARSED);
   CHECK(m.last.index == 10 && !m.is_transfer);
@@ -154,6 +155,25 @@ static void test_pings(void)
   CHECK_EQ(m.ping, 0);
 }
 
+/* Only the highest bit of a result's features may change. */
+static void test_snapshot_report(const struct vector *vector)
+{
+  enum { RESULT_BYTES = PREAMBLE + 4 * DQC_WORD };
+  struct dqn_raft_message m;
+  uint8_t *bytes = memcpy(malloc(vector->len), vector->bytes, vector->len);
+  CHECK_EQ(parse(bytes, vector->len, &m), DQN_PARSED);
+  CHECK(!m.is_storing_snapshot);
+  bool has_features =
+      m.type == DQN_APPEND_ENTRIES_RESULT && vector->len == RESULT_BYTES;
+  if (has_features) bytes[RESULT_BYTES - 1] ^= 0x01; /* another feature */
+  dqn_raft_report_snapshot(bytes, &m);
+  CHECK_EQ(parse(bytes, vector->len, &m), DQN_PARSED);
+  CHECK_EQ(m.is_storing_snapshot, has_features);
+  if (has_features) bytes[RESULT_BYTES - 1] ^= 0x81;
+  CHECK_BYTES(bytes_from(bytes, vector->len), vector_bytes(vector));
+  free(bytes);
+}
+
 int main(void)
 {
   struct vectors vectors;
@@ -161,6 +181,7 @@ int main(void)
   for (size_t i = 0; i < vectors.count; i++) {
     check_about(vectors.list[i].values[VECTOR_NAME]);
     TEST((test_vector(&vectors.list[i]), test_prefixes(&vectors.list[i])));
+    TEST(test_snapshot_report(&vectors.list[i]));
   }
   check_about(NULL);
   TEST(test_several_entries());

@@ -19,6 +19,7 @@ static int is_same(const struct dqn_raft_message *a,
          a->payload_size == b->payload_size && a->term == b->term &&
          a->last.index == b->last.index && a->last.term == b->last.term &&
          a->changes_members == b->changes_members &&
+         a->is_storing_snapshot == b->is_storing_snapshot &&
          a->is_transfer == b->is_transfer;
 }
 
@@ -34,6 +35,7 @@ static void check_message(struct dqc_bytes input,
   HOLDS(!m->payload_size || m->type == DQN_APPEND_ENTRIES ||
         m->type == DQN_INSTALL_SNAPSHOT);
   HOLDS(!m->changes_members || m->type == DQN_APPEND_ENTRIES);
+  HOLDS(!m->is_storing_snapshot || m->type == DQN_APPEND_ENTRIES_RESULT);
   HOLDS(!m->is_transfer || m->type == DQN_REQUEST_VOTE);
 }
 
