@@ -193,6 +193,7 @@ local function launch(self, id, role)
     faulty = self.faulty,
     guarded = self.guarded,
     snapshot_entries = self.snapshot_entries,
+    memory_limit = self.memory_limit,
   }
   self.nodes[#self.nodes + 1] = node
   if self.proxied then node.proxy = proxy.start(node.address) end
@@ -370,7 +371,8 @@ end
 -- also reach a node through its proxy, whose address is then the node's, and `inner` is where the
 -- node listens; `faulty`: nodes of the kind "node" can have full disks and wrong clocks;
 -- `guarded = false`: harmful statements end them, as they end those of others;
--- `snapshot_entries`: the number of log entries between two snapshots, and kept after one
+-- `snapshot_entries`: the number of log entries between two snapshots, and kept after one;
+-- `memory_limit`, a string
 -- @tparam[opt=3] number tries for demos, which rarely fail to form a cluster on a busy machine
 -- @treturn table `nodes`, a list; each has `address`, `id`, `pid`, `dir`, `role` and `proxy`
 function cluster.start(opts, tries)
@@ -384,6 +386,7 @@ function cluster.start(opts, tries)
     faulty = opts.faulty or false,
     guarded = opts.guarded,
     snapshot_entries = opts.snapshot_entries,
+    memory_limit = opts.memory_limit,
     scratch = scratch.new(),
   }, Cluster)
   running[self] = true

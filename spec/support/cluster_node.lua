@@ -53,6 +53,9 @@ function NODE.command(self)
   local command = self.release and release_command(self.release, unpack(words))
     or lua_command(unpack(words))
   if not self.guarded then command = "env DQLITE_GUARD=0 " .. command end
+  if self.memory_limit then
+    command = ("env DQLITE_MEMORY_LIMIT=%s %s"):format(self.memory_limit, command)
+  end
   if not self.faulty then return command end
   return faults.preload(self.dir, command)
 end
@@ -136,7 +139,8 @@ end
 --- Starts a node without waiting until it is ready, unless it is the first demo of a cluster.
 -- @tparam table fields `kind`, "node" or "demo"; `id`; `role`; `scratch`; `latency` in seconds;
 -- `first`, if it starts a new cluster; `join`, addresses for a demo; `cuttable`, if the other
--- nodes also reach it through its proxy; `faulty`, see set_fault; `snapshot_entries`
+-- nodes also reach it through its proxy; `faulty`, see set_fault; `snapshot_entries`;
+-- `memory_limit`
 -- @treturn table
 function cluster_node.start(fields)
   local self = setmetatable({
@@ -152,6 +156,7 @@ function cluster_node.start(fields)
     faulty = fields.faulty,
     guarded = fields.guarded ~= false, -- does it survive harmful statements?
     snapshot_entries = fields.snapshot_entries,
+    memory_limit = fields.memory_limit,
     release = nil, -- of Debian, whose libdqlite its next start uses; spec/suites.sh builds for it
     join = fields.join,
     api = nil, -- the HTTP address of a demo

@@ -23,6 +23,7 @@ local server, err = node.new {
   id = id,
   latency = latency,
   bind_address = bind,
+  memory_limit = tonumber(os.getenv "DQLITE_MEMORY_LIMIT" or ""),
   snapshot = entries and { threshold = entries, trailing = entries },
 }
 if not server then fail(err) end

@@ -1,91 +1,180 @@
--- Writes while a member stores a snapshot on a disk that does not keep up.
+-- Writes while a member stores a snapshot on a disk that does not keep up. There is only one voter,
+-- so that a slow machine cannot cause an election.
+local ask = require "spec.support.ask"
+local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"
 local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
+local patient = require "spec.support.patient"
 local quota = require "spec.support.quota"
-local services = require "spec.support.services"
+local session = require "dqlite.session"
+local uv = require "luv"
+local wire = require "dqlite.wire"
 
 local REWRITE = "UPDATE t SET a = randomblob(4000)" -- changes 2 MB
-local SHORT, AMPLE = "64000000", "4000000000"
+local SMALL = REWRITE .. " WHERE rowid = 1"
+local NO_CHANGE = REWRITE .. " WHERE rowid = 0"
+local SHORT, AMPLE = "64000000", "4000000000" -- the first allows 3 MB, and then 0.3 MB per second
+local SNAPSHOT_ENTRIES = 32
+local IN_LIST = 0x10 -- src/core/frame.h
+local NOT_LEADER = 10250
+local AT_ONCE = { busy_timeout = 0 }
 
 describe("while a snapshot hangs, #quota", function()
-  local all, conn, slow, began
+  local nodes, conn, opened
 
-  -- `slow` is a follower if there is one, and `began` is a time before its snapshot.
+  local function keep(object)
+    opened[#opened + 1] = object
+    return object
+  end
+
+  -- Sends a statement on a new connection. Returns a function that waits for the response.
+  local function send(node, sql, wait_ms, flags)
+    local socket, decoder = keep(uv.new_tcp()), wire.decoder "response"
+    local function receive()
+      return eventually("a response", function()
+        uv.run "nowait"
+        return decoder:next()
+      end)
+    end
+    local frame = wire.encode("EXEC_SQL", { sql = sql })
+    socket:connect("127.0.0.1", tonumber(node.address:match "%d+$"), function()
+      socket:read_start(function(_, bytes) decoder:feed(bytes or "") end)
+      socket:write { wire.HANDSHAKE, wire.encode("OPEN", { database = "default" }), frame:sub(1, 5),
+        string.char(flags or 0, wait_ms % 256, math.floor(wait_ms / 256)), frame:sub(9) }
+    end)
+    assert.equal("DB", receive().name)
+    return receive
+  end
+
+  -- Returns the last node. A follower begins as a voter, which makes it catch up. Otherwise it
+  -- could be sent the leader's snapshot instead of taking its own.
   local function start(count, memory_limit)
-    all = services.start(count, "DQLITE_MEMORY_LIMIT=" .. memory_limit)
-    local leader, follower = all:by_role()
-    conn, slow = all:connect(), follower or leader
+    nodes = cluster.start { nodes = count, faulty = true, latency = cluster.STEADY,
+      snapshot_entries = SNAPSHOT_ENTRIES, memory_limit = memory_limit }
+    local node = nodes.nodes[count]
+    nodes:transfer_to(nodes.nodes[1])
+    if count > 1 then nodes:assign(node, "standby") end
+    conn = keep(nodes:leader():connect { direct = true })
     assert(conn:execute "CREATE TABLE t (a)")
     assert(conn:execute(quota.INSERT, 500, 4000))
-    faults.set(slow.dir, "plan", "hang 0 0 create *snapshot*")
-    began = core.now()
-    for _ = 1, 8 do assert(conn:execute(REWRITE)) end
-    eventually("a snapshot has begun", function()
-      assert(conn:execute(REWRITE .. " WHERE rowid <= 5"))
-      return faults.first_hit(slow.dir)
+    return node
+  end
+
+  local function hang(node)
+    node:set_fault("plan", "hang 0 0 create *snapshot*")
+    for _ = 1, SNAPSHOT_ENTRIES do assert(conn:execute(SMALL, {}, AT_ONCE)) end
+    eventually("a snapshot has begun", function() return faults.first_hit(node.dir) end)
+  end
+
+  -- Exceeds the allowance by what takes more than a minute to earn.
+  local function overdraw()
+    for _ = 1, 13 do assert(conn:execute(REWRITE, {}, AT_ONCE)) end
+  end
+
+  -- A pause can end the throttle, since the allowance grows and a follower's report expires.
+  local function assert_waits(seconds, write)
+    eventually("a write is throttled", function()
+      local began = core.now()
+      write()
+      return core.now() - began > seconds or overdraw()
     end)
   end
 
-  -- Exceeds the allowance by what takes more than two minutes to earn.
-  local function write_without_waiting()
-    for _ = 1, 22 do assert(conn:execute(REWRITE, {}, { busy_timeout = 0.01 })) end
-  end
-
-  -- A throttled write waits for as long as it may, and then runs.
-  local function assert_throttled()
-    began = core.now()
-    assert(conn:execute(REWRITE, {}, { busy_timeout = 1 }))
-    assert.is_true(core.now() - began > 0.9)
-  end
-
-  -- Fails if the first write waits until its timeout, which is also that of `eventually`.
-  local function assert_writes_proceed()
+  -- Fails if each write waits as long as it may, which is half of the time of `eventually`.
+  local function assert_proceeds(write)
     local count = 0
-    eventually("two writes have run", function()
-      assert(conn:execute(REWRITE))
+    eventually("four writes have ended", function()
       count = count + 1
-      return count == 2
+      if write then write(count) else assert(conn:execute(NO_CHANGE)) end
+      return count == 4
     end)
   end
+
+  before_each(function() opened = {} end)
 
   after_each(function()
-    faults.set(slow.dir, "plan")
-    conn:close()
-    all:stop()
+    for _, each in ipairs(opened) do each:close() end
+    uv.run "nowait"
+    cluster.stop_all()
   end)
 
-  it("writes continue at a limited rate", function()
-    start(1, SHORT)
-    assert(conn:execute(REWRITE))
-    assert_writes_proceed()
-    assert.is_true(core.now() - began > 3) -- the second one exceeded the 3 MB by a third
+  it("writes continue at a limited rate, whatever was written before", function()
+    local node = start(1, SHORT)
+    overdraw()
+    local began = core.now()
+    hang(node)
+    assert_proceeds(function() assert(conn:execute(REWRITE .. " WHERE rowid <= 210")) end) -- 3.4 MB
+    assert_proceeds()
+    assert.is_true(core.now() - began > 1)
   end)
 
-  for count, name in pairs { [1] = "the leader", [3] = "a follower" } do
+  for count, name in ipairs { "the leader", "a follower" } do
     it("writes wait until " .. name .. " has stored it, but reads do not", function()
-      start(count, SHORT)
-      write_without_waiting()
-      assert_throttled()
-      assert(conn:atomic({ { "DELETE FROM t WHERE rowid = 1" } }, { busy_timeout = 0.01 }))
-      assert.equal(499, conn:fetchval "SELECT count(*) FROM t")
-      faults.set(slow.dir, "plan")
-      assert_writes_proceed()
+      local node = start(count, SHORT)
+      hang(node)
+      overdraw()
+      assert_waits(0.45, function() assert(conn:execute(SMALL, {}, { busy_timeout = 1 })) end)
+      assert_proceeds(function() assert.equal(500, conn:fetchval "SELECT count(*) FROM t") end)
+      node:set_fault "plan"
+      assert_proceeds()
     end)
   end
 
+  it("a write without a deadline gets a turn, but only after a client's probe has ended", function()
+    local node = start(1, SHORT)
+    local raw = keep(assert(session.connect(node.address, patient())))
+    assert(raw:request("OPEN", { database = "default" }))
+    hang(node)
+    overdraw()
+    assert_waits(2, function() assert(raw:request("EXEC_SQL", { sql = SMALL })) end)
+    assert_waits(2, function()
+      assert(conn:execute("BEGIN IMMEDIATE", {}, AT_ONCE))
+      assert.equal("busy", select(2, raw:request("EXEC_SQL", { sql = SMALL })).kind)
+      assert(conn:execute "ROLLBACK")
+    end)
+  end)
+
+  it("a write that cannot wait gets a turn before those that can, and alone", function()
+    local node = start(1, SHORT)
+    hang(node)
+    eventually("a write has overtaken another", function()
+      overdraw()
+      local before = conn:fetchval "SELECT count(*) FROM t"
+      send(node, "INSERT INTO t VALUES (1)", 65000)
+      -- A list is refused unless it gets a turn.
+      local response = send(node, SMALL, 100, IN_LIST)()
+      return response.name == "RESULT" and conn:fetchval "SELECT count(*) FROM t" == before
+    end)
+  end)
+
+  it("writes stop waiting when the leader steps down", function()
+    eventually("a write is refused before the throttle would release it", function()
+      cluster.stop_all()
+      local follower = start(2, SHORT)
+      hang(nodes.nodes[1])
+      overdraw()
+      local began = core.now()
+      local receive = send(nodes.nodes[1], SMALL, 65000)
+      ask(nodes.nodes[1].address, "ASSIGN", { id = follower.id, role = "voter" })
+      follower:kill()
+      return receive().code == NOT_LEADER and core.now() - began < 32
+    end)
+  end)
+
   it("writes stop waiting for a follower that has crashed", function()
-    start(3, SHORT)
-    write_without_waiting()
-    slow:crash()
-    assert_writes_proceed()
+    local node = start(2, SHORT)
+    hang(node)
+    overdraw()
+    node:kill()
+    assert_proceeds()
   end)
 
   for name, limit in pairs { ["with ample memory"] = AMPLE, ["without a quota"] = "0" } do
     it("writes do not wait " .. name, function()
-      start(1, limit)
-      write_without_waiting()
-      assert_writes_proceed()
+      hang(start(1, limit))
+      overdraw()
+      assert_proceeds()
     end)
   end
 end)
