@@ -6,6 +6,7 @@
 
 #include <sys/param.h>
 
+#include "node/raft/lease.h"
 #include "node/raft/progress.h"
 #include "node/sql/quota.h"
 
@@ -14,6 +15,11 @@
 #define FREE_MEMORY_PER_BURST 10
 #define MIN_BURST_BYTES 3000000
 #define PERIOD_MS 10000
+
+/* The throttle delays a request without a deadline for at most this long. That
+ * must exceed PROBE_SECONDS in lua/dqlite/leader/failover.lua: a client whose
+ * probe overtakes its call concludes that the call was lost. */
+#define DEFAULT_DELAY_MS 2500
 
 /* A follower that has been silent this long has probably crashed. */
 #define MAX_SILENCE_MS 3000
@@ -40,11 +46,23 @@ void dqn_throttle_on_entry(struct dqn_node *node, size_t bytes)
   node->throttle.written_bytes += (int64_t)bytes;
 }
 
-bool dqn_is_throttled(const struct dqn_node *node)
+static bool exceeds_allowance(const struct dqn_node *node)
 {
   if (!is_any_storing_snapshot(node)) return false;
   int64_t share = dqn_free_bytes(node) / FREE_MEMORY_PER_BURST;
   int64_t burst = MAX(share, MIN_BURST_BYTES);
   int64_t excess = node->throttle.written_bytes - burst;
   return excess / (burst / PERIOD_MS) > dqn_now() - node->throttle.began_at;
+}
+
+/* The throttle takes only half of a writer's wait, and leaves the rest for the
+ * lock. Writers that are passed on without a turn would collide. */
+bool dqn_is_throttled(const struct dqn_node *node, uint64_t now_ms,
+                      uint64_t arrived_ms, uint64_t deadline_ms)
+{
+  uint64_t delay_ms = deadline_ms == UINT64_MAX
+                          ? DEFAULT_DELAY_MS
+                          : (deadline_ms - arrived_ms) / 2;
+  return exceeds_allowance(node) && !dqn_lease_has_stepped_down(node) &&
+         now_ms < arrived_ms + delay_ms;
 }

@@ -13,8 +13,10 @@
 /* Call this when an entry has been applied. */
 void dqn_throttle_on_entry(struct dqn_node *node, size_t bytes);
 
-/* True if the next writer should wait. */
-bool dqn_is_throttled(const struct dqn_node *node);
+/* True if a write should keep waiting. Its times are those of uv_now, and the
+ * deadline is UINT64_MAX if it has none. */
+bool dqn_is_throttled(const struct dqn_node *node, uint64_t now_ms,
+                      uint64_t arrived_ms, uint64_t deadline_ms);
 
 #pragma GCC visibility pop
 
