@@ -28,15 +28,14 @@ describe("while a snapshot hangs, #quota", function()
     return object
   end
 
-  -- Sends a statement on a new connection. Returns a function that waits for the response.
+  -- Sends a statement on a new connection. Returns functions that wait and poll for the response.
   local function send(node, sql, wait_ms, flags)
     local socket, decoder = keep(uv.new_tcp()), wire.decoder "response"
-    local function receive()
-      return eventually("a response", function()
-        uv.run "nowait"
-        return decoder:next()
-      end)
+    local function poll()
+      uv.run "nowait"
+      return decoder:next()
     end
+    local function receive() return eventually("a response", poll) end
     local frame = wire.encode("EXEC_SQL", { sql = sql })
     socket:connect("127.0.0.1", tonumber(node.address:match "%d+$"), function()
       socket:read_start(function(_, bytes) decoder:feed(bytes or "") end)
@@ -44,7 +43,7 @@ describe("while a snapshot hangs, #quota", function()
         string.char(flags or 0, wait_ms % 256, math.floor(wait_ms / 256)), frame:sub(9) }
     end)
     assert.equal("DB", receive().name)
-    return receive
+    return receive, poll
   end
 
   -- Returns the last node. A follower begins as a voter, which makes it catch up. Otherwise it
@@ -149,17 +148,17 @@ describe("while a snapshot hangs, #quota", function()
   end)
 
   it("writes stop waiting when the leader steps down", function()
-    eventually("a write is refused before the throttle would release it", function()
-      cluster.stop_all()
-      local follower = start(2, SHORT)
-      hang(nodes.nodes[1])
-      overdraw()
-      local began = core.now()
-      local receive = send(nodes.nodes[1], SMALL, 65000)
-      ask(nodes.nodes[1].address, "ASSIGN", { id = follower.id, role = "voter" })
-      follower:kill()
-      return receive().code == NOT_LEADER and core.now() - began < 32
-    end)
+    local follower = start(2, SHORT)
+    local leader = nodes.nodes[1]
+    hang(leader)
+    overdraw()
+    local _, poll_first = send(leader, SMALL, 65000)
+    local receive_second = send(leader, SMALL, 55000) -- the throttle would release this one first
+    nodes:assign(follower, "voter")
+    follower:kill()
+    assert.equal(NOT_LEADER, receive_second().code)
+    assert(ask(leader.address, "LEADER")) -- all earlier responses have been sent by now
+    assert.equal(NOT_LEADER, assert(poll_first(), "the first write is still waiting").code)
   end)
 
   it("writes stop waiting for a follower that has crashed", function()
