@@ -12,6 +12,9 @@ local database = {}
 --- An SQL expression that is true if the database is not empty.
 database.EXISTS = "EXISTS (" .. handshake.EXISTS .. ")"
 
+--- The size of a new database, and of one that was dropped.
+database.BLANK_BYTES = 4096
+
 --- Returns the size of a database in bytes. Uses PRAGMA statements, because a table can hide a
 -- table-valued function of the same name, such as pragma_page_count.
 -- @tparam table conn

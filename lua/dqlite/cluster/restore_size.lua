@@ -11,7 +11,7 @@ local ipairs, math, pairs = ipairs, math, pairs
 local format_size, refuse = core.format_size, errors.refuse
 
 local restore_size = {
-  DATABASE_BYTES = 128 * 1024, -- what the quota counts for a name (src/node/sql/quota.c)
+  DATABASE_BYTES = 128 * 1024, -- what the quota adds for a database (src/node/sql/quota.c)
 }
 
 -- A backup may include what its cluster had taken from the reserve. The rest is left for locks.
@@ -58,20 +58,17 @@ end
 
 -- ---- the quota ----
 
--- Returns the leader's row of SHOW NODE, which is empty unless it is guarded, and the set of its
--- databases, if the caller may list them. Opening an unknown name would use up room.
+-- Returns the leader's row of SHOW NODE, which is empty unless it is guarded.
 local function ask_leader(cluster)
   local leader, err = cluster:leader()
   if not leader then return nil, err end
   local reader = node_status.reader(cluster, member.at(cluster, leader.address))
   local rows, failed = reader:show "NODE"
-  local databases, names = rows and reader:show "DATABASES", {}
   reader:close()
   if not rows and failed.kind ~= "unsupported" and failed.name ~= "SQLITE_PERM" then
     return nil, failed
   end
-  for _, row in ipairs(databases or {}) do names[row.name] = true end
-  return rows and rows[1] or {}, databases and names
+  return rows and rows[1] or {}
 end
 
 -- Includes free pages. A database that cannot be read counts as empty.
@@ -82,10 +79,12 @@ local function current_size(cluster, database)
   return size or 0
 end
 
-local function measure(cluster, database, header, is_new, atomic_bytes)
+local function measure(cluster, database, header, atomic_bytes)
   local bytes = (header.page_count - header.freelist_count) * header.page_size
   local is_atomic = header.page_count * header.page_size <= atomic_bytes
-  local old_bytes = is_new and 0 or current_size(cluster, database)
+  local old_bytes = current_size(cluster, database)
+  local is_new = old_bytes <= contents.BLANK_BYTES
+  if is_new then old_bytes = 0 end
   local growth = bytes - old_bytes + (is_new and restore_size.DATABASE_BYTES or 0)
   if is_atomic then growth = math.max(growth, 0) end -- it keeps its free pages
   return { old_bytes = old_bytes, growth = growth, needs_room = growth > 0 or not is_atomic }
@@ -110,12 +109,12 @@ end
 -- and `growth`. False if the leader enforces no quota
 -- @treturn dqlite.error|nil
 function restore_size.check_quota(cluster, headers, atomic_bytes)
-  local node, names = ask_leader(cluster)
-  if not node then return nil, names end
+  local node, err = ask_leader(cluster)
+  if not node then return nil, err end
   if node.quota_enforced ~= 1 then return false end
   local databases, growth, needs_room = {}, 0, false
   for name, header in pairs(headers) do
-    local each = measure(cluster, name, header, names and not names[name], atomic_bytes)
+    local each = measure(cluster, name, header, atomic_bytes)
     databases[name], growth, needs_room = each, growth + each.growth, needs_room or each.needs_room
   end
   local room = node.quota_bytes + RESERVE_SHARE * node.quota_reserve_bytes - node.quota_used_bytes

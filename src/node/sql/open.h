@@ -3,10 +3,14 @@
 #define DQN_OPEN_H
 
 #include "node/os/plt_hook.h"
+#include "node/state.h"
 
 #pragma GCC visibility push(hidden)
 
 extern const struct dqn_hook dqn_open_hooks[];
+
+/* Returns the size of the main file without its WAL, or 0 after an error. */
+int64_t dqn_database_file_size(sqlite3 *db);
 
 #pragma GCC visibility pop
 

@@ -24,6 +24,7 @@
 /* What a loaded database costs besides its pages: its WAL index, and a
  * connection during each snapshot */
 #define DATABASE_BYTES (128 << 10)
+#define DATABASE_PAGES (DATABASE_BYTES / DQN_PAGE_BYTES)
 
 /* Growth beyond the quota that is allowed for deleting, which can split pages,
  * and for transactions in which a statement contains RESERVE_MARK */
@@ -55,8 +56,7 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
 static int64_t used_bytes(const struct dqn_node *node)
 {
-  return dqn_load(&node->usage.pages) * DQN_PAGE_BYTES +
-         dqn_load(&node->usage.databases) * DATABASE_BYTES;
+  return dqn_load(&node->usage.pages) * DQN_PAGE_BYTES;
 }
 
 struct dqn_quota dqn_get_quota(const struct dqn_node *node)
@@ -215,13 +215,17 @@ static bool take_room_for_restore(struct dqn_node *node,
 
 /* ---- growth ---- */
 
-void dqn_note_size(struct dqn_node *node, const char *name, uint32_t pages)
+void dqn_note_size(struct dqn_node *node, const char *name, uint32_t pages,
+                   bool is_blank)
 {
   struct dqn_database *database = dqn_note_database(node, name);
   if (!database) return;
+  int64_t overhead =
+      is_blank && dqn_may_unload(node, name) ? 0 : DATABASE_PAGES;
   pthread_mutex_lock(&lock);
   dqn_store(&database->pages, pages);
-  set_counted(node, database, pages, NULL);
+  dqn_store(&database->charged_pages, pages + overhead);
+  set_counted(node, database, pages + overhead, NULL);
   pthread_mutex_unlock(&lock);
 }
 
@@ -303,20 +307,31 @@ int dqn_check_free_pages(struct dqn_client *client, uint32_t pages)
              : refuse_for_quota(client);
 }
 
+/* A lock may need a new database, but not all of the reserve. */
+static int64_t reserve_for(const struct dqn_client *client,
+                           struct dqn_quota quota)
+{
+  bool is_new = client->database->charged_pages < DATABASE_PAGES &&
+                strcmp(client->database->name, DQN_STATUS_DATABASE) != 0;
+  if (!may_use_reserve(client)) return 0;
+  return dqn_reserve_of(quota) / (is_new ? 2 : 1);
+}
+
 int dqn_reserve_pages(struct dqn_client *client, uint32_t pages)
 {
   struct dqn_database *database = client->database;
   dqn_note_data_size(client->node, used_bytes(client->node));
-  if (pages <= dqn_load(&database->pages)) return SQLITE_OK;
+  int64_t charge = (int64_t)pages + DATABASE_PAGES;
+  if (charge <= dqn_load(&database->charged_pages)) return SQLITE_OK;
   pthread_mutex_lock(&lock);
   struct dqn_quota quota = dqn_get_quota(client->node);
-  int64_t bytes = (pages - database->counted_pages) * DQN_PAGE_BYTES;
-  int64_t reserve = may_use_reserve(client) ? dqn_reserve_of(quota) : 0;
+  int64_t bytes = (charge - database->counted_pages) * DQN_PAGE_BYTES;
+  int64_t reserve = reserve_for(client, quota);
   bool fits = take_room(client->node, quota, bytes, reserve) ||
               (client->transaction.is_restore &&
                take_room_for_restore(client->node, quota, bytes));
   if (fits) note_use_of_reserve(client, quota, bytes);
-  if (fits) set_counted(client->node, database, pages, client);
+  if (fits) set_counted(client->node, database, charge, client);
   pthread_mutex_unlock(&lock);
   client->has_reserved |= fits;
   return fits ? SQLITE_OK : refuse_for_quota(client);
@@ -329,19 +344,8 @@ void dqn_release_pages(struct dqn_client *client)
   client->has_reserved = false;
   pthread_mutex_lock(&lock);
   if (database->reserver == client)
-    set_counted(client->node, database, database->pages, NULL);
+    set_counted(client->node, database, database->charged_pages, NULL);
   pthread_mutex_unlock(&lock);
-}
-
-/* A lock or a look-up may need a new name, but not all of the reserve. */
-int dqn_check_new_database(struct dqn_client *client)
-{
-  pthread_mutex_lock(&lock);
-  struct dqn_quota quota = dqn_get_quota(client->node);
-  bool fits = take_room(client->node, quota, DATABASE_BYTES,
-                        dqn_reserve_of(quota) / 2);
-  pthread_mutex_unlock(&lock);
-  return fits ? SQLITE_OK : refuse_for_quota(client);
 }
 
 /* ---- statements ---- */

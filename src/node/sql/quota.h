@@ -32,7 +32,8 @@ struct dqn_quota dqn_get_quota(const struct dqn_node *node);
 int64_t dqn_reserve_of(struct dqn_quota quota);
 
 /* Records the size that an entry or a snapshot gives to a database. */
-void dqn_note_size(struct dqn_node *node, const char *name, uint32_t pages);
+void dqn_note_size(struct dqn_node *node, const char *name, uint32_t pages,
+                   bool is_blank);
 
 /* Returns free memory to the system if a transaction of this size is large. */
 void dqn_release_copies(const struct dqn_node *node, int64_t bytes);
@@ -64,9 +65,6 @@ int64_t dqn_wal_limit(const struct dqn_node *node);
  * INT64_MAX. The second refuses a larger one, and returns SQLITE_TOOBIG. */
 int64_t dqn_value_limit(const struct dqn_node *node);
 int dqn_refuse_large_value(struct dqn_client *client);
-
-/* Returns SQLITE_OK, or refuses an OPEN that would create a database. */
-int dqn_check_new_database(struct dqn_client *client);
 
 /* Takes the first step of a write, unless it is a VACUUM that would not fit. */
 int dqn_step_within_quota(struct dqn_client *client, sqlite3_stmt *stmt);
