@@ -157,11 +157,12 @@ describe("a node with a quota #quota", function()
 
   it("counts each database, and opens existing ones when it is full", function()
     start()
-    local opened, other, err = 0, connect "d0"
-    while other do
+    local created, err = 0, nil
+    while not err do
+      local other = assert(connect("d" .. created))
+      created, err = created + 1, select(2, other:execute "PRAGMA user_version = 1")
       other:close()
-      opened, other, err = opened + 1, connect("d" .. opened + 1)
-      assert.is_true(opened < 40)
+      assert.is_true(created < 40)
     end
     refused(nil, err)
     assert(connect "d0"):close()

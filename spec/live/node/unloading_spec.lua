@@ -7,7 +7,9 @@ local faults = require "spec.support.fault_control"
 local patient = require "spec.support.patient"
 local probe = require "dqlite.cluster.probe"
 local quota = require "spec.support.quota"
+local session = require "dqlite.session"
 local subprocess = require "spec.support.subprocess"
+local watchdog = require "spec.support.watchdog"
 
 local CREATE, DROP = "CREATE TABLE t (a);", "DROP TABLE t; VACUUM;"
 local PAGE_BYTES = 4096
@@ -91,7 +93,12 @@ describe("a node that unloads databases #quota", function()
       view = "CREATE VIEW v AS SELECT 1" } do
       run(name, sql)
     end
+    assert(conn:fetch "SELECT * FROM sqlite_schema")
+    local wal_bytes = quota.show(node, "DATABASES").wal_bytes
+    look_up(1)
     await_loaded "free id open version view"
+    assert(conn:fetch "SELECT * FROM sqlite_schema")
+    assert.equal(wal_bytes, quota.show(node, "DATABASES").wal_bytes)
     assert(conn:script(CREATE .. DROP))
     conn:close()
     await_loaded "free id version view"
@@ -112,7 +119,20 @@ describe("a node that unloads databases #quota", function()
     await_loaded "shop"
   end)
 
-  it("does so even if that triggers a checkpoint", function()
+  it("does not collect the names of refused requests", function()
+    start()
+    for i = 1, 3 do run("tenant" .. i, CREATE .. DROP) end
+    await_loaded ""
+    local raw = assert(session.connect(node.address, patient()))
+    assert(raw:request("OPEN", { database = "open" }))
+    local observer = assert(session.connect(node.address, patient()))
+    for i = 1, 3 do assert.is_nil((raw:request("OPEN", { database = "tenant" .. i }))) end
+    assert.is_true(#assert(probe.show_on(observer, watchdog.SECONDS, "DATABASES")) <= 2)
+    raw:close()
+    observer:close()
+  end)
+
+  it("unloads one even if that triggers a checkpoint", function()
     start(10000)
     local conn = node:connect { database = "tenant" }
     assert(conn:script("CREATE TABLE t AS SELECT zeroblob(4000000);" .. DROP))
