@@ -1,8 +1,10 @@
---- `luadqlite drop`: removes a database's contents. Servers keep its name and one empty page.
+--- `luadqlite drop`: removes a database's contents. Nodes then unload it
+-- (docs/internals/unloading.md), or keep its name and one empty page.
 -- @module dqlite.command.drop
 
 local contents = require "dqlite.cluster.database"
 local core = require "dqlite.core"
+local handshake = require "dqlite.protocol.handshake"
 local limits = require "dqlite.shared.limits"
 local output = require "dqlite.command.output"
 
@@ -22,9 +24,9 @@ local function clear(conn)
   return conn:execute "PRAGMA user_version = 0"
 end
 
--- A node frees a database's memory only in a checkpoint, which is triggered by 1000 changed pages.
--- A dropped database gets no more writes, so this script forces a checkpoint by creating and
--- dropping tables of that size in total. Each fits in the quota's reserve.
+-- Unless a node unloads the database, it frees its memory only in a checkpoint, which is triggered
+-- by 1000 changed pages. A dropped database gets no more writes, so this script forces a checkpoint
+-- by creating and dropping tables of that size in total. Each fits in the quota's reserve.
 local FILL = "BEGIN IMMEDIATE; CREATE TABLE dqlite_filler AS SELECT zeroblob(840000);"
   .. limits.with_reserve "DROP TABLE dqlite_filler; COMMIT;"
 local FORCE_CHECKPOINT = "PRAGMA secure_delete = ON;" .. FILL:rep(5) .. "VACUUM"
@@ -36,11 +38,20 @@ local function release_memory(conn, size)
   if conn:execute "VACUUM" and size > LARGE_BYTES then conn:script(FORCE_CHECKPOINT) end
 end
 
+-- Returns the size, or fails if there is nothing to drop. An interrupted drop leaves free pages.
+local function measure(conn)
+  local size, err = contents.size(conn)
+  if size ~= contents.BLANK_BYTES then return size, err end
+  local exists, failed = conn:fetchval("SELECT " .. contents.EXISTS)
+  if exists == 1 then return size end
+  return nil, failed or handshake.missing(conn.database)
+end
+
 function drop.run(args, context)
-  local conn, err = context:cluster():connect { database = args.database, create = false }
+  local conn, err = context:cluster():connect { database = args.database, create = true }
   if not conn then return nil, err end
   local size, done
-  size, err = contents.size(conn)
+  size, err = measure(conn)
   if not size then return nil, err end
   context:progress "removing the tables"
   done, err = conn:script "PRAGMA foreign_keys = OFF; PRAGMA secure_delete = OFF"

@@ -223,6 +223,8 @@ status 1
       .. "user_version\n0\nluadqlite: there is no database copy, or it has no tables\n"
       .. "luadqlite: there is no database copy, or it has no tables\ncopy: restored\n"
       .. "luadqlite: there is no database none, or it has no tables\nstatus 1\n" },
+  { [[luadqlite sql half "CREATE TABLE t (a); DROP TABLE t"; luadqlite drop half]],
+    "half: dropped, 8.2 kB\n" },
   { [[mkdir $HOME/m; echo "CREATE TABLE n (a)" >$HOME/m/1.sql
       luadqlite migrate notes $HOME/m; luadqlite migrate notes $HOME/m
       echo "CREATE" >$HOME/m/2.sql; luadqlite migrate notes $HOME/m]],
