@@ -20,7 +20,6 @@ local watchdog = require "spec.support.watchdog"
 local HOST = "127.0.0.1"
 
 local quote, lua_command = subprocess.quote, subprocess.lua_command
-local unpack = unpack or table.unpack
 
 local cluster_node = {}
 
@@ -36,22 +35,22 @@ end
 local NODE = { ending = "end" }
 
 -- The system's own dynamic linker runs its Lua with its libraries, without any privileges.
-local function release_command(release, ...)
+local function lua_of_release(release)
   local root = ('"${XDG_CACHE_HOME:-$HOME/.cache}"/lua-dqlite/%s'):format(release)
   local modules = ("%s/debian/%s/lua5.4/?.so"):format(os.getenv "BUILD" or "build", release)
   local libraries = root .. "/usr/lib/*-linux-gnu*"
-  local words = { ... }
-  for i, word in ipairs(words) do words[i] = quote(word) end
-  return ("env LUA_CPATH=%s %s/ld-linux* --library-path %s %s/usr/bin/lua5.4 %s"):format(
-    quote(modules), libraries, libraries, root, table.concat(words, " "))
+  return ("env LUA_CPATH=%s %s/ld-linux* --library-path %s %s/usr/bin/lua5.4"):format(
+    quote(modules), libraries, libraries, root)
 end
 
 function NODE.command(self)
   local bind = self.inner ~= self.address and self.inner or nil
   local words = { "spec/support/node_process.lua", self.dir, self.address, self.id,
     tostring(self.latency), tostring(self.snapshot_entries), bind }
-  local command = self.release and release_command(self.release, unpack(words))
-    or lua_command(unpack(words))
+  for i, word in ipairs(words) do words[i] = quote(word) end
+  local lua = self.release and lua_of_release(self.release)
+    or self.checkout and subprocess.lua_of(self.checkout) or lua_command()
+  local command = lua .. " " .. table.concat(words, " ")
   if not self.guarded then command = "env DQLITE_GUARD=0 " .. command end
   if self.memory_limit then
     command = ("env DQLITE_MEMORY_LIMIT=%s %s"):format(self.memory_limit, command)
@@ -158,6 +157,7 @@ function cluster_node.start(fields)
     snapshot_entries = fields.snapshot_entries,
     memory_limit = fields.memory_limit,
     release = nil, -- of Debian, whose libdqlite its next start uses; spec/suites.sh builds for it
+    checkout = nil, -- another built version, which its next start uses
     join = fields.join,
     api = nil, -- the HTTP address of a demo
     creates_table = fields.first and fields.kind == "demo", -- until it has done so

@@ -41,8 +41,13 @@ end
 -- @tparam[opt] string checkout the path of another version, built for Lua 5.4
 function subprocess.luadqlite(checkout)
   if not checkout then return subprocess.lua_command "bin/luadqlite" end
-  return (("env 'LUA_PATH=@/lua/?.lua;@/lua/?/init.lua;;' 'LUA_CPATH=@/build/lua5.4/?.so;;'"
-    .. " lua5.4 @/bin/luadqlite"):gsub("@", checkout))
+  return ("%s %s/bin/luadqlite"):format(subprocess.lua_of(checkout), checkout)
+end
+
+--- Returns the command for a Lua that uses the modules of another built version.
+function subprocess.lua_of(checkout)
+  return (("env 'LUA_PATH=@/lua/?.lua;@/lua/?/init.lua;;' 'LUA_CPATH=@/build/lua5.4/?.so;;' lua5.4")
+    :gsub("@", checkout))
 end
 
 --- Runs a Lua program from its text.

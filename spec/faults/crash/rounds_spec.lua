@@ -178,10 +178,28 @@ local function choose_victims(count)
   return chosen
 end
 
+-- A database without its view is blank, so the nodes unload it (docs/internals/unloading.md).
+local function change_tenants()
+  local versions = {}
+  for _, name in ipairs { "tenant1", "tenant2", "tenant3" } do
+    rig:execute("CREATE VIEW IF NOT EXISTS v AS SELECT 1", name)
+    if generator:chance(0.7) then rig:execute("DROP VIEW IF EXISTS v", name) end
+    versions[name] = rig:execute("PRAGMA schema_version", name)[1]
+  end
+  return versions
+end
+
+local function verify_tenants(versions)
+  for name, version in pairs(versions) do
+    assert.same(version, rig:execute("PRAGMA schema_version", name)[1], name)
+  end
+end
+
 local function play(name, count, cuts_power)
   victims = choose_victims(count)
   rig:start_writers()
   rig:await_writes(2)
+  local tenants = change_tenants()
   attach_clients(generator:pick(rig))
   scenes[name](victims[1])
   machine.crash(victims, cuts_power)
@@ -191,7 +209,7 @@ local function play(name, count, cuts_power)
   end
   victims[1]:plan()
   for _, each in ipairs(victims) do start(each) end
-  if name == "first" then rig:create_tables() end
+  if name == "first" then rig:create_tables() else verify_tenants(tenants) end
   local earlier_lists = rig.ledgers.first:count_lists()
   rig:verify()
   totals.lists = totals.lists + rig.ledgers.first:count_lists() - earlier_lists
