@@ -344,7 +344,7 @@ void dqn_note_data_size(const struct dqn_node *node, int64_t bytes)
   struct dqn_member_memory *memory = node->memory;
   if (dqn_is_set(&memory->is_binding)) return;
   pthread_mutex_lock(&memory->lock);
-  if (bytes <= dqn_quota_for(memory->least)) {
+  if (memory->least && bytes <= dqn_quota_for(memory->least)) {
     dqn_store(&memory->fitted, memory->least);
     if (have_all_reported(memory)) set_binding(memory);
   }
