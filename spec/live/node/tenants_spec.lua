@@ -88,7 +88,8 @@ local function copy_at(node, name)
   local files, err = admin:node(node.address):dump(name)
   admin:close()
   assert(files or err.message:find "does not exist", tostring(err))
-  if files and not (is_blank(model[name]) and #files[name] == PAGE_BYTES) then return files[name] end
+  local bytes = files and files[name]
+  if bytes and not (is_blank(model[name]) and #bytes == PAGE_BYTES) then return bytes end
 end
 
 local function compare_copies(name)
