@@ -7,6 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "node/raft/member_memory.h"
 #include "node/storage/disk.h"
 #include "support/check.h"
 
@@ -15,6 +16,14 @@ static void *find_hook(const char *name)
   const struct dqn_hook *hook = dqn_file_hooks;
   while (hook->name && strcmp(hook->name, name) != 0) hook++;
   return hook->replacement;
+}
+
+/* The snapshot policy is linked with the hooks, and calls this. */
+uint64_t dqn_least_spare_memory(const struct dqn_node *any, uint64_t bytes)
+{
+  (void)any;
+  (void)bytes;
+  return UINT64_MAX;
 }
 
 int main(void)

@@ -146,11 +146,11 @@ void dqn_handle_prepare_start(struct dqn_handle *handle)
 {
   struct dqn_node *node = &handle->node;
   const struct dqn_snapshot_policy *policy = &handle->snapshot_policy;
-  dqn_snapshot_policy_start(&handle->snapshot_policy);
   DQN_FOR_EACH_COMPAT (compat, allows_quota) {
     if (dqn_is_guarded && node->raft_io) node->memory = &handle->memory;
   }
   dqn_member_memory_load(node);
+  dqn_snapshot_policy_start(node);
   dqn_warn_unless_fits(node, (uint64_t)policy->data_bytes,
                        (uint64_t)policy->log_bytes);
 }

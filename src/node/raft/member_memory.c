@@ -8,6 +8,7 @@
 #include <fnmatch.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "core/le.h"
@@ -35,6 +36,21 @@
  * for transactions. A node with very little memory still gets some quota. */
 #define MEMORY_PER_DATA 4
 #define MAX_MEMORY_PER_DATA 16
+
+uint64_t dqn_spare_memory(int64_t memory_bytes, uint64_t data_bytes)
+{
+  if (!memory_bytes) return UINT64_MAX;
+  uint64_t bytes = (uint64_t)MAX(memory_bytes - DQN_BASE_MEMORY_BYTES, 0);
+  return data_bytes < bytes / 2 ? bytes - 2 * data_bytes : 0;
+}
+
+uint64_t dqn_least_spare_memory(const struct dqn_node *node,
+                                uint64_t data_bytes)
+{
+  uint64_t used = (uint64_t)dqn_used_bytes(node);
+  return dqn_spare_memory(node->memory ? dqn_load(&node->memory->least) : 0,
+                          MAX(data_bytes, used));
+}
 
 int64_t dqn_quota_for(int64_t memory_bytes)
 {

@@ -66,6 +66,14 @@ bool dqn_member_with_memory(const struct dqn_node *node, int64_t bytes,
 void dqn_warn_unless_fits(const struct dqn_node *node, uint64_t snapshot_bytes,
                           uint64_t log_bytes);
 
+/* Returns what remains of a node's memory after DQN_BASE_MEMORY_BYTES, the data
+ * and one copy of it. That is unlimited if `memory_bytes` is 0. */
+uint64_t dqn_spare_memory(int64_t memory_bytes, uint64_t data_bytes);
+
+/* The same for the smallest member. The current data counts if it is larger. */
+uint64_t dqn_least_spare_memory(const struct dqn_node *node,
+                                uint64_t data_bytes);
+
 /* Returns the quota for a node with this much memory. */
 int64_t dqn_quota_for(int64_t memory_bytes);
 

@@ -54,17 +54,12 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
 /* ---- sizes and limits ---- */
 
-static int64_t used_bytes(const struct dqn_node *node)
-{
-  return dqn_load(&node->usage.pages) * DQN_PAGE_BYTES;
-}
-
 struct dqn_quota dqn_get_quota(const struct dqn_node *node)
 {
   const struct dqn_member_memory *memory = node->memory;
   if (!memory) return (struct dqn_quota){0};
   int64_t least = dqn_load(&memory->least), fitted = dqn_load(&memory->fitted);
-  int64_t used = used_bytes(node);
+  int64_t used = dqn_used_bytes(node);
   bool has_fitted = dqn_is_set(&memory->is_binding) ||
                     (fitted && fitted <= least) ||
                     used <= dqn_quota_for(least);
@@ -320,7 +315,7 @@ static int64_t reserve_for(const struct dqn_client *client,
 int dqn_reserve_pages(struct dqn_client *client, uint32_t pages)
 {
   struct dqn_database *database = client->database;
-  dqn_note_data_size(client->node, used_bytes(client->node));
+  dqn_note_data_size(client->node, dqn_used_bytes(client->node));
   int64_t charge = (int64_t)pages + DATABASE_PAGES;
   if (charge <= dqn_load(&database->charged_pages)) return SQLITE_OK;
   pthread_mutex_lock(&lock);

@@ -13,8 +13,6 @@
 
 #pragma GCC visibility push(hidden)
 
-#define DQN_PAGE_BYTES 4096 /* libdqlite allows no other size */
-
 /* Any transaction may change this much, which DQN_BASE_MEMORY_BYTES covers. */
 #define DQN_MIN_REWRITE_BYTES 6000000
 
