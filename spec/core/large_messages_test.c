@@ -4,7 +4,9 @@
 #include <string.h>
 
 #include "core/le.h"
+#include "node/raft/copies.h"
 #include "node/raft/large_messages.h"
+#include "node/raft/member_memory.h"
 #include "node/raft/message.h"
 #include "node/raft/reconnect.h"
 #include "node/state.h"
@@ -20,6 +22,20 @@ static uv_write_cb callbacks[MAX_WRITES];
 static int n_started, n_finished, n_reported;
 static size_t last_size;
 static const uv_buf_t *last_bufs; /* a reconnect reads them only later */
+
+static uint64_t spare_memory = UINT64_MAX;
+
+uint64_t dqn_least_spare_memory(const struct dqn_node *any, uint64_t bytes)
+{
+  (void)any;
+  (void)bytes;
+  return spare_memory;
+}
+
+void dqn_count_copy(struct dqn_node *owner, int change)
+{
+  owner->copies.count += change;
+}
 
 int dqn_outgoing_write(uv_write_t *request, uv_stream_t *handle,
                        const uv_buf_t bufs[], unsigned n, uv_write_cb written)
@@ -42,6 +58,7 @@ static void finish_all(void)
     callbacks[n_finished](&requests[n_finished], 0);
   CHECK_EQ(n_reported, n_started);
   CHECK(!node.large_writes);
+  CHECK_EQ(node.copies.count, 0);
   n_started = n_finished = n_reported = 0;
 }
 
@@ -90,6 +107,7 @@ static void sends_one_snapshot_at_a_time(void)
   CHECK(send_snapshot(0, 100));
   CHECK(!send_snapshot(0, 200));
   CHECK(send_snapshot(1, 200));
+  CHECK_EQ(node.copies.count, 2);
   finish_all();
   CHECK(send_snapshot(0, 200));
   finish_all();
@@ -132,11 +150,21 @@ static void leaves_out_the_entries_that_a_peer_would_refuse(void)
   CHECK_EQ(commit_index, 11);
 }
 
+static void sends_fewer_entries_when_memory_is_short(void)
+{
+  uint64_t commit_index;
+  spare_memory = 200 << 20;
+  CHECK_EQ(send_three(20 << 20, &commit_index).last.index, 12);
+  spare_memory = 0;
+  CHECK_EQ(send_three(6 << 20, &commit_index).last.index, 12);
+}
+
 int main(void)
 {
   dqn_loop_node = &node;
   TEST(drops_entries_only_while_the_same_are_pending());
   TEST(sends_one_snapshot_at_a_time());
   TEST(leaves_out_the_entries_that_a_peer_would_refuse());
+  TEST(sends_fewer_entries_when_memory_is_short());
   return check_done();
 }

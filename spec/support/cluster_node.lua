@@ -53,7 +53,8 @@ function NODE.command(self)
   local command = lua .. " " .. table.concat(words, " ")
   if not self.guarded then command = "env DQLITE_GUARD=0 " .. command end
   if self.memory_limit then
-    command = ("env DQLITE_MEMORY_LIMIT=%s %s"):format(self.memory_limit, command)
+    command = ("env DQLITE_MEMORY_LIMIT=%s MALLOC_MMAP_THRESHOLD_=1048576 %s") -- docs/limits.md
+      :format(self.memory_limit, command)
   end
   if not self.faulty then return command end
   return faults.preload(self.dir, command)

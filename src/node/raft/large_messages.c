@@ -6,12 +6,17 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
+#include "node/raft/copies.h"
+#include "node/raft/member_memory.h"
 #include "node/raft/message.h"
 #include "node/raft/reconnect.h"
 #include "node/state.h"
 
 #define LARGE_PAYLOAD_BYTES 65536
+#define MIN_BATCH_BYTES (16 << 20)
+#define BATCHES_PER_SPARE_MEMORY 4
 
 struct dqn_large_write {
   struct dqn_large_write *next;
@@ -57,8 +62,18 @@ static void on_written(uv_write_t *request, int status)
   struct dqn_large_write *write = *link;
   uv_write_cb written = write->written;
   *link = write->next;
+  if (write->message.type == DQN_INSTALL_SNAPSHOT)
+    dqn_count_copy(dqn_loop_node, -1);
   free(write);
   written(request, status);
+}
+
+/* A follower holds a message twice until it has stored it, beside its old log.
+ * Raft sends the next part only after a heartbeat, so parts must not be small. */
+static uint64_t max_batch_bytes(const struct dqn_node *node)
+{
+  uint64_t share = dqn_least_spare_memory(node, 0) / BATCHES_PER_SPARE_MEMORY;
+  return MIN(MAX(share, MIN_BATCH_BYTES), DQN_MAX_PAYLOAD_BYTES);
 }
 
 /* Returns how many buffers fit into one message. An AppendEntries has one for
@@ -69,10 +84,9 @@ static unsigned count_fitting(const uv_buf_t bufs[], unsigned n,
   if (message->type != DQN_APPEND_ENTRIES ||
       message->last.index - message->previous_index != n - 1)
     return n;
-  uint64_t size = bufs[1].len;
+  uint64_t size = bufs[1].len, limit = max_batch_bytes(dqn_loop_node);
   unsigned count = 2;
-  while (count < n && (size += bufs[count].len) <= DQN_MAX_PAYLOAD_BYTES)
-    count++;
+  while (count < n && (size += bufs[count].len) <= limit) count++;
   return count;
 }
 
@@ -92,11 +106,13 @@ static int start_write(uv_write_t *request, uv_stream_t *handle,
         dqn_raft_shorten((uint8_t *)bufs->base, message, count - 1);
   }
   int rc = dqn_outgoing_write(request, handle, bufs, count, on_written);
-  if (rc)
+  if (rc) {
     free(write);
-  else
-    dqn_loop_node->large_writes = write;
-  return rc;
+    return rc;
+  }
+  dqn_loop_node->large_writes = write;
+  if (message->type == DQN_INSTALL_SNAPSHOT) dqn_count_copy(dqn_loop_node, 1);
+  return 0;
 }
 
 int dqn_write_unless_duplicate(uv_write_t *request, uv_stream_t *handle,

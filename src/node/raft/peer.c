@@ -11,6 +11,7 @@
 #include "core/le.h"
 #include "node/io/work.h"
 #include "node/os/log.h"
+#include "node/raft/copies.h"
 #include "node/raft/dial.h"
 #include "node/raft/failover.h"
 #include "node/raft/generation.h"
@@ -40,6 +41,7 @@ struct dqn_peer {
   uint64_t payload_left;
   /* the false payload size shown to libdqlite, or 0 */
   size_t size_placeholder;
+  struct dqn_copy snapshot; /* while that is the payload */
   int64_t granted_until; /* of dqn_now; the peer may have a lease until then */
   int is_held;
   int has_shown_term; /* and thus its generation */
@@ -96,10 +98,16 @@ static int must_hold(const struct dqn_peer *peer)
   return leader != NULL;
 }
 
+static bool is_replication(const struct dqn_raft_message *message)
+{
+  return message->type == DQN_APPEND_ENTRIES ||
+         message->type == DQN_INSTALL_SNAPSHOT;
+}
+
 static int is_election_waiting(const struct dqn_node *node)
 {
   const struct dqn_peer *peer = node->peers;
-  while (peer && (!peer->is_held || peer->message.type == DQN_APPEND_ENTRIES))
+  while (peer && (!peer->is_held || is_replication(&peer->message)))
     peer = peer->next;
   return peer != NULL;
 }
@@ -153,21 +161,26 @@ static void track_log(struct dqn_node *node,
 /* ---- incoming messages ---- */
 
 /* libdqlite gets the last bytes of the message only after this. */
-static void on_message(const struct dqn_peer *peer)
+static void on_message(struct dqn_peer *peer)
 {
-  if (peer->message.type == DQN_APPEND_ENTRIES ||
-      peer->message.type == DQN_INSTALL_SNAPSHOT)
-    track_log(peer->node, &peer->message);
+  dqn_copy_end(peer->node, &peer->snapshot);
+  if (is_replication(&peer->message)) track_log(peer->node, &peer->message);
   dqn_failover_on_message(peer->node, peer->stream, peer->id, peer->address,
                           &peer->message);
   dqn_progress_on_receive(peer->node, peer->id, peer->address, &peer->message);
 }
 
-static void hide_snapshot_size(struct dqn_peer *peer, uint8_t *header)
+/* Returns false if the snapshot has to wait for memory. */
+static bool begin_snapshot(struct dqn_peer *peer, uint8_t *header)
 {
+  uint64_t size = peer->message.payload_size;
+  if (!dqn_admit_snapshot(peer->node, size)) return false;
+  dqn_copy_begin(peer->node, &peer->snapshot, peer->stream);
+  dqn_warn_unless_fits(peer->node, size, 0);
   DQN_FOR_EACH_COMPAT (compat, hide_snapshot_size)
     peer->size_placeholder =
         compat->hide_snapshot_size(header + peer->message.payload_size_offset);
+  return true;
 }
 
 /* Returns 0 if that has failed. */
@@ -235,13 +248,11 @@ static size_t feed_header(struct dqn_peer *peer)
   case DQN_MALFORMED: peer->is_garbled = 1; return input->size;
   case DQN_PARSED: break;
   }
-  peer->is_held = must_hold(peer);
+  peer->is_held = message->type == DQN_INSTALL_SNAPSHOT
+                      ? !begin_snapshot(peer, input->bytes)
+                      : must_hold(peer);
   if (peer->is_held) return 0;
   peer->payload_left = message->payload_size;
-  if (message->type == DQN_INSTALL_SNAPSHOT) {
-    dqn_warn_unless_fits(peer->node, message->payload_size, 0);
-    hide_snapshot_size(peer, input->bytes);
-  }
   DQN_FOR_EACH_COMPAT (compat, has_stale_leader) {
     if (message->type == DQN_REQUEST_VOTE &&
         compat->has_stale_leader(peer->node))
@@ -283,6 +294,7 @@ void dqn_peer_close(struct dqn_peer *peer)
   struct dqn_peer **link = &peer->node->peers;
   while (*link != peer) link = &(*link)->next;
   *link = peer->next;
+  dqn_copy_end(peer->node, &peer->snapshot);
   if (peer->state == PEER_ACCEPTED) dqn_lease_revoke(peer->node);
   dqn_failover_on_close(peer->node, peer->stream);
   peer->stream = NULL;

@@ -5,6 +5,7 @@
 #define DQN_CONNECTION_H
 
 #include "node/io/stream.h"
+#include "node/raft/copies.h"
 #include "node/server/activity.h"
 #include "node/server/confirmation.h"
 #include "node/server/drain.h"
@@ -38,6 +39,7 @@ struct dqn_connection {
   struct dqn_activity activity;
   struct dqn_confirmation confirmation;
   struct dqn_drain drain;
+  struct dqn_copy dump; /* until the response to a DUMP has been sent */
   struct {
     int64_t deadline; /* of dqn_now; 0 unless one is held or has timed out */
     int64_t after; /* from dqn_lease_last_ping */

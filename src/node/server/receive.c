@@ -159,11 +159,24 @@ static int admit(struct dqn_connection *connection, struct dqc_bytes input)
   return dqn_writer_proceed(&connection->writer);
 }
 
+static bool admit_dump(struct dqn_connection *connection)
+{
+  struct dqn_node *node = connection->client->node;
+  bool is_admitted = dqn_admit_dump(node);
+  if (is_admitted)
+    dqn_copy_begin(node, &connection->dump, &connection->stream);
+  else
+    hold_input(connection);
+  return is_admitted;
+}
+
 static size_t on_header_bytes(struct dqn_connection *connection,
                               struct dqc_bytes input)
 {
   struct dqn_stream *stream = &connection->stream;
   if (!admit(connection, input)) return 0;
+  if (stream->input.bytes[4] == DQC_REQUEST_DUMP && !admit_dump(connection))
+    return 0;
   if (connection->client->group &&
       !dqn_stream_prepend(stream, BEGIN_GROUP, sizeof BEGIN_GROUP))
     return 0;

@@ -1,0 +1,87 @@
+/* Counts and admits copies of the data (copies.h). Runs in the loop thread. */
+#define _GNU_SOURCE
+
+#include "node/raft/copies.h"
+
+#include <sys/param.h>
+
+#include "node/os/log.h"
+#include "node/raft/member_memory.h"
+
+/* The kernel closes a stalled connection that raft has dialed (os/net.c). */
+#define STALL_MS 5000
+
+static uint64_t position_of(const struct dqn_stream *stream)
+{
+  return stream->n_reads - stream->plaintext.len -
+         stream->handle->write_queue_size;
+}
+
+static void close_if_stalled(struct dqn_copy *copy)
+{
+  char address[DQN_ADDRESS_SIZE];
+  uint64_t position = position_of(copy->stream);
+  if (position != copy->position) copy->progressed_at = dqn_now();
+  copy->position = position;
+  if (dqn_now() - copy->progressed_at < STALL_MS || copy->stream->is_aborted)
+    return;
+  dqn_peer_address(copy->stream->fd, address);
+  dqn_log(DQN_WARNING("limit_exceeded", .address = address),
+          "closed a connection whose backup or snapshot had stalled, because "
+          "another one needs its memory");
+  dqn_stream_abort(copy->stream);
+}
+
+/* The spare memory excludes the first copy. As much again is left for the log and
+ * for transactions. */
+static bool admit(struct dqn_node *node, uint64_t bytes)
+{
+  int64_t memory = node->memory ? dqn_load(&node->memory->own) : 0;
+  uint64_t count = (uint64_t)node->copies.count;
+  bytes = MAX(bytes, (uint64_t)dqn_used_bytes(node));
+  if (count == 0 || bytes <= dqn_spare_memory(memory, bytes) / (count + 1))
+    return true;
+  for (struct dqn_copy *each = node->copies.list; each; each = each->next)
+    close_if_stalled(each);
+  return false;
+}
+
+/* Raft asks again with each heartbeat. */
+bool dqn_admit_snapshot(struct dqn_node *node, uint64_t bytes)
+{
+  bool is_admitted = admit(node, bytes);
+  node->copies.reserved_until =
+      is_admitted ? 0 : dqn_now() + node->limits.election_timeout_ms;
+  return is_admitted;
+}
+
+bool dqn_admit_dump(struct dqn_node *node)
+{
+  return admit(node, 0) && dqn_now() >= node->copies.reserved_until;
+}
+
+void dqn_count_copy(struct dqn_node *node, int change)
+{
+  dqn_store(&node->copies.count, node->copies.count + change);
+  DQN_ASSERT(node->copies.count >= 0);
+}
+
+void dqn_copy_begin(struct dqn_node *node, struct dqn_copy *copy,
+                    struct dqn_stream *stream)
+{
+  DQN_ASSERT(!copy->stream);
+  *copy = (struct dqn_copy){node->copies.list, stream, position_of(stream),
+                            dqn_now()};
+  node->copies.list = copy;
+  dqn_count_copy(node, 1);
+}
+
+void dqn_copy_end(struct dqn_node *node, struct dqn_copy *copy)
+{
+  if (!copy->stream) return;
+  struct dqn_copy **link = &node->copies.list;
+  while (*link != copy) link = &(*link)->next;
+  *link = copy->next;
+  copy->stream = NULL;
+  dqn_count_copy(node, -1);
+}
