@@ -47,7 +47,7 @@ spec:
               value: dqlite-0.dqlite:9001,dqlite-1.dqlite:9001,dqlite-2.dqlite:9001
             - { name: DQLITE_CLUSTER, value: "$(DQLITE_MEMBERS)" } # for `kubectl exec`
             - { name: DQLITE_HTTP, value: ":9080" }
-          resources: # four times the data plus 100 MB, so the quota is 250 MB
+          resources: # the quota is then about 400 MB of data
             requests: { memory: 1100M }
             limits: { memory: 1100M }
           ports: [{ name: http, containerPort: 9080 }]

@@ -9,17 +9,13 @@ local quota = require "spec.support.quota"
 local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
+local subprocess = require "spec.support.subprocess"
 
 local FIRST_SEED = tonumber(os.getenv "SEED" or 1)
 local MEMORY_MB = { 180, 220, 400, 140, 260, 700 } -- by seed
 
 local all, groups, disk, load, random, memory, rounds
 local bulk -- a database that is empty between the steps
-
-local function succeeds(...)
-  local output, status = all:run("--timeout", "60", ...)
-  assert.equal(0, status, output)
-end
 
 local function await_health()
   eventually("three voters", function()
@@ -136,6 +132,23 @@ local function follow_advice()
   assert.is_nil(load:insert(database, 20000, 20000))
 end
 
+-- Each backup, and the snapshot for the follower, needs a copy of the leader's data.
+local function back_up_during_catch_up()
+  local _, follower = all:by_role()
+  follower:crash()
+  rewrite()
+  follower:start()
+  local backups = {}
+  for i = 1, 2 do
+    backups[i] = io.popen(subprocess.lua_command("bin/luadqlite", "--timeout", "60", "--cluster",
+      table.concat(all.addresses, ","), "backup", "--all", disk:fresh "backups") .. " 2>&1")
+  end
+  for _, backup in ipairs(backups) do
+    local output = backup:read "a"
+    assert(backup:close(), output)
+  end
+end
+
 local OPERATIONS = {
   { "rewrites", rewrite },
   { "the largest transactions at the quota", strain },
@@ -161,7 +174,7 @@ local OPERATIONS = {
     follower:start()
     follower:await_voter()
   end },
-  { "a backup", function() succeeds("backup", "--all", disk:fresh "backups") end },
+  { "two backups while a follower catches up", back_up_during_catch_up },
 }
 
 -- The limits change while the nodes run, as with `docker update`.

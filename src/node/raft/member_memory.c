@@ -32,9 +32,11 @@
 
 /* ---- sizes ---- */
 
-/* While a snapshot is loaded, a node holds its data three times. The fourth is
- * for transactions. A node with very little memory still gets some quota. */
-#define MEMORY_PER_DATA 4
+/* A node needs room for its data, for one copy of it (copies.h), and for half as
+ * much in its log and in transactions. Those do not shrink below a certain size,
+ * but a node with very little memory still gets some quota. */
+#define QUOTA_PERCENT 40
+#define MIN_OVERHEAD_BYTES 125000000
 #define MAX_MEMORY_PER_DATA 16
 
 uint64_t dqn_spare_memory(int64_t memory_bytes, uint64_t data_bytes)
@@ -54,9 +56,9 @@ uint64_t dqn_least_spare_memory(const struct dqn_node *node,
 
 int64_t dqn_quota_for(int64_t memory_bytes)
 {
-  int64_t quota = (memory_bytes - DQN_BASE_MEMORY_BYTES) / MEMORY_PER_DATA;
-  int64_t least = memory_bytes / MAX_MEMORY_PER_DATA;
-  return quota > least ? quota : least;
+  int64_t quota = (memory_bytes - DQN_BASE_MEMORY_BYTES) / 100 * QUOTA_PERCENT;
+  int64_t most = (memory_bytes - MIN_OVERHEAD_BYTES) / 2;
+  return MAX(MIN(quota, most), memory_bytes / MAX_MEMORY_PER_DATA);
 }
 
 void dqn_warn_unless_fits(const struct dqn_node *node, uint64_t snapshot_bytes,
@@ -65,7 +67,7 @@ void dqn_warn_unless_fits(const struct dqn_node *node, uint64_t snapshot_bytes,
   int64_t memory = node->memory ? dqn_load(&node->memory->own) : 0;
   uint64_t to_load = DQN_PROCESS_BYTES + 2 * snapshot_bytes + log_bytes;
   uint64_t to_run =
-      DQN_BASE_MEMORY_BYTES + MEMORY_PER_DATA * (snapshot_bytes + log_bytes);
+      MIN_OVERHEAD_BYTES + (snapshot_bytes + log_bytes) / QUOTA_PERCENT * 100;
   int64_t quota = dqn_quota_for(memory);
   if (!memory || (to_load <= (uint64_t)memory &&
                   snapshot_bytes <= (uint64_t)(quota + quota / 8)))

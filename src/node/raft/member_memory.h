@@ -78,7 +78,7 @@ uint64_t dqn_least_spare_memory(const struct dqn_node *node,
 int64_t dqn_quota_for(int64_t memory_bytes);
 
 /* A node needs this much memory whatever its data, mostly for the log. */
-#define DQN_BASE_MEMORY_BYTES 100000000
+#define DQN_BASE_MEMORY_BYTES 95000000
 #define DQN_PROCESS_BYTES 30000000 /* the part that is not for the log */
 
 #pragma GCC visibility pop

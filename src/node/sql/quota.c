@@ -19,6 +19,7 @@
 #include "node/sql/heap.h"
 #include "node/sql/schema.h"
 #include "node/storage/disk.h"
+#include "node/storage/retention.h"
 #include "node/storage/snapshot_policy.h"
 
 /* What a loaded database costs besides its pages: its WAL index, and a
@@ -38,12 +39,12 @@
 
 /* A commit holds its changes four times, and the log keeps those of several
  * earlier commits. */
-#define DATA_COPIES 3
 #define COMMIT_COPIES 4
 #define VACUUM_COPIES 6 /* with its temporary file, which may be in a tmpfs */
 #define CHANGE_COPIES 12
 #define VALUE_COPIES 6 /* while a statement rewrites an indexed value */
 
+#define DATA_PER_LOG 4 /* when memory is short */
 #define MEMORY_PER_LARGE_ENTRY 64
 #define DEFAULT_WAL_BYTES 128000000
 #define MAX_PAGES 1073741823 /* SQLite's default */
@@ -76,9 +77,9 @@ int64_t dqn_reserve_of(struct dqn_quota quota)
 static int64_t rewrite_limit(struct dqn_quota quota)
 {
   if (!quota.is_enforced) return INT64_MAX;
-  int64_t bytes =
-      (quota.memory - DQN_BASE_MEMORY_BYTES - DATA_COPIES * quota.used) /
-      CHANGE_COPIES;
+  int64_t spare =
+      (int64_t)dqn_spare_memory(quota.memory, (uint64_t)quota.used);
+  int64_t bytes = (spare - quota.used / DATA_PER_LOG) / CHANGE_COPIES;
   return bytes > DQN_MIN_REWRITE_BYTES ? bytes : DQN_MIN_REWRITE_BYTES;
 }
 
@@ -112,16 +113,23 @@ static int64_t change_limit(struct dqn_quota quota)
 static int64_t held_bytes(const struct dqn_node *node, int64_t used)
 {
   int64_t checkpointed = dqn_data_bytes(node->snapshot_policy);
-  return DQN_PROCESS_BYTES + (used > checkpointed ? used : checkpointed) +
+  int64_t copies = 1 + dqn_load(&node->copies.count);
+  return DQN_PROCESS_BYTES + copies * MAX(used, checkpointed) +
          dqn_load(&node->snapshot_policy->log_bytes) +
          2 * dqn_load(&node->usage.last_entry_bytes);
+}
+
+/* The same, but with a copy of the data, which a member may need at any time */
+static int64_t peak_bytes(const struct dqn_node *node, int64_t used)
+{
+  return held_bytes(node, used) + (dqn_load(&node->copies.count) ? 0 : used);
 }
 
 int64_t dqn_free_bytes(const struct dqn_node *node)
 {
   struct dqn_quota quota = dqn_get_quota(node);
   if (!quota.is_enforced) return INT64_MAX;
-  return quota.memory - held_bytes(node, quota.used);
+  return quota.memory - peak_bytes(node, quota.used);
 }
 
 /* A commit has a second copy of its pages before it can be refused. The margin
@@ -135,17 +143,25 @@ int64_t dqn_change_limit(const struct dqn_node *node)
   return bytes + bytes / 3;
 }
 
-/* Unlike growth, rewriting can be repeated, so it must also keep the log short
- * enough for a snapshot to be loaded. */
+/* Returns the memory for a large commit, which is held `copies` times at first. It
+ * then stays in the log and the WAL, while the log goes on growing, and the node
+ * must still be able to load a snapshot. `used` excludes the commit's growth. */
+static int64_t memory_for_commit(const struct dqn_node *node, int64_t used,
+                                 int64_t bytes, int64_t growth, int copies)
+{
+  int64_t during = held_bytes(node, used) + copies * bytes + bytes / 4;
+  int64_t after = peak_bytes(node, used) + 2 * bytes + growth +
+                  (int64_t)dqn_snapshot_interval((uint64_t)used, 0);
+  return MAX(during, after);
+}
+
 bool dqn_commit_fits(const struct dqn_node *node, int64_t bytes,
                      int64_t growth)
 {
   struct dqn_quota quota = dqn_get_quota(node);
-  if (bytes <= rewrite_limit(quota)) return true;
-  int64_t free_bytes = quota.memory - held_bytes(node, quota.used - growth);
-  if (COMMIT_COPIES * bytes + bytes / 4 > free_bytes) return false;
-  return bytes - growth <= rewrite_limit(quota) ||
-         (DATA_COPIES - 1) * quota.used + bytes <= free_bytes;
+  return bytes <= rewrite_limit(quota) ||
+         memory_for_commit(node, quota.used - growth, bytes, growth,
+                           COMMIT_COPIES) <= quota.memory;
 }
 
 static int64_t heap_limit(const struct dqn_node *node, struct dqn_quota quota)
@@ -352,7 +368,7 @@ static int check_vacuum(struct dqn_client *client, struct dqn_quota quota)
                    dqn_run_pragma(client, "PRAGMA main.freelist_count")) *
                   DQN_PAGE_BYTES;
   int64_t needed =
-      held_bytes(client->node, quota.used) + VACUUM_COPIES * bytes;
+      memory_for_commit(client->node, quota.used, bytes, 0, VACUUM_COPIES);
   if (bytes <= rewrite_limit(quota) || needed <= quota.memory)
     return SQLITE_OK;
   char address[DQN_ADDRESS_SIZE];
