@@ -13,7 +13,7 @@ function full_node.status(node)
   return assert(probe.show(node.address, patient(), "NODE"))[1]
 end
 
---- Starts a node with a quota of a sixteenth of `memory`, or calls `pending` if it has no quota.
+--- Starts a node with this `memory_limit`, or calls `pending` if it has no quota.
 function full_node.start(pending, memory, options)
   options = options or {}
   options.memory_limit = memory

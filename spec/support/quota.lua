@@ -10,6 +10,16 @@ local quota = {
   is_sanitized = os.getenv "ASAN_OPTIONS" ~= nil, -- the nodes then need much more memory
 }
 
+--- Returns the memory with which a node has a quota of this many bytes.
+function quota.memory_for(bytes)
+  return math.min(16 * bytes, math.max(95e6 + 2.5 * bytes, 125e6 + 2 * bytes))
+end
+
+--- Returns the variable that gives a node this quota.
+function quota.variable_for(bytes)
+  return ("DQLITE_MEMORY_LIMIT=%.0f"):format(quota.memory_for(bytes))
+end
+
 --- Asserts that the results of a call are a definite refusal, and returns the error.
 function quota.refused(done, err)
   assert.is_nil(done)

@@ -3,6 +3,7 @@ local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local files = require "dqlite.node.files"
 local full_node = require "spec.support.full_node"
+local memory_for = require "spec.support.quota".memory_for
 local nodes = require "spec.support.nodes"
 local patient = require "spec.support.patient"
 local restore_size = require "dqlite.cluster.restore_size"
@@ -22,6 +23,10 @@ end
 
 local function run(...)
   assert.not_matches("FAILED", try(...))
+end
+
+local function start(quota_bytes, options)
+  return full_node.start(pending, memory_for(quota_bytes), options)
 end
 
 local function used(node)
@@ -61,7 +66,7 @@ describe("at the quota,", function()
       .. "CREATE TABLE w AS SELECT zeroblob(5900000)", 100000 },
   } do
     it("a backup with " .. name .. " restores in place, and onto an empty node", function()
-      local node, empty = full_node.start(pending, 160e6), full_node.start(pending, 160e6)
+      local node, empty = start(15e6), start(15e6)
       full_node.fill(create(node, "shop", case[1]), row(case[2]), math.floor(400000 / case[2]))
       local rows = count(node, "shop")
       run(node, "check", "shop")
@@ -73,7 +78,7 @@ describe("at the quota,", function()
   end
 
   it("a compacted backup restores although its rows then take more pages", function()
-    local roomy, empty = full_node.start(pending, 1e9), full_node.start(pending, 260e6)
+    local roomy, empty = start(400e6), start(40e6)
     assert(create(roomy, "shop", "CREATE TABLE t (v PRIMARY KEY) WITHOUT ROWID"):script [[
       WITH RECURSIVE n (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT 183000)
       INSERT INTO t SELECT randomblob(200) FROM n; VACUUM]])
@@ -86,7 +91,7 @@ describe("at the quota,", function()
 
   it("a restore releases the pages that VACUUM cannot, and drop releases all", function()
     local dir = nodes.fresh_dir()
-    local node = full_node.start(pending, 150e6, { dir = dir })
+    local node = start(12.5e6, { dir = dir })
     local pool = create(node, "shop")
     full_node.fill(pool, row(100000), 16)
     assert(pool:execute "DELETE FROM t WHERE rowid <= 20")
@@ -106,13 +111,13 @@ describe("at the quota,", function()
   end)
 
   it("a set is checked as a whole, and may use the reserve", function()
-    local node = full_node.start(pending, 48e6)
+    local node = start(3e6)
     local pool = create(node, "a")
     for i = 1, 8 do create(node, "b" .. i) end
     full_node.fill(pool, row(10000), 64)
     assert(pool:execute "INSERT /* dqlite_reserve */ INTO t SELECT zeroblob(1400000)")
     run(node, "backup", "--all", "set")
-    local small, same = full_node.start(pending, 32e6), full_node.start(pending, 48e6)
+    local small, same = start(2e6), start(3e6)
     assert.matches(REFUSED, try(small, "restore", "--all", "set"))
     assert.equal(0, used(small))
     assert(full_node.pool(small, "unused"):fetchval "SELECT 1")
@@ -128,7 +133,7 @@ describe("at the quota,", function()
   end)
 
   it("a set begins with the databases that shrink", function()
-    local old, node = full_node.start(pending, 150e6), full_node.start(pending, 150e6)
+    local old, node = start(12.5e6), start(12.5e6)
     assert(create(old, "a"):execute(row(5.5e6)))
     assert(create(old, "b"):execute(row(5.5e6)))
     full_node.fill(create(node, "b"), row(100000), 16)
@@ -139,12 +144,12 @@ describe("at the quota,", function()
 
   it("and far above it, only a restore that needs room is refused", function()
     local options = {}
-    local node = full_node.start(pending, 400e6, options)
+    local node = start(120e6, options)
     assert(create(node, "a"):execute(row(11e6)))
     assert(create(node, "b"):execute(row(5.5e6)))
     create(node, "small")
     full_node.stop_all()
-    node = full_node.start(pending, 32e6, options)
+    node = start(2e6, options)
     assert(full_node.pool(node, "a"):lock("job", function() end))
     run(node, "check", "b")
     run(node, "backup", "--all", "set")
@@ -168,7 +173,7 @@ describe("at the quota,", function()
   end)
 
   it("a row that is too large is refused in advance #dbstat", function()
-    local large, node = full_node.start(pending, 400e6), full_node.start(pending, 150e6)
+    local large, node = start(120e6), start(12.5e6)
     assert(create(large, "shop"):execute(row(7e6)))
     run(large, "backup", "shop", "shop.db")
     assert.matches("has a row of 7", try(node, "restore", "shop", "shop.db"))

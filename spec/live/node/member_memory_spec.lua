@@ -85,7 +85,7 @@ describe("the quota of a cluster #quota", function()
 
   it("counts a standby", function()
     all = services.plan(2)
-    all[1].variables = "DQLITE_MEMORY_LIMIT=128000000"
+    all[1].variables = quota.variable_for(8e6)
     all[2].variables = "DQLITE_MEMORY_LIMIT=64000000 DQLITE_MEMBERS=" .. all[1].address
     for _, node in ipairs(all) do
       node:start()
@@ -98,7 +98,7 @@ describe("the quota of a cluster #quota", function()
 
   it("stays the same while the smallest voter is replaced, but not once it is a spare", function()
     all = services.plan(3)
-    start { "", "", "DQLITE_MEMORY_LIMIT=128000000" }
+    start { "", "", quota.variable_for(8e6) }
     await(all[1], "quota_node", all[3].address)
     quota.fill(pool)
     quota.restart(all[3], "DQLITE_MEMORY_LIMIT=64000000")
@@ -116,7 +116,7 @@ describe("the quota of a cluster #quota", function()
   it("follows the limits of cgroups, also of an ancestor", function()
     all = services.plan(1)
     local prefix, set = imitate_cgroup()
-    local own, limit = scratch.read "/proc/self/cgroup", 900
+    local own, limit = scratch.read "/proc/self/cgroup", 300e6
     set("memory.max", "max")
     start { prefix }
     assert.equal(1024 * scratch.read "/proc/meminfo":match "%d+", show(all[1]).memory_limit_bytes)
@@ -124,9 +124,9 @@ describe("the quota of a cluster #quota", function()
       { ":memory:", "memory/memory.limit_in_bytes" },
       { ":memory:", "memory/memory.stat", "cache 4096\nhierarchical_memory_limit " } } do
       if own:find(file[1]) then
-        limit = limit - 100
-        set(file[2], (file[3] or "") .. limit .. "000000")
-        await(all[1], "quota_bytes", (limit - 100) * 1e6 / 4)
+        limit = limit - 50e6
+        set(file[2], (file[3] or "") .. ("%.0f"):format(quota.memory_for(limit)))
+        await(all[1], "quota_bytes", limit)
       end
     end
   end)

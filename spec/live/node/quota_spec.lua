@@ -28,6 +28,14 @@ describe("a node with a quota #quota", function()
 
   local function count() return conn:fetchval "SELECT count(*) FROM t" end
 
+  local function vacuum_after_refusal()
+    local done, err = conn:execute "VACUUM"
+    assert.is_nil(done)
+    assert.same({ "SQLITE_FULL", false }, { err.name, err.ambiguous })
+    restart(("DQLITE_MEMORY_LIMIT=%s000000"):format(err.message:match "needs about (%d+) MB"))
+    assert(conn:execute "VACUUM")
+  end
+
   after_each(function()
     conn:close()
     one:stop()
@@ -92,7 +100,7 @@ describe("a node with a quota #quota", function()
   end)
 
   it("keeps a bounded reserve for deletions and marked writes, also above the quota", function()
-    start "DQLITE_MEMORY_LIMIT=128000000"
+    start(quota.variable_for(8e6))
     assert(conn:script [[CREATE TABLE audit (a); CREATE TRIGGER audit AFTER DELETE ON t
       BEGIN INSERT INTO audit VALUES (zeroblob(50000)); END]])
     fill(conn)
@@ -135,24 +143,43 @@ describe("a node with a quota #quota", function()
     assert(conn:execute(RESTORE, 2.5e6))
   end)
 
+  -- In these two, there would be enough memory once the commit has ended.
   it("refuses growth whose commit would not fit in memory", function()
-    start "DQLITE_MEMORY_LIMIT=500000000"
-    local _, err = conn:execute(INSERT:gsub("INTO", "/* dqlite_restore */ INTO"), 114, 1e6)
+    start(quota.variable_for(50e6))
+    local _, err = conn:execute(INSERT, 47, 1e6)
     assert.matches("use smaller transactions", err.message)
+    assert(conn:execute(INSERT, 42, 1e6))
   end)
 
-  -- In 150 MB, the copies of this commit fit beside the data, but three times the data do not.
-  it("refuses a large rewrite that leaves no memory for loading a snapshot", function()
-    local REWRITE = "UPDATE t SET a = randomblob(4000) WHERE rowid <= 1600"
-    start "DQLITE_MEMORY_LIMIT=0"
-    for _ = 1, 20 do assert(conn:execute(INSERT, 500, 4000)) end
-    restart "DQLITE_MEMORY_LIMIT=150000000"
-    local done, err = conn:execute(REWRITE)
-    assert.is_nil(done)
-    assert.same({ "SQLITE_TOOBIG", false }, { err.name, err.ambiguous })
-    assert.matches("free memory limits to 6.0 MB", err.message)
-    restart "DQLITE_MEMORY_LIMIT=260000000"
-    assert(conn:execute(REWRITE))
+  it("refuses a VACUUM whose commit would not fit in memory", function()
+    start "DQLITE_MEMORY_LIMIT=170000000"
+    for _ = 1, 20 do assert(conn:execute(INSERT, 250, 4000)) end
+    vacuum_after_refusal()
+  end)
+
+  -- The copies of a commit of 6.6 MB fit beside the data and the log, but one of the data does not.
+  describe("and no memory for loading a snapshot after a large commit", function()
+    before_each(function()
+      start "DQLITE_MEMORY_LIMIT=0"
+      assert(conn:execute(INSERT, 1600, 4000))
+      local other = assert(connect "other")
+      assert(other:execute "CREATE TABLE t (a)")
+      for _ = 1, 40 do assert(other:execute(INSERT, 250, 4000)) end
+      other:close()
+      restart "DQLITE_MEMORY_LIMIT=172000000"
+    end)
+
+    it("refuses a rewrite", function()
+      local REWRITE = "UPDATE t SET a = randomblob(4000)"
+      local done, err = conn:execute(REWRITE)
+      assert.is_nil(done)
+      assert.same({ "SQLITE_TOOBIG", false }, { err.name, err.ambiguous })
+      assert.matches("free memory limits to 6.0 MB", err.message)
+      restart "DQLITE_MEMORY_LIMIT=260000000"
+      assert(conn:execute(REWRITE))
+    end)
+
+    it("refuses a VACUUM", vacuum_after_refusal)
   end)
 
   it("counts each database, and opens existing ones when it is full", function()
@@ -169,11 +196,11 @@ describe("a node with a quota #quota", function()
     assert.matches("leader", (one:run "status"))
   end)
 
-  it("holds 25 MB in eight databases with 220 MB, and knows their size after a restart", function()
+  it("holds 45 MB in eight databases with 220 MB, and knows their size after a restart", function()
     start "DQLITE_MEMORY_LIMIT=220000000"
     for i = 1, 8 do
       local other = assert(connect("d" .. i))
-      assert(other:execute "CREATE TABLE t (a)" and other:execute(INSERT, 25, 1e6 / 8))
+      assert(other:execute "CREATE TABLE t (a)" and other:execute(INSERT, 45, 1e6 / 8))
       other:close()
     end
     fill(conn)
@@ -229,10 +256,7 @@ describe("a node with a quota #quota", function()
 
     it("refuses a VACUUM that does not fit, and runs it with the memory it asks for", function()
       restart "DQLITE_MEMORY_LIMIT=100000000"
-      local _, err = conn:execute "VACUUM"
-      assert.same({ "SQLITE_FULL", false }, { err.name, err.ambiguous })
-      restart(("DQLITE_MEMORY_LIMIT=%s000000"):format(err.message:match "needs about (%d+) MB"))
-      assert(conn:execute "VACUUM")
+      vacuum_after_refusal()
     end)
   end)
 
@@ -271,7 +295,7 @@ describe("a node with a quota #quota", function()
   end
 
   it("gives back the memory of a large transaction that it has refused", function()
-    start "DQLITE_MEMORY_LIMIT=300000000"
+    start(quota.variable_for(50e6))
     local before = show(one[1]).memory_bytes
     for _, rows in ipairs { 13000, 100000 } do -- refused at the commit, and before it
       refused(conn:execute(INSERT, rows, 4000))

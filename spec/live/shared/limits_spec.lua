@@ -1,5 +1,6 @@
 -- Dictionaries, locks and `once` at the quota, and clean-ups that exceed transaction_size.
 local full_node = require "spec.support.full_node"
+local memory_for = require "spec.support.quota".memory_for
 local nodes = require "spec.support.nodes"
 local session = require "resty.dqlite.session"
 local subprocess = require "spec.support.subprocess"
@@ -150,7 +151,7 @@ describe("at the quota,", function()
   end
 
   it("flush_all empties a dictionary that fills it", function()
-    use(full_node.start(pending, 150e6))
+    use(full_node.start(pending, memory_for(12.5e6)))
     local lock = assert(pool:lock("job", { ttl = 1000 }))
     full_node.fill(pool, entry("large", 300), 4000)
     assert.is_true(assert(pool:dict "large":flush_all()))
