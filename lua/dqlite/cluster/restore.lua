@@ -15,8 +15,7 @@ local schemas = require "dqlite.cluster.restore_schema"
 local sizes = require "dqlite.cluster.restore_size"
 local source = require "dqlite.cluster.restore_source"
 
-local error, math, ipairs, pairs, setmetatable, type =
-  error, math, ipairs, pairs, setmetatable, type
+local error, math, ipairs, setmetatable, type = error, math, ipairs, setmetatable, type
 local for_each, is_too_large, refuse = schemas.for_each, limits.is_too_large, errors.refuse
 
 -- The size limits of a step (one transaction of the restore). If a step blocks other writers for
@@ -27,6 +26,7 @@ local MIN_STEP_BYTES, STEP_SECONDS = 128 * 1024, 1
 local PARTS_PER_STEP, MIN_SPLIT_BYTES = 8, 1024 -- for splitting a step that is too large
 local MAX_REQUEST_BYTES = 1024 * 1024 * 1024 -- a single value can be this large
 local MAX_REHEARSED_BYTES = 16 * 1024 -- per row, while the old contents still count for the quota
+local PAGE_BYTES = 4096
 local TIMEOUT_FACTOR = 5 -- a step with all its retries may take this many timeouts
 local YIELD_BYTES, YIELD_SECONDS = 5e6, 0.1 -- after an index of this size, let other writers run
 
@@ -49,9 +49,9 @@ local function empty(conn, entry)
   return conn:execute("DELETE FROM " .. entry.name)
 end
 
-local function query_rows(file, entry)
-  return file:query(("SELECT %s FROM %s NOT INDEXED%s"):format(entry.columns, entry.name,
-    entry.filter))
+local function query_rows(file, entry, is_shuffled)
+  return file:query(("SELECT %s FROM %s NOT INDEXED%s%s"):format(entry.columns, entry.name,
+    entry.filter, is_shuffled and " ORDER BY random()" or ""))
 end
 
 -- ---- transactions ----
@@ -111,13 +111,6 @@ function Restore:adapt(seconds)
   self.step_bytes = math.min(math.max(self.step_bytes * factor, MIN_STEP_BYTES), self.max_bytes)
 end
 
-function Restore:report_progress(bytes)
-  self.copied = self.copied + bytes
-  if self.progress then
-    self.progress(math.min(self.copied, self.size), self.size, self.longest)
-  end
-end
-
 -- Runs each action of a step that was too large as a step of its own. The nodes allow less as they
 -- fill up, so starting over would waste most of the work.
 function Restore:split(actions)
@@ -127,7 +120,7 @@ end
 
 -- Runs the pending actions. The first and the last step are never split.
 function Restore:commit(is_last)
-  local actions, bytes, begun = self.actions, self.bytes, core.now()
+  local actions, begun = self.actions, core.now()
   self.actions, self.bytes = {}, 0
   local done, err = self:step(actions, is_last)
   local can_split = actions[2] and self.steps > 1 and not is_last
@@ -135,17 +128,17 @@ function Restore:commit(is_last)
   if not done then return nil, err end
   self.has_committed = true
   self:adapt(core.now() - begun)
-  self:report_progress(bytes)
+  if self.progress then self.progress(math.min(self.copied, self.size), self.size, self.longest) end
   return true
 end
 
 -- Queues action(conn, mark), which writes about `bytes` bytes. The queued actions are committed in
--- one transaction once they reach `step_bytes`.
-function Restore:add(bytes, action)
+-- one transaction once they reach `step_bytes`. The part that is `rewritten` is not progress.
+function Restore:add(bytes, action, rewritten)
   local done, err = true, nil
   if bytes > self.step_bytes and self.bytes > 0 then done, err = self:commit() end
   self.actions[#self.actions + 1] = action
-  self.bytes = self.bytes + bytes
+  self.bytes, self.copied = self.bytes + bytes, self.copied + bytes - (rewritten or 0)
   if done and self.bytes >= self.step_bytes then done, err = self:commit() end
   return done, err
 end
@@ -177,11 +170,10 @@ end
 local FILL = [[CREATE TABLE dqlite_restoring AS WITH RECURSIVE n (bytes) AS
   (SELECT 1e5 UNION ALL SELECT bytes + 1e5 FROM n WHERE bytes < %.0f) SELECT zeroblob(1e5) FROM n]]
 
--- An index cannot be built in several transactions, so this tries one of the largest index's size.
--- Nodes that report max_value_bytes let a transaction add whatever fits in the quota.
+-- Tries a transaction of the largest index's size. If the nodes report max_value_bytes, only their
+-- memory limits it, which `plan_indexes` has allowed for.
 function Restore:check_transaction_size()
-  local bytes = 0
-  for _, size in pairs(self.indexes) do bytes = math.max(bytes, size) end
+  local bytes = self.largest
   if bytes < MIN_STEP_BYTES or self.quota and self.quota.max_value_bytes then return true end
   local _, err = self:try(function(conn)
     contents.clear(conn)
@@ -212,16 +204,18 @@ function Restore:rehearse()
   end)
 end
 
--- Copies the rows of a table.
+-- Copies the rows of a table. If they are shuffled, each also rewrites a page of the table.
 function Restore:copy(entry)
-  local done, err = query_rows(self.file, entry)
+  local rewritten = (entry.rewritten_pages + (entry.is_shuffled and 1 or 0)) * PAGE_BYTES
+  local done, err = query_rows(self.file, entry, entry.is_shuffled)
   if done then done, err = self:add(0, function(conn) return empty(conn, entry) end) end
   while done do
     local wanted = math.min(self.step_bytes - self.bytes,
       math.min(self.step_bytes, self.max_bytes) / PARTS_PER_STEP)
-    local rows, odd, size = self.file:rows(wanted)
+    local rows, odd, size = self.file:padded_rows(wanted, entry.added_bytes + rewritten)
     if not rows then return nil, odd end
-    done, err = self:add(size, function(conn) return insert_rows(conn, entry, rows, odd) end)
+    done, err = self:add(size, function(conn) return insert_rows(conn, entry, rows, odd) end,
+      (#rows + #odd) * rewritten)
     if size < wanted then break end
   end
   return done, err
@@ -230,7 +224,7 @@ end
 -- Queues a CREATE INDEX. For a large index, both the statement and its COMMIT are slow, so a pause
 -- between them lets the node serve other writers.
 function Restore:create_index(entry)
-  local size = self.indexes[entry.name] or self.size
+  local size = entry.bytes or self.size
   return self:add(size, function(conn)
     local done, err = conn:execute(entry.sql)
     if size > YIELD_BYTES then loops.pause(self.loop, YIELD_SECONDS) end
@@ -305,6 +299,15 @@ function Restore:check_quota(atomic_bytes)
   return sizes.check_rows(self.file, quota and quota.max_value_bytes)
 end
 
+function Restore:plan_indexes()
+  local schema = self.schema
+  for _, index in ipairs(sizes.find_large_indexes(self.file, schema.indexes, self.quota)) do
+    schemas.move_before_rows(self.file, schema, index)
+  end
+  self.largest, self.longest = sizes.check_indexes(self.cluster, schema.indexes, self.size)
+  return self.largest, self.longest
+end
+
 local function max_atomic_bytes(replace)
   return replace and restore.max_step_bytes or 0
 end
@@ -343,11 +346,10 @@ end
 local function prepare(cluster, database, file, settings)
   local size = file.header.page_count * file.header.page_size
   if size == 0 then return refuse "the file is empty" end
-  local indexes, sound, longest
+  local sound
   local schema, err = schemas.read(file)
   if schema then sound, err = file:check(is_guarded(cluster)) end
-  if sound then indexes, longest = sizes.check_indexes(cluster, file, size) end
-  if not indexes then return nil, err or longest end
+  if not sound then return nil, err end
   return setmetatable({
     cluster = cluster,
     database = database,
@@ -357,13 +359,13 @@ local function prepare(cluster, database, file, settings)
     loop = cluster.loop,
     file = file,
     schema = schema,
-    indexes = indexes, -- index name -> bytes
     size = size, -- the size of the file in bytes
     replace = settings.replace, -- the database may already have tables
     has_old_data = false,
     save = settings.save,
     progress = settings.progress,
-    longest = longest, -- seconds for which the largest index will block other writers
+    largest = nil, -- the size of the largest index that is built in one transaction
+    longest = nil, -- seconds for which it will block other writers
     id = nil, -- identifies this restore
     steps = 0, -- the number of transactions begun
     actions = {}, -- functions queued for the next transaction
@@ -388,6 +390,7 @@ local function run(cluster, database, file, settings)
   local self, err = prepare(cluster, database, file, settings)
   if not self then return nil, err end
   local fits, refused = self:check_quota(max_atomic_bytes(self.replace))
+  if fits then fits, refused = self:plan_indexes() end
   if not fits then return nil, advise(refused) end
   self.pool, err = cluster:pool {
     database = database,

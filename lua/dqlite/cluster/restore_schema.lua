@@ -27,7 +27,7 @@ local ROWID_ALIASES = { "rowid", "_rowid_", "oid" }
 -- sqlite_sequence comes last, since writes to other tables change it.
 local OBJECTS = [[
 SELECT CASE WHEN type = 'table' AND NOT ifnull(rootpage, 0) THEN 'virtual' ELSE type END,
-  printf('"%w"', name), sql, printf('%Q,%Q,0,%Q', name, name, sql)
+  printf('"%w"', name), sql, printf('%Q,%Q,0,%Q', name, name, sql), printf('"%w"', tbl_name)
 FROM sqlite_schema
 WHERE sql IS NOT NULL
   AND (name NOT LIKE 'sqlite\_%' ESCAPE '\' OR name IN ('sqlite_sequence', 'sqlite_stat1'))
@@ -84,11 +84,11 @@ local function add_object(result, file, row)
   if kind == "table" then
     local columns, err = read_columns(file, name)
     append(result.tables, { name = name, columns = columns, filter = filter_of(file, name),
-      is_internal = INTERNAL[name] ~= nil })
+      is_internal = INTERNAL[name] ~= nil, added_bytes = 0, rewritten_pages = 0 })
     for _, text in ipairs(INTERNAL[name] or { sql }) do append(result.before_rows, text) end
     return err
   elseif kind == "index" then
-    append(result.indexes, { name = name, sql = sql })
+    append(result.indexes, { name = name, sql = sql, table = row[5] })
   elseif kind == "virtual" then
     append(result.virtual_tables, { name = name, sql = ADD_VIRTUAL .. literals .. ")" })
   else
@@ -118,6 +118,35 @@ function schemas.read(file)
     append(result.after_rows, ("PRAGMA %s = %d"):format(name, file.header[name]))
   end
   return result
+end
+
+-- Half of all random keys descend. This fails for a partial index or without a rowid.
+local IS_DESCENDING = [[SELECT total(is_down) > 0.55 * count(*)
+FROM (SELECT rowid < lag(rowid) OVER () AS is_down FROM %s INDEXED BY %s)]]
+
+local function may_descend(file, index)
+  for _, column in ipairs(file:select(("PRAGMA index_xinfo(%s)"):format(index.name)) or {}) do
+    local is_declared_descending = column[4] == 1
+    if is_declared_descending then return true end
+  end
+  local rows = file:select(IS_DESCENDING:format(index.table, index.name))
+  return not rows or rows[1][1] == 1
+end
+
+--- Has an index created before the rows. Its table notes the `added_bytes` and `rewritten_pages` of
+-- each row, and `is_shuffled` if descending keys could leave the index's pages half empty.
+function schemas.move_before_rows(file, schema, index)
+  append(schema.before_rows, index.sql)
+  for i, each in ipairs(schema.indexes) do
+    if each == index then table.remove(schema.indexes, i) end
+  end
+  for _, entry in ipairs(schema.tables) do
+    if entry.name == index.table then
+      entry.added_bytes = entry.added_bytes + (index.row_bytes or 0)
+      entry.rewritten_pages = entry.rewritten_pages + 1
+      entry.is_shuffled = entry.is_shuffled or may_descend(file, index)
+    end
+  end
 end
 
 -- ---- creating ----

@@ -17,11 +17,15 @@ local restore_size = {
 -- A backup may include what its cluster had taken from the reserve. The rest is left for locks.
 local RESERVE_SHARE = 0.9
 
--- Each index is built in one transaction, after its table's rows are copied; creating it first
+-- An index is normally built in one transaction, after the rows are copied; creating it first
 -- would make a restore five times slower. That transaction blocks other writers while the node
 -- reads the data and replicates the index, at roughly these rates on busy machines. An index above
 -- MAX_INDEX_BYTES takes so long that the nodes elect another leader and the transaction is lost.
 local READ_BYTES_PER_SECOND, SEND_BYTES_PER_SECOND, MAX_INDEX_BYTES = 300e6, 25e6, 100e6
+
+-- These follow the node's estimate of its memory (src/node/sql/quota.c). An index stays in the log
+-- while the next is built. One that is no larger than a step always fits.
+local BASE_MEMORY_BYTES, MEMORY_PER_DATA, INDEX_COPIES, SMALL_INDEX_BYTES = 95e6, 2.25, 3, 5e6
 
 -- ---- the size of indexes ----
 
@@ -29,27 +33,51 @@ local READ_BYTES_PER_SECOND, SEND_BYTES_PER_SECOND, MAX_INDEX_BYTES = 300e6, 25e
 -- gets another name because a user's table can hide it.
 local DBSTAT = "CREATE VIRTUAL TABLE IF NOT EXISTS temp.dqlite_restoring USING dbstat(main)"
 local INDEXES = [[
-SELECT printf('"%w"', name), pgsize FROM temp.dqlite_restoring WHERE aggregate = 1
+SELECT printf('"%w"', name), pgsize, ncell FROM temp.dqlite_restoring WHERE aggregate = 1
   AND name IN (SELECT name FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL)]]
 
---- Returns each index's size in bytes by name, and the seconds for which the largest will block
--- other writers. Fails if the cluster cannot build that index.
-function restore_size.check_indexes(cluster, file, bytes)
-  local sizes, largest = {}, nil
-  for _, row in ipairs(file:select(DBSTAT) and file:select(INDEXES) or {}) do
-    sizes[row[1]] = row[2]
-    if not largest or row[2] > sizes[largest] then largest = row[1] end
+-- Without dbstat, the indexes have no `bytes`.
+local function measure_indexes(file, indexes)
+  local rows = {}
+  for _, row in ipairs(file:select(DBSTAT) and file:select(INDEXES) or {}) do rows[row[1]] = row end
+  for _, index in ipairs(indexes) do
+    local row = rows[index.name]
+    if row then index.bytes, index.row_bytes = row[2], math.ceil(row[2] / (row[3] + 1)) end
   end
-  if not largest then return sizes, 0 end
-  local size = sizes[largest]
+end
+
+--- Sets `bytes` and `row_bytes` in the indexes of a schema. Returns those that the nodes may lack
+-- the memory to build in one transaction. `quota` is the result of `check_quota`.
+function restore_size.find_large_indexes(file, indexes, quota)
+  local large, room = {}, quota and quota.spare_bytes / INDEX_COPIES or math.huge
+  measure_indexes(file, indexes)
+  for _, index in ipairs(indexes) do
+    local bytes = index.bytes or file.header.page_count * file.header.page_size
+    if bytes > math.max(room, SMALL_INDEX_BYTES) then
+      large[#large + 1] = index
+    elseif index.bytes and bytes > SMALL_INDEX_BYTES then
+      room = room - INDEX_COPIES * bytes
+    end
+  end
+  return large
+end
+
+--- Returns the size of the largest of these indexes, and the seconds for which it will block other
+-- writers. Fails if the cluster cannot build that index.
+function restore_size.check_indexes(cluster, indexes, bytes)
+  local size, largest = 0, nil
+  for _, index in ipairs(indexes) do
+    if (index.bytes or 0) > size then size, largest = index.bytes, index.name end
+  end
+  if not largest then return 0, 0 end
   local seconds = bytes / READ_BYTES_PER_SECOND + size / SEND_BYTES_PER_SECOND
-  if size <= MAX_INDEX_BYTES then return sizes, seconds end
+  if size <= MAX_INDEX_BYTES then return size, seconds end
   local voters, nodes, err = 0, cluster:nodes()
   if not nodes then return nil, err end
   for _, node in ipairs(nodes) do
     if node.role == "voter" then voters = voters + 1 end
   end
-  if voters == 1 then return sizes, seconds end
+  if voters == 1 then return size, seconds end
   return refuse("the index %s is %s, and building an index of more than %s can make the"
     .. " cluster lose its leader. Restore into a single-node cluster, and let the other nodes join"
     .. " afterwards: see \"Rebuild a cluster\" in docs/backups.md", errors.visible(largest),
@@ -105,8 +133,8 @@ end
 -- @tparam table cluster
 -- @tparam table headers database name -> the `header` of its file
 -- @tparam number atomic_bytes the largest file that is restored in one transaction
--- @treturn table|false|nil `max_value_bytes` as in SHOW NODE, and `databases`: name -> `old_bytes`
--- and `growth`. False if the leader enforces no quota
+-- @treturn table|false|nil `max_value_bytes` as in SHOW NODE, the `spare_bytes` of memory, and
+-- `databases`: name -> `old_bytes` and `growth`. False if the leader enforces no quota
 -- @treturn dqlite.error|nil
 function restore_size.check_quota(cluster, headers, atomic_bytes)
   local node, err = ask_leader(cluster)
@@ -119,7 +147,9 @@ function restore_size.check_quota(cluster, headers, atomic_bytes)
   end
   local room = node.quota_bytes + RESERVE_SHARE * node.quota_reserve_bytes - node.quota_used_bytes
   if needs_room and growth > room then return nil, quota_error(node, growth) end
-  return { max_value_bytes = node.max_value_bytes, databases = databases }
+  local data_bytes = node.quota_used_bytes + math.max(growth, 0)
+  return { max_value_bytes = node.max_value_bytes, databases = databases,
+    spare_bytes = node.quota_memory_bytes - BASE_MEMORY_BYTES - MEMORY_PER_DATA * data_bytes }
 end
 
 local LARGEST_ROW = "SELECT max(mx_payload) FROM temp.dqlite_restoring WHERE aggregate = 1"

@@ -89,6 +89,37 @@ describe("at the quota,", function()
     assert(full_node.pool(empty, "shop"):lock "job"):unlock()
   end)
 
+  it("an index that is too large for one commit is built in steps", function()
+    local SUMMARY = "SELECT count(*) || ' ' || sum(rowid * v) || hex(max(v)) FROM t NOT INDEXED"
+    local roomy, empty = start(400e6), start(40e6)
+    local old, new = create(roomy, "shop"), full_node.pool(empty, "shop")
+    assert(full_node.insert(old, "INSERT INTO t SELECT iif(i < 3, char(0, i), i)", 96001))
+    assert(old:execute "CREATE INDEX i ON t (v, printf('%380d', v))")
+    assert.near(40e6, used(roomy), 1e6)
+    run(roomy, "backup", "shop", "shop.db")
+    run(empty, "restore", "shop", "shop.db")
+    assert.equal(assert(old:fetchval(SUMMARY)), new:fetchval(SUMMARY))
+    assert.equal(7, new:fetchval "SELECT rowid FROM t INDEXED BY i WHERE v = 7")
+  end)
+
+  -- Each of the 10,000 rows counts as two pages, which makes 17 steps.
+  for _, key in ipairs { "(-v, zeroblob(700))", "(v / 3 DESC, zeroblob(700))",
+    "(-v, zeroblob(700)) WHERE v > 0" } do
+    it("a large descending index stays dense: " .. key, function()
+      local roomy, node = start(400e6), start(9e6)
+      local old = create(roomy, "shop")
+      assert(full_node.insert(old, "INSERT INTO t SELECT i", 10000))
+      assert(old:execute("CREATE INDEX i ON t " .. key))
+      run(roomy, "backup", "shop", "shop.db")
+      local cluster, steps = assert(dqlite.cluster(node.address, patient())), 0
+      assert(cluster:restore("shop", place .. "/shop.db", { progress = function(copied, size)
+        if copied < size then steps = steps + 1 end
+      end }))
+      assert.is_true(steps >= 12)
+      assert.is_true(used(node) < 1.25 * used(roomy))
+    end)
+  end
+
   it("a restore releases the pages that VACUUM cannot, and drop releases all", function()
     local dir = nodes.fresh_dir()
     local node = start(12.5e6, { dir = dir })
