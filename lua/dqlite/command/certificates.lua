@@ -60,7 +60,9 @@ if [ -z "$is_renewal" ] && { [ -e $name.pem ] || [ -e $name.key ]; }; then
   if [ $name != cluster ] && serial_of $name.pem >/dev/null 2>&1; then record . $name; fi
   fail "$exists"
 elif [ -e ca.pem ] && [ ! -e ca.key ]; then
-  fail "$dir lacks ca.key, which signs certificates: run this command where that key is stored"
+  advice="run this command where that key is stored"
+  [ -z "$is_renewal" ] || advice="copy it there for this command, and remove the copy afterward"
+  fail "$dir lacks ca.key, which signs certificates: $advice"
 fi
 cat >$new/settings <<END
 [req]
@@ -112,7 +114,16 @@ echo "done $(pwd)"]]
 
 -- Our own authority expires with the certificate, so it is renewed too. It keeps its key and its
 -- name, so all that it has signed stays valid. The rest of ca.pem is kept: it lists revocations.
+-- Prints the names of the old and the new certificate. As in OpenSSL, the common name counts only
+-- if there is no DNS name.
 local RENEW = ISSUE .. [[
+names_of() {
+  list=$(openssl x509 -noout -ext subjectAltName -in $1 2>/dev/null | sed 1d | tr , '\n')
+  echo "$list" | sed -nE 's/^ *(DNS|IP Address)://p'
+  echo "$list" | grep -q DNS: || openssl x509 -noout -subject -nameopt multiline -in $1 |
+    sed -nE 's/^ *commonName *= ([^ ]+)$/\1/p'
+}
+old_names=$(names_of cluster.pem | tr '\n' ' ') new_names=$(names_of $new/cluster.pem | tr '\n' ' ')
 files="cluster.key cluster.pem"
 if openssl x509 -noout -subject -in ca.pem | grep -qx 'subject=CN *= *dqlite authority'; then
   files="ca.pem $files"
@@ -126,10 +137,11 @@ for file in $files; do
   chmod $(stat -Lc %a $file) $new/$file
 done
 for file in $files; do mv -f $new/$file "$(readlink -f $file)"; done
+echo "names: $old_names-> $new_names"
 echo "done $(pwd)"]]
 
 -- Appends "revoked" lines to ca.pem. Nodes read them; other programs ignore them. Prints each
--- serial number, and "incomplete" if issued.txt may lack some.
+-- line, and "incomplete" if issued.txt may lack some.
 local REVOKE = [[
 [ -e "$dir/ca.pem" ] || fail "$dir must contain ca.pem"
 cd -- "$dir" >/dev/null
@@ -138,8 +150,9 @@ serials= current=
 [ ! -e $name.pem ] || current=$(serial_of $name.pem)
 [ -n "$serials$current" ] || fail "$dir has neither $name.pem nor a record of $name in issued.txt"
 for serial in $(printf '%s\n' $serials $current | sort -u); do
-  append ca.pem "revoked $serial # $name"
-  echo $serial
+  line="revoked $serial # $name"
+  append ca.pem "$line"
+  echo "$line"
 done
 for word in $(checksum_of ca.pem) $current; do grep -qsw $word issued.txt || echo incomplete; done
 echo "done $(pwd)"]]
@@ -169,10 +182,23 @@ What to do:
 ]]
 
 local RENEWED = [[
-%s now has a new cluster.pem and cluster.key.
+%s now has a new cluster.pem and cluster.key, valid for %s.
 If this command created the authority, ca.pem has been renewed too, with the same key.
-Copy these three files over the old ones on each other machine, with scp or cp, which keep their
-owner and mode. Give ca.pem to the clients before the old one expires. The nodes need no restart.
+
+What to do, if the other nodes keep their files in /etc/dqlite:
+1. A node's ca.pem may revoke certificates that this one does not. Collect those from each NODE:
+     { echo; ssh NODE grep -i revoked /etc/dqlite/ca.pem; } | sort -u >>%s/ca.pem
+   If the nodes trust additional authorities, append their certificates too.
+2. Only then copy the files to each NODE. This keeps their owner and mode, and needs no restart:
+     scp %s/ca.pem %s/cluster.* NODE:/etc/dqlite
+3. Give ca.pem to the clients before the old one expires.
+]]
+
+local DROPPED = [[
+luadqlite: warning: the certificate is no longer valid for %s.
+Clients and nodes that expect such a name cannot connect to a node that uses these files. To keep
+all names, run this command again now, with these options:
+     --renew --name %s
 ]]
 
 local CLIENT_DONE = [[
@@ -181,7 +207,9 @@ Give the client both files and ca.pem, but no other key. Keep issued.txt here fo
 ]]
 
 local REVOKED = [[
-%s/ca.pem now lists %d certificate%s of %s as revoked. Replace ca.pem on every node with this file.
+%s/ca.pem now lists %d certificate%s of %s as revoked.
+Add the following to the end of ca.pem on every node, and keep what is already there:
+     %s
 Each node then closes that client's connections within a second and refuses new ones.
 `luadqlite status` reports any node that you have missed.
 ]]
@@ -199,7 +227,7 @@ function certificates.define(command)
   command:argument("dir", "The output directory. It is created if it does not exist.")
   command:option("--name", "A machine's host name or address, besides localhost. Can be repeated.")
     :argname "NAME":count "*"
-  command:flag("--renew", "Renew the authority and the nodes' certificate; --name is optional.")
+  command:flag("--renew", "Renew the CA and the nodes' certificate; --name replaces its names.")
   command:option("--client", "Create NAME.pem and NAME.key for a client, with the rights below.")
     :argname "NAME"
   command:option("--read", "Allow the client to read this database. Can be repeated.")
@@ -261,11 +289,34 @@ local function make_for_nodes(args, context)
   return dir, err
 end
 
+local function find_all(text, pattern)
+  local list = {}
+  for match in text:gmatch(pattern) do list[#list + 1] = match end
+  return list
+end
+
+-- `given` has the values of --name; the other two are the names in the certificates.
+local function warn_of_dropped(old, new, given)
+  local is_kept, dropped, wanted = {}, {}, {}
+  for _, name in ipairs(new) do is_kept[name] = true end
+  for i, name in ipairs(given[1] and given or new) do wanted[i] = name end
+  for _, name in ipairs(old) do
+    if not is_kept[name] then dropped[#dropped + 1], wanted[#wanted + 1] = name, name end
+  end
+  if not dropped[1] then return end
+  output.flush()
+  io.stderr:write(DROPPED:format(table.concat(dropped, ", "), table.concat(wanted, " --name ")))
+end
+
 local function renew(args, context)
-  local extension = args.name[1] and select(2, read_names(args.name, context))
-  local dir, err = run_script(RENEW, args.dir, "cluster", "dqlite member", extension or "", "renew")
-  if dir then output.write(RENEWED:format(dir)) end
-  return dir, err
+  local extension = args.name[1] and select(2, read_names(args.name, context)) or ""
+  local dir, printed = run_script(RENEW, args.dir, "cluster", "dqlite member", extension, "renew")
+  if not dir then return nil, printed end
+  local old, new = printed:lower():match "names: ([^\n]*)%-> ([^\n]*)"
+  local names, path = find_all(new, "%S+"), dir:find "[^%w/._-]" and quote(dir) or dir
+  output.write(RENEWED:format(dir, table.concat(names, ", "), path, path, path))
+  warn_of_dropped(find_all(old, "%S+"), names, args.name)
+  return dir
 end
 
 -- Percent-encodes a database name, as src/node/server/rights.c expects.
@@ -304,8 +355,9 @@ end
 local function revoke(args)
   local dir, printed = run_script(REVOKE, args.dir, args.revoke)
   if not dir then return nil, printed end
-  local _, count = printed:gsub("serial=%S+\n", "")
-  output.write(REVOKED:format(dir, count, count == 1 and "" or "s", args.revoke))
+  local lines = find_all(printed, "(revoked serial=[^\n]*)\n")
+  output.write(REVOKED:format(dir, #lines, #lines == 1 and "" or "s", args.revoke,
+    table.concat(lines, "\n     ")))
   output.flush()
   if printed:find "\nincomplete\n" then io.stderr:write(INCOMPLETE:format(args.revoke, dir)) end
   return true

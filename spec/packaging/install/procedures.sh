@@ -82,8 +82,10 @@ needs_its_disk() {
 }
 
 renew_certificates() {
+  on 3 'echo revoked serial=1A >>/etc/dqlite/ca.pem' || return
   on 1 "cp /etc/dqlite/cluster.pem /shared/old.pem; cp -p /shared/ca.key /etc/dqlite
-    $(block tls --renew)" && on_all '! cmp /etc/dqlite/cluster.pem /shared/old.pem'
+    $(block tls --renew)" && on_all 'grep -x "revoked serial=1A" /etc/dqlite/ca.pem
+    ! cmp /etc/dqlite/cluster.pem /shared/old.pem'
 }
 
 copy_off_site() {
