@@ -324,11 +324,21 @@ local function encode(name)
   return (name:gsub("[^A-Za-z0-9_.-]", function(char) return ("%%%02X"):format(char:byte()) end))
 end
 
+-- Nodes compare names literally, so a pattern of the shell or of LIKE would grant nothing.
+local function pattern_refusal(name)
+  for _, wildcard in ipairs { "[*?]", "%[.+%]", "{.+}", "^%%", "%%$" } do
+    if name:find(wildcard) then
+      return ("'%s' looks like a pattern, but a right names exactly one database: repeat the option"
+        .. " for each database"):format(errors.visible(name))
+    end
+  end
+end
+
 local function read_rights(args, context)
   local words = { args.admin and "admin" or nil }
   for _, verb in ipairs { "write", "read" } do
     for _, name in ipairs(args[verb]) do
-      local refusal = core.database_refusal(name)
+      local refusal = core.database_refusal(name) or pattern_refusal(name)
       if refusal or args.admin then context:misuse(refusal or "--admin includes all databases") end
       words[#words + 1] = verb .. ":" .. encode(name)
     end

@@ -475,6 +475,14 @@ describe("certificates with rights #fts5 #rtree", function()
     other[1]:await_event("refused", "only a guarded node")
   end)
 
+  it("are not patterns", function()
+    for i, name in ipairs { "tenant-*", "*", "a?c", "t[0-9]", "t{1,2}", "tenant-%", "%-eu" } do
+      assert.matches("looks like a pattern.*status 2", luadqlite("", "certificates", dir,
+        "--client", "tenants", "--read", "shop", i % 2 == 0 and "--read" or "--write", name))
+    end
+    issue("tenants", "--write", "tenant-1", "--write", "tenant_2.db")
+  end)
+
   it("cannot be made by mistake, or by half", function()
     local function run(...) return luadqlite("", "certificates", ...) end
     local missing = place:fresh "missing"
