@@ -11,6 +11,7 @@ local state_of = require "dqlite.util.class".state_of
 
 local WRITER, NODE = "nsComment = critical, dqlite: write:shop", "subjectAltName = IP:127.0.0.1"
 local INSERT = "INSERT INTO t VALUES (1)"
+local DAY = 24 * 3600
 
 local place, ca, cluster, opened
 
@@ -46,6 +47,39 @@ describe("an expired certificate", function()
     cluster:stop()
     place:close()
     assert.same({}, restarts)
+  end)
+
+  it("is announced once for each name, 30 days ahead", function()
+    for _, client in ipairs { { "later", WRITER, 31 }, { "web", WRITER, 29 }, { "web", WRITER, 5 },
+      { "root", "", 5 } } do
+      ca:sign(client[1], client[2], { to = client[3] * DAY })
+      local raw = open(session.connect, client[1], cluster[1].address)
+      assert(raw:request "LEADER")
+      raw:close()
+    end
+    local date = ca:shell 'date -u +%F -d "$(openssl x509 -noout -enddate <root.pem | cut -c 10-)"'
+    assert.matches("expires on " .. date:match "%S+",
+      cluster[1]:await_event("certificates", "root").message, 1, true)
+    local logged = {}
+    for i, event in ipairs(cluster[1]:events "certificates") do
+      logged[i] = event.level .. " " .. event.certificate
+    end
+    assert.same({ "warning web", "warning root" }, logged)
+  end)
+
+  it("is announced for a client that connected earlier, but not for a node's link", function()
+    local seconds, link = 1
+    repeat -- until the link is open before its last 30 days begin
+      seconds = seconds * 2 + 1
+      local due = os.time() + seconds
+      link = "link" .. seconds
+      ca:sign(link, "", { to = 30 * DAY + seconds })
+      assert(open(session.connect, link, cluster[1].address):request "LEADER")
+    until os.time() < due - 1
+    ca:sign("web", WRITER, { to = 30 * DAY + seconds + 1 })
+    open(dqlite.connect, "web")
+    cluster[1]:await_event("certificates", "web")
+    assert.not_matches(link, cluster[1].process:output())
   end)
 
   it("ends a client's connection after its transaction or its result", function()

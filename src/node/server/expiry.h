@@ -1,5 +1,5 @@
-/* Ends the connection of a client whose certificate has expired, once it is
- * outside a transaction. These functions are for the loop thread. */
+/* Warns before a client's certificate expires. Afterward, ends its connection
+ * once it is outside a transaction. These functions are for the loop thread. */
 #ifndef DQN_EXPIRY_H
 #define DQN_EXPIRY_H
 
