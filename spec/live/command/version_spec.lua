@@ -1,4 +1,4 @@
--- What the command says about the version of libdqlite.
+-- What the command says about the versions of libdqlite and SQLite.
 local cjson = require "cjson"
 local eventually = require "spec.support.eventually"
 local library = require "dqlite.node.library"
@@ -62,5 +62,45 @@ describe("the version of libdqlite", function()
 
   it("does not make a temporary database print anything", function()
     assert.equal("", (subprocess.run 'assert(require "dqlite".temporary():fetchval "SELECT 1")'))
+  end)
+end)
+
+describe("the version of SQLite", function()
+  local version
+
+  setup(function()
+    version = subprocess.run
+      'io.write((require "dqlite".temporary():fetchval "SELECT sqlite_version()"))'
+  end)
+
+  it("is shown by --version", function()
+    assert.matches((", SQLite %s, "):format(version),
+      subprocess.output_of(subprocess.lua_command("bin/luadqlite", "--version")), 1, true)
+  end)
+
+  it("is shown by status, which warns while the members are known to differ", function()
+    local cluster, place = services.plan(3), scratch.new()
+    finally(function()
+      cluster:stop()
+      place:close()
+    end)
+    local function healthy_status()
+      return eventually("status --strict succeeds", function()
+        local output, status = cluster:run("status", "--strict")
+        return status == 0 and output:find "1 more voter" and output, output
+      end)
+    end
+    scratch.write(place.path .. "/new.c", 'char *sqlite3_libversion(void) { return "3.999.0"; }')
+    assert.equal("", scratch.run(place.path, "cc -shared -fPIC -o new.so new.c 2>&1"))
+    cluster[3].variables = ('LD_PRELOAD="$LD_PRELOAD %s/new.so"'):format(place.path)
+    for _, node in ipairs(cluster) do node:start() end
+    local output = healthy_status()
+    assert.matches(cluster[1].address .. " [^\n]* " .. version, output)
+    assert.matches(cluster[3].address .. " [^\n]* 3.999.0", output)
+    assert.matches("different versions of SQLite %([%d.]+, [%d.]+%)", output)
+    cluster[3]:crash()
+    cluster[3].variables = cluster[3].variables .. " DQLITE_GUARD=0"
+    cluster[3]:start()
+    assert.not_matches("versions of SQLite", healthy_status())
   end)
 end)
