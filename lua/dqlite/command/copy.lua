@@ -1,6 +1,7 @@
 --- Copies a database of a cluster into one SQLite file.
 -- @module dqlite.command.copy
 
+local backup_files = require "dqlite.command.backup_files"
 local backup_set = require "dqlite.command.backup_set"
 local contents = require "dqlite.cluster.database"
 local classes = require "dqlite.util.class"
@@ -124,7 +125,7 @@ end
 
 local function keep(file, path)
   local done, reason =
-    backup_set.copy_file(type(file) == "number" and "/proc/self/fd/" .. file or file, path)
+    backup_files.copy_file(type(file) == "number" and "/proc/self/fd/" .. file or file, path)
   return done and "It was kept as " .. path or "It could not be kept: " .. reason
 end
 

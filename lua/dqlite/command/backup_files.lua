@@ -1,0 +1,99 @@
+--- Stages, copies and installs the files of backups. Unless they return an error, the functions
+-- raise a message if a file cannot be read or written.
+-- @module dqlite.command.backup_files
+
+local core = require "dqlite.core"
+local database_files = require "dqlite.util.database_files"
+local native = require "dqlite.util.native"
+
+local error, io, ipairs, os, pcall, table = error, io, ipairs, os, pcall, table
+
+local STAGING = ".dqlite-incomplete"
+local LOCK = "lua-dqlite.lock" -- the file that handle:lock creates
+local CHUNK_BYTES = 65536
+
+local function expect(result, message)
+  return result or error(message, 0)
+end
+
+local function storage()
+  return native.load "dqlite.node_core".storage
+end
+
+local function list(dir)
+  local names = expect(storage().list(dir))
+  table.sort(names)
+  return names
+end
+
+-- Removes a file, or a directory recursively. A symbolic link is removed, not followed.
+local function remove_tree(path)
+  if os.remove(path) then return end
+  for _, name in ipairs(list(path)) do remove_tree(path .. "/" .. name) end
+  expect(os.remove(path))
+end
+
+local backup_files = { expect = expect, storage = storage, list = list, remove_tree = remove_tree }
+
+local function clear(staging)
+  for _, name in ipairs(list(staging)) do
+    if name ~= LOCK then remove_tree(staging .. "/" .. name) end
+  end
+end
+
+--- Calls `use` with an empty, locked staging directory, and removes the directory afterwards. The
+-- leftovers of an interrupted backup are removed first.
+-- @tparam string prefix the start of the staging path: a file name, or a directory and a slash
+-- @tparam function use
+-- @return the first two results of `use`
+function backup_files.with_staging(prefix, use)
+  local staging = prefix .. STAGING
+  expect(storage().make_directory(staging, true))
+  local lock = native.load "dqlite.node_core".handle()
+  local is_locked, reason = lock:lock(staging, false)
+  expect(is_locked, reason or "another backup is being written to " .. staging)
+  clear(staging)
+  local ok, result, err = pcall(use, staging)
+  pcall(remove_tree, staging)
+  lock:stop()
+  if not ok then error(result, 0) end
+  return result, err
+end
+
+--- Moves a verified copy into place, durably.
+function backup_files.install(from, to)
+  expect(database_files.make_room(to))
+  expect(storage().rename(from, to))
+end
+
+local function write_all(source, target, path)
+  repeat
+    local chunk, failed = source:read(CHUNK_BYTES)
+    local done, _, reason = target:write(chunk or "")
+    if failed or not done then return nil, failed or reason end
+  until not chunk
+  local done, reason = database_files.make_room(path)
+  if not done then return nil, reason end
+  local is_finished, _, failed = target:finish()
+  return is_finished, failed
+end
+
+--- Copies a database file, atomically and durably.
+-- @tparam string from
+-- @tparam string to
+-- @treturn true|nil
+-- @treturn string|nil the error message
+function backup_files.copy_file(from, to)
+  local source, failed = io.open(from, "rb")
+  if not source then return nil, failed end
+  local target, _, reason = core.new_file(to)
+  local done
+  if target then
+    done, reason = write_all(source, target, to)
+    target:discard()
+  end
+  source:close()
+  return done, reason and to .. ": " .. reason
+end
+
+return backup_files
