@@ -44,6 +44,10 @@ local function find_node(dir)
   return data, is_running
 end
 
+local function cluster_id_of(dir)
+  return (node_storage.read_cluster_id((find_node(dir))))
+end
+
 local function with_log(context, dir, use)
   context:progress "verifying the node's files"
   local data, is_running = find_node(dir)
@@ -92,8 +96,7 @@ local function write_marker(context, dir, members)
   context:progress "contacting the cluster"
   local cluster, err = clusters.new(addresses, options)
   if not cluster then error(errors.describe(err), 0) end
-  cluster:commit_to { members = members,
-    cluster_id = node_storage.read_cluster_id((find_node(dir))) }
+  cluster:commit_to { members = members, cluster_id = cluster_id_of(dir) }
   local deadline = core.now() + context.args.timeout
   local marker, reason = try_marker(cluster)
   while not marker and core.now() < deadline do
@@ -250,7 +253,7 @@ local function copy(context, dir, staging, wanted)
     return write_copies(context, log, staging, wanted)
   end) or copy_current(context, dir, staging, wanted, log_of_running)
   return { copies = result.copies, index = result.index, term = result.term,
-    is_current = log_of_running ~= nil, time = time }
+    is_current = log_of_running ~= nil, time = time, cluster_id = cluster_id_of(dir) }
 end
 
 -- Takes the results of pcall, and returns the value or raises the error. Errors in writing a copy
@@ -281,7 +284,8 @@ end
 -- @tparam[opt] string wanted the name of one database; default: all
 -- @treturn table `copies`, a list with `database`, `path` and `size`; `term` and `index` of the
 -- last entry; `is_current`, false if the node is not running; `time` in seconds since 1970: current
--- copies have all writes that were confirmed before it, and others have none from after it
+-- copies have all writes that were confirmed before it, and others have none from after it;
+-- `cluster_id`, if the directory has one
 function extract.copy(context, dir, staging, wanted)
   load_modules(context)
   return check_result(dir, pcall(copy, context, dir, staging, wanted))

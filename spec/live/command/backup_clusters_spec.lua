@@ -1,0 +1,92 @@
+-- Backup sets of several clusters in one directory.
+local cluster = require "spec.support.cluster"
+local operator = require "spec.live.command.operator"
+local scratch = require "spec.support.scratch"
+
+describe("among the backup sets of two clusters,", function()
+  local dir, ours, theirs
+
+  local function start(value)
+    local shell = operator(dir.path)
+    shell(([[luadqlite sql shop "CREATE TABLE t AS SELECT '%s' AS v"
+      luadqlite sql wiki "CREATE TABLE t (v)"; luadqlite backup --all %s]]):format(value, value))
+    return shell
+  end
+
+  -- Fills "sets" with sets of the years 2001, 2002, ...
+  local function arrange(...)
+    ours "rm -rf sets; mkdir sets"
+    for i, name in ipairs { ... } do
+      assert.equal("", ours(("cp -a %s sets/200%d-01-01T000000Z"):format(name, i)))
+    end
+  end
+
+  local function years()
+    return ours "ls sets | grep -o ^200. | xargs"
+  end
+
+  setup(function()
+    dir = scratch.new()
+    ours, theirs = start "ours", start "theirs"
+    ours "cp -a ours unnamed; sed -i '/^cluster /d' unnamed/MANIFEST"
+  end)
+
+  teardown(function()
+    cluster.stop_all()
+    dir:close()
+  end)
+
+  it("restore lists the newest of each, and accepts any of these", function()
+    arrange("ours", "unnamed", "ours", "theirs", "theirs")
+    local said = theirs "luadqlite restore --replace --all sets"
+    assert.matches("several clusters[^\n]*\n  sets/2005%S+ %(cluster %d+%)\n  sets/2003%S+ %(" ..
+      "cluster %d+%)\n  sets/2002%S+ %(no cluster ID%)\nstatus 1\n$", said)
+    assert.equal("v\ntheirs\n", theirs "luadqlite sql shop 'SELECT v FROM t'")
+    theirs("luadqlite restore --replace --all " .. said:match "sets/2003%S+")
+    assert.equal("v\nours\n", theirs "luadqlite sql shop 'SELECT v FROM t'")
+  end)
+
+  it("restore does not count sets without an ID as a cluster", function()
+    for _, names in ipairs { { "ours", "unnamed" }, { "unnamed", "ours" } } do
+      arrange(names[1], names[2])
+      assert.matches("set, sets/2002.*restored\n$", ours "luadqlite restore --replace sets")
+    end
+  end)
+
+  for _, from in ipairs { "--all", "--all --dir $DIR" } do
+    it("--keep counts only its own and those without an ID: " .. from, function()
+      arrange("theirs", "unnamed", "ours", "ours", "theirs")
+      assert.matches("Note: sets also has 2 sets of another cluster.*sets/2005%S+ %(cluster %d+%)",
+        ours("luadqlite backup --keep 2 sets " .. from))
+      assert.equal("2001 2004 2005\n", years())
+    end)
+  end
+
+  it("a cluster without an ID prunes no set that has one", function()
+    arrange("theirs", "unnamed")
+    ours "mkdir staging"
+    require "dqlite.command.backup_set".prune({ dir = dir.path .. "/sets", set = "",
+      staging = dir.path .. "/staging" }, 0, {})
+    assert.equal("2001\n", years())
+  end)
+
+  it("a rebuilt cluster replaces an undated set, and says so", function()
+    assert.matches("Note: the previous set in undated was of another cluster[^\n]*\n$",
+      ours "cp -a theirs undated; luadqlite backup --all undated")
+    assert.not_matches("Note", ours "luadqlite backup --all undated")
+  end)
+
+  it("a last good copy never comes from the other cluster", function()
+    ours "luadqlite sql shop 'CREATE TABLE dqlite_restoring (id, step)'"
+    finally(function() ours "luadqlite sql shop 'DROP TABLE dqlite_restoring'" end)
+    for _, name in ipairs { "ours", "unnamed" } do
+      arrange(name, "theirs")
+      assert.matches("\nolder shop 2001",
+        ours "luadqlite backup --all --keep 1 sets; cat sets/*/M*")
+    end
+    ours "cp -a theirs reused"
+    for _ = 1, 2 do
+      assert.matches("\nmissing shop\n", ours "luadqlite backup --all reused; cat reused/MANIFEST")
+    end
+  end)
+end)
