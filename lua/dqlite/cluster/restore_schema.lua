@@ -56,8 +56,17 @@ local function find_rowid(file, name, is_taken)
   end
 end
 
--- Returns a table's rowid and its columns that are not generated, separated by commas.
-local function read_columns(file, name)
+-- Returns the WHERE clause, if any, for the rows to restore. A restored lock would block everyone
+-- until it expires, and let its former holder write again.
+local function filter_of(file, name)
+  local filter = " WHERE NOT " .. locks.IS_ENTRY
+  return name == '"dqlite_dict"' and file:query("SELECT mark FROM dqlite_dict" .. filter) and filter
+    or ""
+end
+
+-- Returns an entry of `tables`. Its `columns` are the rowid and the columns that are not generated,
+-- separated by commas.
+local function read_table(file, name)
   local rows, err = file:select(("PRAGMA table_xinfo(%s)"):format(name))
   if not rows then return nil, err end
   local columns, is_taken = {}, {}
@@ -67,26 +76,20 @@ local function read_columns(file, name)
     if not is_generated then append(columns, '"' .. column:gsub('"', '""') .. '"') end
   end
   local rowid = #columns < MAX_COLUMNS and find_rowid(file, name, is_taken)
-  return (rowid and rowid .. ", " or "") .. table.concat(columns, ", ")
-end
-
--- Returns the WHERE clause, if any, for the rows to restore. A restored lock would block everyone
--- until it expires, and let its former holder write again.
-local function filter_of(file, name)
-  local filter = " WHERE NOT " .. locks.IS_ENTRY
-  return name == '"dqlite_dict"' and file:query("SELECT mark FROM dqlite_dict" .. filter) and filter
-    or ""
+  if rowid then table.insert(columns, 1, rowid) end
+  return { name = name, rowid = rowid, columns = table.concat(columns, ", "),
+    filter = filter_of(file, name), is_internal = INTERNAL[name] ~= nil }
 end
 
 -- Adds a row of OBJECTS to the result of `read`. Returns an error, or nil.
 local function add_object(result, file, row)
   local kind, name, sql, literals = row[1], row[2], row[3], row[4]
   if kind == "table" then
-    local columns, err = read_columns(file, name)
-    append(result.tables, { name = name, columns = columns, filter = filter_of(file, name),
-      is_internal = INTERNAL[name] ~= nil, added_bytes = 0, rewritten_pages = 0 })
+    local entry, err = read_table(file, name)
+    if not entry then return err end
+    entry.added_bytes, entry.rewritten_pages = 0, 0
+    append(result.tables, entry)
     for _, text in ipairs(INTERNAL[name] or { sql }) do append(result.before_rows, text) end
-    return err
   elseif kind == "index" then
     append(result.indexes, { name = name, sql = sql, table = row[5] })
   elseif kind == "virtual" then
@@ -99,7 +102,7 @@ end
 --- Reads the schema of a file. All names in the result are quoted.
 -- @tparam table file of dqlite.cluster.restore_source
 -- @treturn table|nil the lists `before_rows` (statements that create the tables), `tables` (`name`,
--- `columns`, `filter`, `is_internal`), `indexes` and `virtual_tables` (`name`, `sql`), and
+-- `rowid`, `columns`, `filter`, `is_internal`), `indexes` and `virtual_tables` (`name`, `sql`), and
 -- `after_rows` (statements for views, triggers and the header). A restore follows this order
 -- @treturn dqlite.error|nil
 function schemas.read(file)

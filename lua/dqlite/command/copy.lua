@@ -5,6 +5,7 @@ local backup_files = require "dqlite.command.backup_files"
 local backup_set = require "dqlite.command.backup_set"
 local contents = require "dqlite.cluster.database"
 local classes = require "dqlite.util.class"
+local clean_copy = require "dqlite.command.clean_copy"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local member = require "dqlite.cluster.member"
@@ -14,7 +15,8 @@ local schemas = require "dqlite.cluster.restore_schema"
 local source = require "dqlite.cluster.restore_source"
 local write_probe = require "dqlite.command.write_probe"
 
-local io, math, ipairs, pcall, require, type = io, math, ipairs, pcall, require, type
+local io, math, ipairs, pcall, require, select, type =
+  io, math, ipairs, pcall, require, select, type
 
 local LINEARIZABLE = require "dqlite.config.options".new { consistency = "linearizable" }
 
@@ -129,21 +131,45 @@ local function keep(file, path)
   return done and "It was kept as " .. path or "It could not be kept: " .. reason
 end
 
-local function keep_unrestorable(file, path, err)
+local function warn(context, ...)
+  context:progress()
+  io.stderr:write("luadqlite: warning: ", ...)
+  io.stderr:write "\n"
+end
+
+--- Writes a verified copy to `path` without the remnants of deleted rows, if SQLite is installed.
+-- A failure is only a warning, since the copy is still a good backup.
+-- @tparam table context of the command
+-- @tparam string|int file its name, which may be `path`, or a descriptor
+-- @tparam string database
+-- @tparam string path
+-- @treturn number|nil its size in bytes; nil if the caller must store the copy as it is
+function copy.clean(context, file, database, path)
+  if not copy.can_verify() then return nil end
+  context:progress("rewriting " .. database)
+  local size, reason = clean_copy(file, path)
+  if size then return size end
+  warn(context, "the copy of ", errors.visible(database), " may contain deleted rows, because it",
+    " could not be rewritten: ", reason)
+end
+
+local function keep_unrestorable(context, file, database, path, err)
   return ("the copy is intact, but cannot be restored (%s). %s"):format(errors.describe(err),
-    keep(file, path .. backup_set.UNRESTORABLE))
+    copy.clean(context, file, database, path) and "It was kept as " .. path or keep(file, path))
 end
 
 --- Verifies a copy, if SQLite is installed. A copy that fails is saved next to `path`: it must not
 -- replace a good one, but most of its rows may be readable.
+-- @tparam table context of the command
 -- @tparam string|int file its name, or a descriptor
 -- @tparam string origin the address or the directory of the node
 -- @tparam string database
 -- @tparam string path where the caller stores a good copy
 -- @treturn string|nil why the copy is bad: it is corrupt, unreadable or unrestorable, or was taken
 -- during an unfinished restore
-function copy.verify(file, origin, database, path)
+function copy.verify(context, file, origin, database, path)
   if not copy.can_verify() then return nil end
+  context:progress("verifying " .. database)
   local damage, err, violation = source.find_damage(file)
   if err then
     return ("it cannot be verified: %s. %s"):format(errors.describe(err),
@@ -156,9 +182,9 @@ function copy.verify(file, origin, database, path)
     return "a restore of this database is running, or was interrupted and must be repeated (it has"
       .. " the table dqlite_restoring, whose name is reserved)"
   end
-  if violation then return keep_unrestorable(file, path, violation) end
-  local is_restorable, failed = schemas.rehearse_file(file)
-  return not is_restorable and keep_unrestorable(file, path, failed) or nil
+  local obstacle = violation or select(2, schemas.rehearse_file(file))
+  return obstacle
+    and keep_unrestorable(context, file, database, path .. backup_set.UNRESTORABLE, obstacle)
 end
 
 -- Returns the address of the node to copy, or nil and the reason. A node that may be stale is used
@@ -173,12 +199,11 @@ local function choose_node(context, health, database, path, must_be_current)
     return nil, ("%s, so the copy may be older than %s. Give the copy a new name")
       :format(reason, path)
   end
-  context:progress()
-  io.stderr:write("luadqlite: warning: ", reason, ", so the copy may be out of date\n")
+  warn(context, reason, ", so the copy may be out of date")
   return address
 end
 
---- Writes a verified copy from a node that is up to date.
+--- Writes a verified, clean copy from a node that is up to date.
 -- @tparam table context of the command
 -- @tparam string database
 -- @tparam string path of the file, which is replaced
@@ -201,10 +226,8 @@ function copy.from_cluster(context, database, path, must_be_current)
   return copy.from_node(cluster, address, database, path, {
     progress = copy.progress_hook(context, address ~= health.leader and "copying " .. database
       or "copying (blocks writes)", size),
-    verify = function(descriptor)
-      context:progress("verifying " .. database)
-      return copy.verify(descriptor, address, database, path)
-    end,
+    verify = function(fd) return copy.verify(context, fd, address, database, path) end,
+    store = function(fd) return copy.clean(context, fd, database, path) end,
   })
 end
 

@@ -280,14 +280,16 @@ end
 
 -- Merges the WAL into the database file, which then replaces any older file at `path`. Returns its
 -- size.
-local function finish(main, wal, path, verify)
+local function finish(main, wal, path, hooks)
   local size, _, reason = main:merge(wal)
   local done = size
   if size == 0 then done, reason = false, "there is no such database" end
-  if done and verify then
-    reason = verify(main:descriptor())
+  if done and hooks.verify then
+    reason = hooks.verify(main:descriptor())
     done = not reason
   end
+  local stored = done and hooks.store and hooks.store(main:descriptor())
+  if stored then return stored end
   if done then done, reason = database_files.make_room(path) end
   if done then done, _, reason = main:finish() end
   if done then return size end
@@ -305,7 +307,7 @@ local function dump_to(path, channel, deadline, database, max_size, hooks)
   end
   local files = { [database] = main, [database .. WAL_SUFFIX] = wal }
   local size, err = receive(channel, deadline, files, max_size, path, hooks.progress)
-  if size then size, err = finish(main, wal, path, hooks.verify) end
+  if size then size, err = finish(main, wal, path, hooks) end
   main:discard()
   wal:discard()
   return size and { [database] = size }, err
@@ -321,7 +323,7 @@ end
 -- @tparam[opt] string path where to write the database, with its WAL merged in
 -- @tparam[opt] table hooks used only with `path`. `progress(bytes)` reports the bytes received so
 -- far. `verify(fd)` runs before the new file replaces an older one, and returns a reason to reject
--- it, or nil
+-- it, or nil. `store(fd)` may then write `path` itself, and returns the size if it has
 -- @treturn table|nil file name -> contents; with `path`, `{ [database] = size }`
 -- @treturn table|nil the error
 function requests.dump(channel, deadline, database, max_size, path, hooks)

@@ -10,6 +10,11 @@ local watchdog = require "spec.support.watchdog"
 
 local COMMAND = subprocess.output_of "pwd":gsub("\n", "") .. "/bin/luadqlite"
 
+local FREE_PAGES = { errors = {}, statements = {
+  "CREATE TABLE fixed_free AS SELECT replace(hex(zeroblob(3000)), '0', 'remnant') AS a",
+  "DROP TABLE fixed_free",
+} }
+
 local function check(stage, problem)
   if problem then error(("%s: %s"):format(stage, tostring(problem)), 0) end
 end
@@ -75,6 +80,7 @@ local function back_up(self, stage, ...)
   local path = self.dir .. "/" .. stage
   run_command(self, stage, "backup", self.name .. "source", path, ...)
   compare_file(stage, path, self.original)
+  check(stage, scratch.read(path):find("remnant", 1, true) and "it has a dropped table's data")
   return path
 end
 
@@ -120,6 +126,7 @@ return function(plan, node, dir)
   local violates_types = plain.violates_types(dir .. "/plain")
   self.later = run_on_sqlite(dir .. "/plain", plan.later)
   run_on_node(self, "history", self.name .. "source", self.original)
+  run_on_node(self, "free pages", self.name .. "source", FREE_PAGES)
   if violates_types then return expect_unrestorable(self) end
   round_trip(self, "new")
   run_on_node(self, "old history", self.name .. "old", { statements = plan.old })

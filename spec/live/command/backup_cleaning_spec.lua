@@ -1,0 +1,99 @@
+-- Deleted rows are in no later backup (docs/security.md, Erase deleted data).
+local cluster = require "spec.support.cluster"
+local operator = require "spec.live.command.operator"
+local plain = require "spec.support.round_trip.plain"
+local scratch = require "spec.support.scratch"
+
+local HISTORY = [[
+PRAGMA user_version = 7; PRAGMA application_id = -8;
+CREATE TABLE old (id INTEGER PRIMARY KEY AUTOINCREMENT, v); CREATE INDEX i ON old (v);
+WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 2000)
+  INSERT INTO old SELECT i, iif(i % 100, 'secret ', 'public ') || i FROM n;
+CREATE TABLE t (v CHECK (main.t.v <> "")); INSERT INTO t SELECT v FROM old;
+CREATE TABLE u AS SELECT v FROM old; CREATE INDEX j ON u (v); ANALYZE;
+DROP TABLE old; INSERT INTO sqlite_sequence (rowid, name, seq) VALUES (5, 'next', 9);
+CREATE TABLE reuses_page (v);
+DELETE FROM t WHERE v LIKE 'sec%'; DELETE FROM u WHERE v LIKE 'sec%';]]
+
+local WAYS = { "shop \"file:it's.db\"", "--dir $DIR shop dir.db", "--all set",
+  "--dir $DIR --all --keep 1 sets" }
+
+describe("a backup after a DELETE", function()
+  local dir, shell, wanted
+
+  before_each(function()
+    local nodes
+    dir = scratch.new()
+    shell, nodes = operator(dir.path)
+    scratch.write(dir.path .. "/history", HISTORY)
+    assert.equal("", shell "mkdir out; luadqlite sql shop <history")
+    local object = assert(require "dqlite".cluster(nodes:addresses(),
+      require "spec.support.patient" ()))
+    assert(object:dump("shop", { to = dir.path }))
+    object:close()
+    assert.matches("secret", scratch.read(dir.path .. "/shop"))
+    wanted = plain.describe(dir.path .. "/shop")
+  end)
+
+  after_each(function()
+    cluster.stop_all()
+    dir:close()
+  end)
+
+  local function assert_copies(count)
+    assert.equal("", shell "find out -name '*incomplete' -o -type f ! -perm 600")
+    local _, found = shell "find out -type f ! -name MANIFEST":gsub("%S+", function(name)
+      local path = dir.path .. "/" .. name
+      assert.equal("\16\0\1\1", scratch.read(path):sub(17, 20)) -- the page size, and no WAL
+      assert.is_nil(plain.difference(wanted, plain.describe(path)))
+    end)
+    assert.equal(count, found)
+  end
+
+  it("has everything but the deleted rows", function()
+    for _, way in ipairs(WAYS) do
+      local path, size = shell("cd out; luadqlite backup " .. way):match "^(%S+): (%S+) kB\n"
+      assert.near(#scratch.read(dir.path .. "/out/" .. path), size * 1000, 100)
+    end
+    assert.matches("restored\n$", shell "cd out; luadqlite restore --replace set")
+    assert_copies(#WAYS + 1)
+    assert.equal("status 1\n", shell "grep -rl secret out")
+  end)
+
+  it("lacks them even if it cannot be restored", function()
+    shell([[luadqlite sql shop "PRAGMA writable_schema = ON;]]
+      .. "INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)"
+      .. [[VALUES('table','v','v',0,'CREATE VIRTUAL TABLE v USING unknown (a)')"]])
+    assert.matches("kept as out/a.unrestorable", shell "luadqlite backup shop out/a")
+    assert.equal("out/a.unrestorable:0\nstatus 1\n", shell "grep -rc secret out")
+  end)
+
+  it("is kept, with a warning, if the disk has no room to rewrite it", function()
+    for way, path in pairs {
+      ["shop out/a"] = "a",
+      ["--dir $DIR --all out/set"] = "set/.dqlite-incomplete/shop.db",
+    } do
+      local said = shell(('WRAPPER="strace -o /dev/null -e inject=/write:error=ENOSPC:when=3+'
+        .. ' -P $(pwd -P)/out/%s.dqlite-incomplete/copy"; luadqlite backup %s'):format(path, way))
+      assert.matches("warning: the copy of shop may contain deleted rows.*disk is full", said)
+      assert.not_matches("status", said)
+    end
+    assert_copies(2)
+  end)
+
+  it("is not rewritten by an SQLite that would change its rowids", function()
+    local source = require "dqlite.cluster.restore_source"
+    local file = assert(source.open(dir.path .. "/shop"))
+    local class, run = getmetatable(file), file.select
+    file:close()
+    stub(class, "select", function(self, text)
+      local rows, err = run(self, text)
+      if text:find "^ATTACH" then assert(run(self, "VACUUM clean")) end
+      return rows, err
+    end)
+    finally(function() class.select:revert() end)
+    assert.matches('the rowids of "t" would change', select(2,
+      require "dqlite.command.clean_copy"(dir.path .. "/shop", dir.path .. "/out/a")))
+    assert_copies(0)
+  end)
+end)
