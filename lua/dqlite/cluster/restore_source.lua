@@ -5,12 +5,13 @@ local core = require "dqlite.core"
 local coroutines = require "dqlite.util.coroutine"
 local database_files = require "dqlite.util.database_files"
 local errors = require "dqlite.error"
+local file_check = require "dqlite.cluster.file_check"
 local native = require "dqlite.util.native"
 local sql = require "dqlite.client.statement_info"
 local typed_columns = require "dqlite.client.typed_columns"
 
 local math, os, table, ipairs, pairs = math, os, table, ipairs, pairs
-local error, next, setmetatable, type = error, next, setmetatable, type
+local error, setmetatable, type = error, setmetatable, type
 
 local source = {}
 
@@ -21,15 +22,20 @@ local refuse = errors.refuse
 
 local HEADER = { "application_id", "user_version", "page_count", "page_size", "freelist_count" }
 
+local function connect(path)
+  local file, reason = native.load "dqlite.node_core".sqlite_file(path)
+  if not file then return refuse("%s: %s", path, reason) end
+  return setmetatable({ file = file, header = {} }, Source)
+end
+
 --- Opens a file in a read transaction, so that later changes to it are not seen. Its field `header`
 -- has the values of the PRAGMAs in HEADER.
 -- @tparam string|int path a file name or a descriptor
 -- @treturn table|nil
 -- @treturn dqlite.error|nil
 function source.open(path)
-  local file, reason = native.load "dqlite.node_core".sqlite_file(path)
-  if not file then return refuse("%s: %s", path, reason) end
-  local self = setmetatable({ file = file, header = {} }, Source)
+  local self, failed = connect(path)
+  if not self then return nil, failed end
   local begun, err = self:select "BEGIN"
   -- BEGIN is deferred: the snapshot starts only with the first read.
   if begun then begun, err = self:select "SELECT count(*) FROM sqlite_schema" end
@@ -39,6 +45,7 @@ function source.open(path)
   end
   if begun then return self end
   self:close()
+  if file_check.is_schema_error(err) then return refuse("%s", file_check.describe_schema(err)) end
   return nil, err
 end
 
@@ -210,93 +217,27 @@ end
 
 -- ---- integrity ----
 
--- Matches SQLite's messages for SQLITE_CORRUPT and SQLITE_NOTADB.
-local function is_corruption(err)
-  return err.message:find "image is malformed" or err.message:find "malformed database schema"
-    or err.message:find "not a database"
+--- Returns a writable copy in a temporary file, which SQLite deletes when it is closed.
+-- @treturn table|nil
+-- @treturn dqlite.error|nil
+function Source:scratch_copy()
+  local copy, err = connect ""
+  if not copy then return nil, err end
+  local done, reason = self.file:copy_to(copy.file)
+  if done then return copy end
+  copy:close()
+  return refuse("the SQLite file cannot be copied: %s", reason)
 end
 
--- The schema "temp" keeps a user's table from hiding the function.
-local VIRTUAL_COLUMNS = [[
-SELECT s.name || '.' || c.name, printf('SELECT count("%w") FROM "%w"', c.name, s.name)
-FROM sqlite_schema AS s CROSS JOIN temp.pragma_table_xinfo(s.name) AS c
-WHERE s.type = 'table' AND s.rootpage > 0 AND c.hidden = 2]]
-
--- INSERT evaluates virtual columns, but ADD COLUMN does not, so one can fail for an existing row.
-local function find_failing_column(self)
-  for _, each in ipairs(self:select(VIRTUAL_COLUMNS) or {}) do
-    local _, err = self:select(each[2])
-    if err and not is_corruption(err) then
-      return ("the generated column %s fails for some rows with \"%s\": correct them, or drop the"
-        .. " column"):format(errors.visible(each[1]), err.message:match ": (.*)")
-    end
-  end
-end
-
--- SQLite would optimize "IS NULL" away for these columns.
-local NOT_NULL_COLUMNS = [[
-SELECT printf('NULL value in %s.%s', s.name, c.name),
-  printf('SELECT 1 FROM "%w" NOT INDEXED WHERE typeof("%w") = ''null'' LIMIT 1', s.name, c.name)
-FROM sqlite_schema AS s CROSS JOIN temp.pragma_table_xinfo(s.name) AS c
-WHERE s.type = 'table' AND s.rootpage > 0 AND c."notnull"]]
-
--- Takes the set of the integrity check's complaints about NULLs, and returns one that reading the
--- rows does not refute. SQLite 3.40 tests the wrong column of some WITHOUT ROWID tables.
-local function confirm_nulls(self, complaints)
-  local is_refuted = {}
-  for _, each in ipairs(next(complaints) and self:select(NOT_NULL_COLUMNS) or {}) do
-    if complaints[each[1]] then
-      local rows = self:select(each[2])
-      if not rows or rows[1] then return errors.visible(each[1]) end
-      is_refuted[each[1]] = true
-    end
-  end
-  for text in pairs(complaints) do
-    if not is_refuted[text] then return errors.visible(text) end
-  end
-end
-
--- Runs SQLite's integrity check. Returns the first `damage`, and the first `violation`, which is a
--- row that no INSERT could store. What ordinary SQL can cause is not damage: a violated CHECK, a
--- value from ADD COLUMN, or an inconsistent virtual table. Virtual tables are unusable afterwards.
-local function check_integrity(self)
-  local found, nulls = { violation = find_failing_column(self) }, {}
-  self.file:drop_modules()
-  self:select "PRAGMA writable_schema = RESET"
-  self:select "PRAGMA ignore_check_constraints = ON"
-  local rows, err = self:query "PRAGMA integrity_check(2000000000)"
-  repeat
-    if rows then rows, err = self:rows(1) end
-    if not rows and (is_corruption(err) or not found.violation) then return nil, err end
-    local text = rows and rows[1] and rows[1][1] or "ok"
-    if text:find "^NULL value in " then
-      nulls[text] = true
-    elseif text:find "^non%-%u+ value in " then
-      found.violation = found.violation or ("%s, which its STRICT table does not allow:"
-        .. " update or drop that column"):format(errors.visible(text))
-    elseif not (text == "ok" or text:find "^NUMERIC value in " or text:find "^TEXT value in ") then
-      found.damage = errors.visible(text:gsub("^%*%*%*.-\n", ""):match "[^\n]*") -- no heading
-    end
-  until text == "ok" or found.damage
-  found.damage = found.damage or confirm_nulls(self, nulls)
-  return found
-end
-
---- Runs SQLite's integrity check on a file. Rows that violate a CHECK are not damage.
+--- Checks a file, which need not be readable.
 -- @tparam string|int file its name, or a descriptor
--- @treturn string|nil the first problem found
--- @treturn dqlite.error|nil the error if the check could not be run
--- @treturn string|nil why the rows cannot be restored, although the file is intact
-function source.find_damage(file)
-  local self, err = source.open(file)
-  local found
-  if self then
-    found, err = check_integrity(self)
-    self:close()
-  end
-  if found then return found.damage, nil, found.violation end
-  if is_corruption(err) then return (err.message:gsub("^.-: ", "")) end
-  return nil, err
+-- @return as `classify` in dqlite.cluster.file_check
+function source.classify(file)
+  local self, err = connect(file)
+  if not self then return nil, err end
+  local verdict, failed = file_check.classify(self)
+  self:close()
+  return verdict, failed
 end
 
 -- ---- checking that a file can be restored ----
@@ -310,15 +251,18 @@ function source.is_unfinished(file)
   return rows ~= nil and rows[1] ~= nil
 end
 
--- Refuses a file that fails the integrity check. That includes a corrupt index, even though a
--- restore rebuilds it, since the rows could then violate a UNIQUE constraint.
+-- Refuses a file that fails the integrity check, unless only for stale indexes. A restore would
+-- rebuild a corrupt index too, but the rows may be what is wrong.
 local function check_whole(self)
-  local found, err = check_integrity(self)
-  if not found then return nil, err end
-  if not (found.damage or found.violation) then return true end
-  if not found.damage then return refuse("the file cannot be restored: %s", found.violation) end
-  return refuse("the file is damaged: %s. Try to repair it with `REINDEX` or `.recover` in sqlite3",
-    found.damage)
+  local verdict, err = file_check.classify(self)
+  if not verdict then return nil, err end
+  if verdict.kind == "damaged" then
+    return refuse("the file is damaged: %s. Use an older backup, or salvage its rows with"
+      .. " `.recover` in sqlite3", verdict.detail)
+  end
+  local obstacle = verdict.kind == "schema" and verdict.detail or verdict.violation
+  if obstacle then return refuse("the file cannot be restored: %s", obstacle) end
+  return true
 end
 
 local function check_values(self)

@@ -8,6 +8,7 @@ local classes = require "dqlite.util.class"
 local clean_copy = require "dqlite.command.clean_copy"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local file_check = require "dqlite.cluster.file_check"
 local member = require "dqlite.cluster.member"
 local output = require "dqlite.command.output"
 local requests = require "dqlite.protocol.requests"
@@ -15,8 +16,8 @@ local schemas = require "dqlite.cluster.restore_schema"
 local source = require "dqlite.cluster.restore_source"
 local write_probe = require "dqlite.command.write_probe"
 
-local io, math, ipairs, pcall, require, select, type =
-  io, math, ipairs, pcall, require, select, type
+local io, math, ipairs, pcall, require, select, table, type =
+  io, math, ipairs, pcall, require, select, table, type
 
 local LINEARIZABLE = require "dqlite.config.options".new { consistency = "linearizable" }
 
@@ -158,6 +159,23 @@ local function keep_unrestorable(context, file, database, path, err)
     copy.clean(context, file, database, path) and "It was kept as " .. path or keep(file, path))
 end
 
+-- In REINDEX, a collation hides an index of the same name.
+local IS_COLLATION = { ['"binary"'] = true, ['"nocase"'] = true, ['"rtrim"'] = true }
+
+--- Returns the advice for stale indexes. If a name cannot be printed, it rebuilds all indexes.
+-- @tparam string database
+-- @tparam {string,...} indexes their quoted names
+function copy.advise_reindex(database, indexes)
+  local statements = {}
+  for i, name in ipairs(indexes) do
+    statements[i] = (IS_COLLATION[name:lower()] and "REINDEX main." or "REINDEX ") .. name
+  end
+  local sql = table.concat(statements, "; ")
+  return ("if SQLite was upgraded, wait until all nodes have that version, and run `luadqlite sql"
+    .. " %s %s`. Otherwise, %s"):format(output.shell_word(errors.visible(database)),
+    output.shell_word(errors.visible(sql) == sql and sql or "REINDEX"), file_check.SEE_HANDBOOK)
+end
+
 --- Verifies a copy, if SQLite is installed. A copy that fails is saved next to `path`: it must not
 -- replace a good one, but most of its rows may be readable.
 -- @tparam table context of the command
@@ -170,19 +188,22 @@ end
 function copy.verify(context, file, origin, database, path)
   if not copy.can_verify() then return nil end
   context:progress("verifying " .. database)
-  local damage, err, violation = source.find_damage(file)
-  if err then
-    return ("it cannot be verified: %s. %s"):format(errors.describe(err),
+  local verdict, err = source.classify(file)
+  if err or verdict.kind == "schema" then
+    return ("it cannot be verified: %s. %s"):format(errors.describe(err or verdict.detail),
       keep(file, path .. backup_set.REJECTED))
-  elseif damage then
-    return ("the copy from %s is corrupt (%s). Run `luadqlite check %s`. %s"):format(origin, damage,
-      errors.visible(database), keep(file, path .. backup_set.REJECTED))
+  elseif verdict.kind == "damaged" then
+    return ("the copy from %s is corrupt (%s). Run `luadqlite check %s`. %s"):format(origin,
+      verdict.detail, errors.visible(database), keep(file, path .. backup_set.REJECTED))
+  elseif verdict.kind == "stale" then
+    warn(context, errors.visible(database), " has a stale index, which a restore rebuilds: ",
+      verdict.detail, ". To repair the database: ", copy.advise_reindex(database, verdict.indexes))
   end
   if source.is_unfinished(file) then
     return "a restore of this database is running, or was interrupted and must be repeated (it has"
       .. " the table dqlite_restoring, whose name is reserved)"
   end
-  local obstacle = violation or select(2, schemas.rehearse_file(file))
+  local obstacle = verdict.violation or select(2, schemas.rehearse_file(file))
   return obstacle
     and keep_unrestorable(context, file, database, path .. backup_set.UNRESTORABLE, obstacle)
 end

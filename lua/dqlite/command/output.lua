@@ -60,6 +60,11 @@ function output.describe(err)
   return errors.describe(err) .. (is_timeout and "; use --timeout to allow more time" or "")
 end
 
+--- Quotes a text for the shell, if necessary.
+function output.shell_word(text)
+  return text:match "^[A-Za-z0-9_./-]+$" or "'" .. text:gsub("'", "'\\''") .. "'"
+end
+
 -- ---- values ----
 
 --- Makes a text of any length safe to print. Unlike errors.visible, it keeps newlines and tabs.

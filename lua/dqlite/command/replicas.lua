@@ -71,7 +71,7 @@ end
 
 -- ---- nodes ----
 
--- Sets a replica's verdict (`state`) and its explanation (`detail`), unless they are already set.
+-- Sets a replica's `state` and its explanation (`detail`), unless they are already set.
 local function fail(replica, state, detail)
   replica.state, replica.detail = replica.state or state, replica.detail or detail
 end
@@ -91,9 +91,12 @@ local function list_replicas(health)
   return list
 end
 
+-- A copy with a stale index or an unreadable schema is still compared: another version of SQLite
+-- explains those only if all replicas have the same pages.
 local function check_integrity(replica, path)
-  local damage, err = source.find_damage(path)
-  if damage then fail(replica, "corrupt", damage) end
+  local verdict, err = source.classify(path)
+  replica.verdict = verdict
+  if verdict and verdict.kind == "damaged" then fail(replica, "corrupt", verdict.detail) end
   return not err, err
 end
 
@@ -222,7 +225,8 @@ end
 -- @tparam[opt] number size as for copy.progress_hook
 -- @treturn table a list with `address`, `leads`, `state` and perhaps a `detail` for each voter and
 -- standby. The state is "intact", "corrupt", "different", "uncompared" or "unchecked". `is_denied`
--- is set if the certificate lacks a right
+-- is set if the certificate lacks a right, and `verdict` (dqlite.cluster.file_check) if the copy
+-- was examined
 function replicas.check(context, database, health, size)
   local job = { context = context, cluster = context:cluster(), database = database,
     health = health, size = size, replicas = list_replicas(health) }

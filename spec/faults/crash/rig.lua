@@ -213,8 +213,8 @@ end
 -- ---- comparing ----
 
 local function find_fault(path, ledger)
-  local damage, err = source.find_damage(path)
-  if damage or err then return "it is corrupt: " .. tostring(damage or err) end
+  local verdict, err = source.classify(path)
+  if err or verdict.detail then return "it is corrupt: " .. tostring(err or verdict.detail) end
   local file = assert(source.open(path))
   local fault = ledger:find_mismatch(file)
   file:close()

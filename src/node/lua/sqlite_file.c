@@ -230,6 +230,21 @@ static int file_drop_modules(lua_State *L)
   return 0;
 }
 
+/* copy_to(other) -> true | nil, message. Replaces the pages of another file
+ * with those of this one. Unlike VACUUM INTO, it works in a transaction. */
+static int file_copy_to(lua_State *L)
+{
+  struct file *from = check_open(L), *to = dql_checkclass(L, 2, FILE_TYPE);
+  luaL_argcheck(L, to->db, 2, "the file is closed");
+  sqlite3_backup *copy = sqlite3_backup_init(to->db, "main", from->db, "main");
+  if (!copy) return failed(L, to);
+  int rc = sqlite3_backup_step(copy, -1);
+  sqlite3_backup_finish(copy);
+  if (rc != SQLITE_DONE) return failed(L, to);
+  lua_pushboolean(L, 1);
+  return 1;
+}
+
 /* ---- functions ---- */
 
 /* SQLite cannot open a file that has no name, so it gets a mapping of it.
@@ -280,10 +295,13 @@ static int core_sqlite_file(lua_State *L)
 
 static const luaL_Reg metamethods[] = {{"__gc", file_close}, {NULL, NULL}};
 
-static const luaL_Reg methods[] = {
-    {"query", file_query}, {"columns", file_columns},
-    {"rows", file_rows},   {"drop_modules", file_drop_modules},
-    {"close", file_close}, {NULL, NULL}};
+static const luaL_Reg methods[] = {{"query", file_query},
+                                   {"columns", file_columns},
+                                   {"rows", file_rows},
+                                   {"drop_modules", file_drop_modules},
+                                   {"copy_to", file_copy_to},
+                                   {"close", file_close},
+                                   {NULL, NULL}};
 
 static const luaL_Reg functions[] = {{"sqlite_file", core_sqlite_file},
                                      {NULL, NULL}};

@@ -1,0 +1,234 @@
+--- Runs SQLite's integrity check on a local file, and tells damage from the effects of another
+-- version of SQLite: a stale index, or a schema that this version cannot read.
+-- @module dqlite.cluster.file_check
+
+local core = require "dqlite.core"
+local errors = require "dqlite.error"
+local native = require "dqlite.util.native"
+
+local ipairs, next, pairs, table = ipairs, next, pairs, table
+
+local file_check = { SEE_HANDBOOK = 'see "Another version of SQLite" in docs/upgrading.md' }
+
+local ALL_COMPLAINTS = "(2000000000)" -- by default, a check stops after 100
+
+-- ---- SQLite's messages ----
+
+local function reason_of(err)
+  return errors.visible((err.message:gsub("^.-: ", "")))
+end
+
+local function local_sqlite()
+  local db = native.load "dqlite.node_core".sqlite_file ":memory:"
+  db:query "SELECT sqlite_version()"
+  local version = db:rows(1, core)[1][1]
+  db:close()
+  return "this machine's SQLite " .. version
+end
+
+-- Matches the messages for SQLITE_CORRUPT and SQLITE_NOTADB.
+local function is_corruption(err)
+  return err.message:find "image is malformed" or err.message:find "malformed database schema"
+    or err.message:find "not a database"
+end
+
+--- Returns true if an error, from a node or a file, means that SQLite does not understand a
+-- statement in the schema. A newer version may.
+-- @param err may be nil
+function file_check.is_schema_error(err)
+  local message = errors.is_error(err) and err.message or ""
+  local cause = message:match "malformed database schema %(.*%) %- (.*)"
+  if cause then return not (cause:find "^invalid rootpage" or cause:find "^orphan index") end
+  return message:find "unknown function: " ~= nil
+end
+
+--- Explains such an error from a local file.
+function file_check.describe_schema(err)
+  return ("%s cannot read the schema (%s), which may need a newer version of SQLite")
+    :format(local_sqlite(), reason_of(err))
+end
+
+-- ---- columns ----
+
+-- The schema "temp" keeps a user's table from hiding the function.
+local VIRTUAL_COLUMNS = [[
+SELECT s.name || '.' || c.name, printf('SELECT count("%w") FROM "%w"', c.name, s.name)
+FROM sqlite_schema AS s CROSS JOIN temp.pragma_table_xinfo(s.name) AS c
+WHERE s.type = 'table' AND s.rootpage > 0 AND c.hidden = 2]]
+
+-- INSERT evaluates virtual columns, but ADD COLUMN does not, so one can fail for an existing row.
+local function find_failing_column(file)
+  for _, each in ipairs(file:select(VIRTUAL_COLUMNS) or {}) do
+    local _, err = file:select(each[2])
+    if file_check.is_schema_error(err) then return nil, err end
+    if err and not is_corruption(err) then
+      return ("the generated column %s fails for some rows with \"%s\": correct them, or drop the"
+        .. " column"):format(errors.visible(each[1]), reason_of(err))
+    end
+  end
+end
+
+-- SQLite would optimize "IS NULL" away for these columns.
+local NOT_NULL_COLUMNS = [[
+SELECT printf('NULL value in %s.%s', s.name, c.name),
+  printf('SELECT 1 FROM "%w" NOT INDEXED WHERE typeof("%w") = ''null'' LIMIT 1', s.name, c.name)
+FROM sqlite_schema AS s CROSS JOIN temp.pragma_table_xinfo(s.name) AS c
+WHERE s.type = 'table' AND s.rootpage > 0 AND c."notnull"]]
+
+-- Takes the set of the integrity check's complaints about NULLs, and returns one that reading the
+-- rows does not refute. SQLite 3.40 tests the wrong column of some WITHOUT ROWID tables.
+local function confirm_nulls(file, complaints)
+  local is_refuted = {}
+  for _, each in ipairs(next(complaints) and file:select(NOT_NULL_COLUMNS) or {}) do
+    if complaints[each[1]] then
+      local rows = file:select(each[2])
+      if not rows or rows[1] then return errors.visible(each[1]) end
+      is_refuted[each[1]] = true
+    end
+  end
+  for text in pairs(complaints) do
+    if not is_refuted[text] then return errors.visible(text) end
+  end
+end
+
+-- ---- indexes ----
+
+-- Lists the indexes whose entries SQLite computes: partial ones, and those on an expression or a
+-- virtual column. A stored column keeps its value in every version.
+local COMPUTED_INDEXES = [[
+SELECT i.name, printf('"%w"', i.name), i.partial
+FROM sqlite_schema AS s CROSS JOIN temp.pragma_index_list(s.name) AS i
+WHERE s.type = 'table' AND s.rootpage > 0 AND (i.partial OR EXISTS (
+  SELECT 1 FROM temp.pragma_index_xinfo(i.name) WHERE cid = -2
+    OR cid IN (SELECT cid FROM temp.pragma_table_xinfo(s.name) WHERE hidden = 2)))]]
+
+-- Maps each complaint that a stale index can cause to its quoted name. N stands for the row. Unless
+-- an index is partial, a wrong number of entries means that rows or entries were lost.
+local function list_stale_complaints(file)
+  local complaints = {}
+  for _, row in ipairs(file:select(COMPUTED_INDEXES) or {}) do
+    local name, quoted, is_partial = row[1], row[2], row[3] == 1
+    complaints["row N missing from index " .. name] = quoted
+    complaints["row N values differ from index " .. name] = quoted
+    complaints["index " .. name .. " stores an imprecise floating-point value for row N"] = quoted
+    complaints["wrong # of entries in index " .. name] = is_partial and quoted or nil
+  end
+  return complaints
+end
+
+local function without_row(text)
+  return (text:gsub("^row %d+", "row N"):gsub("^(index .* row) %d+$", "%1 N"))
+end
+
+-- ---- the integrity check ----
+
+local function note_complaint(found, text, index)
+  if index then
+    found.suspects[index] = true
+  elseif text:find "^NULL value in " then
+    found.nulls[text] = true
+  elseif text:find "^non%-%u+ value in " then
+    found.violation = found.violation or ("%s, which its STRICT table does not allow:"
+      .. " update or drop that column"):format(errors.visible(text))
+  elseif not (text == "ok" or text:find "^NUMERIC value in " or text:find "^TEXT value in ") then
+    found.damage = errors.visible(text:gsub("^%*%*%*.-\n", ""):match "[^\n]*") -- no heading
+  end
+end
+
+-- Returns the first `damage`, the first `violation`, and the set of `suspects`: indexes that may be
+-- stale. What ordinary SQL can cause is not damage: a violated CHECK, a value from ADD COLUMN, or
+-- an inconsistent virtual table.
+local function check_integrity(file, stale_complaints)
+  local violation, failed = find_failing_column(file)
+  if failed then return nil, failed end
+  local found = { violation = violation, nulls = {}, suspects = {} }
+  file.file:drop_modules()
+  file:select "PRAGMA writable_schema = RESET"
+  file:select "PRAGMA ignore_check_constraints = ON"
+  local rows, err = file:query("PRAGMA integrity_check" .. ALL_COMPLAINTS)
+  repeat
+    if rows then rows, err = file:rows(1) end
+    if not rows and (is_corruption(err) or not found.violation) then return nil, err end
+    local text = rows and rows[1] and rows[1][1] or "ok"
+    note_complaint(found, text, stale_complaints[without_row(text)])
+  until text == "ok" or found.damage
+  found.damage = found.damage or confirm_nulls(file, found.nulls)
+  return found
+end
+
+local function check_after_reindex(file, indexes)
+  local copy, err = file:scratch_copy()
+  if not copy then return nil, err end
+  local result = true
+  for _, name in ipairs(indexes) do
+    if result then result, err = copy:select("REINDEX main." .. name) end
+  end
+  if result then result, err = check_integrity(copy, {}) end
+  copy:close()
+  return result, err
+end
+
+-- Checks the pages of the objects that SQLite understands. Those of the others seem to be unused.
+local function find_broken_page(file)
+  file.file:drop_modules()
+  file:select "PRAGMA writable_schema = ON"
+  local rows, err = file:query("PRAGMA quick_check" .. ALL_COMPLAINTS)
+  if rows then rows, err = file:rows(1) end
+  if not rows then return err.message:find "image is malformed" and reason_of(err) end
+  for line in (rows[1][1]:match "^%*%*%*.-\n(.*)" or ""):gmatch "[^\n]+" do
+    if not line:find "never used$" then return errors.visible(line) end
+  end
+end
+
+-- ---- verdicts ----
+
+local function damaged(detail)
+  return { kind = "damaged", detail = detail }
+end
+
+local function classify_error(file, err)
+  if file_check.is_schema_error(err) then
+    local damage = find_broken_page(file)
+    return damage and damaged(damage)
+      or { kind = "schema", detail = file_check.describe_schema(err) }
+  end
+  if is_corruption(err) then return damaged(reason_of(err)) end
+  return nil, err
+end
+
+local function classify_suspects(file, suspects)
+  local indexes = {}
+  for name in pairs(suspects) do indexes[#indexes + 1] = name end
+  table.sort(indexes)
+  local detail = ("%s computes other entries for the %s %s"):format(local_sqlite(),
+    indexes[2] and "indexes" or "index", errors.visible(table.concat(indexes, ", ")))
+  local found, err = check_after_reindex(file, indexes)
+  if found then
+    return found.damage and damaged(found.damage)
+      or { kind = "stale", detail = detail, indexes = indexes, violation = found.violation }
+  elseif err.message:find "UNIQUE constraint failed" then
+    return { kind = "damaged", detail = detail .. ": " .. reason_of(err), has_duplicates = true }
+  end
+  return errors.refuse("%s, and a trial repair of a copy in TMPDIR failed: %s", detail,
+    reason_of(err))
+end
+
+--- Checks a file without changing it. Its virtual tables are unusable afterwards.
+-- @tparam table file of dqlite.cluster.restore_source
+-- @treturn table|nil the verdict. Its `kind` is "intact", or one of these, with a `detail`:
+--
+-- * "stale": a copy passes after REINDEX of `indexes`, a list of quoted names
+-- * "schema": this SQLite cannot read the schema
+-- * "damaged": anything else. `has_duplicates` is set if that REINDEX violates a UNIQUE constraint
+--
+-- An intact or stale file may have a `violation`, which describes a row that no INSERT could store
+-- @treturn dqlite.error|nil the error if the check could not be run
+function file_check.classify(file)
+  local found, err = check_integrity(file, list_stale_complaints(file))
+  if not found then return classify_error(file, err) end
+  if found.damage then return damaged(found.damage) end
+  if next(found.suspects) then return classify_suspects(file, found.suspects) end
+  return { kind = "intact", violation = found.violation }
+end
+
+return file_check
