@@ -3,6 +3,7 @@
 -- @module dqlite.command.clean_copy
 
 local backup_files = require "dqlite.command.backup_files"
+local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local schemas = require "dqlite.cluster.restore_schema"
 local source = require "dqlite.cluster.restore_source"
@@ -61,14 +62,28 @@ local function rewrite(from, to, staging)
   return size
 end
 
---- Writes the clean copy, atomically and durably.
+-- Removes the staging directories of rewrites that were killed. One with a copy in it is locked for
+-- as long as its process runs.
+local function remove_abandoned(parent)
+  for _, name in ipairs(core.list_files(parent) or {}) do
+    local prefix = name:match "^(%.%d+)%.dqlite%-incomplete$"
+    if prefix and storage().size(parent .. name .. "/copy") then
+      pcall(backup_files.with_staging, parent .. prefix, function() end)
+    end
+  end
+end
+
+--- Writes the clean copy, atomically and durably. Several processes may write the same file.
 -- @function clean_copy
 -- @tparam string|int from the name or the descriptor of a file that has passed the integrity check
 -- @tparam string to may be the same file
 -- @treturn number|nil the size in bytes
 -- @treturn string|nil why nothing was written
 return function(from, to)
-  local ok, result = pcall(backup_files.with_staging, to, function(staging)
+  local parent = to:match "^.*/" or "./"
+  local prefix = ("%s.%.0f"):format(parent, core.random() * 1e15)
+  remove_abandoned(parent)
+  local ok, result = pcall(backup_files.with_staging, prefix, function(staging)
     return rewrite(from, to, staging)
   end)
   if ok then return result end

@@ -1,4 +1,5 @@
 -- Deleted rows are in no later backup (docs/security.md, Erase deleted data).
+local clean_copy = require "dqlite.command.clean_copy"
 local cluster = require "spec.support.cluster"
 local operator = require "spec.live.command.operator"
 local plain = require "spec.support.round_trip.plain"
@@ -15,8 +16,8 @@ DROP TABLE old; INSERT INTO sqlite_sequence (rowid, name, seq) VALUES (5, 'next'
 CREATE TABLE reuses_page (v);
 DELETE FROM t WHERE v LIKE 'sec%'; DELETE FROM u WHERE v LIKE 'sec%';]]
 
-local WAYS = { "shop \"file:it's.db\"", "--dir $DIR shop dir.db", "--all set",
-  "--dir $DIR --all --keep 1 sets" }
+local WAYS = { "shop sent.db", "--dir $DIR shop read.db", "--dir $DIR --all set",
+  [[--all --keep 1 "file:it's"]] }
 
 describe("a backup after a DELETE", function()
   local dir, shell, wanted
@@ -68,17 +69,42 @@ describe("a backup after a DELETE", function()
     assert.equal("out/a.unrestorable:0\nstatus 1\n", shell "grep -rc secret out")
   end)
 
+  -- Injects a fault into the rewrite of a copy in `parent`.
+  local function back_up_with(fault, parent, way)
+    return shell(([[export LUA_INIT='require "dqlite.core".random = function() return 0 end'
+      WRAPPER="strace -o /dev/null -e inject=/write:%s:when=3+
+        -P $(pwd -P)/%s/.0.dqlite-incomplete/copy"
+      luadqlite backup %s; exit]]):format(fault, parent, way))
+  end
+
+  it("removes what a killed rewrite has left", function()
+    back_up_with("signal=KILL", "out", "shop out/a")
+    assert.equal(".0.dqlite-incomplete\n", shell "ls -A out")
+    shell "luadqlite backup shop out/b"
+    assert_copies(1)
+  end)
+
   it("is kept, with a warning, if the disk has no room to rewrite it", function()
-    for way, path in pairs {
-      ["shop out/a"] = "a",
-      ["--dir $DIR --all out/set"] = "set/.dqlite-incomplete/shop.db",
+    for way, parent in pairs {
+      ["shop out/a"] = "out",
+      ["--dir $DIR --all out/set"] = "out/set/.dqlite-incomplete",
     } do
-      local said = shell(('WRAPPER="strace -o /dev/null -e inject=/write:error=ENOSPC:when=3+'
-        .. ' -P $(pwd -P)/out/%s.dqlite-incomplete/copy"; luadqlite backup %s'):format(path, way))
+      local said = back_up_with("error=ENOSPC", parent, way)
       assert.matches("warning: the copy of shop may contain deleted rows.*disk is full", said)
       assert.not_matches("status", said)
     end
     assert_copies(2)
+  end)
+
+  it("lacks the samples that some builds of SQLite keep in sqlite_stat4", function()
+    local path = dir.path .. "/shop"
+    local db = plain.open(path)
+    assert(db:run "PRAGMA writable_schema = ON")
+    assert(db:run "CREATE TABLE IF NOT EXISTS sqlite_stat4 (tbl, idx, neq, nlt, ndlt, sample)")
+    assert(db:run "INSERT INTO sqlite_stat4 (sample) VALUES ('secret')")
+    db:close()
+    assert(clean_copy(path, path))
+    assert.is_nil((scratch.read(path):find "secret"))
   end)
 
   it("is not rewritten by an SQLite that would change its rowids", function()
@@ -93,7 +119,7 @@ describe("a backup after a DELETE", function()
     end)
     finally(function() class.select:revert() end)
     assert.matches('the rowids of "t" would change', select(2,
-      require "dqlite.command.clean_copy"(dir.path .. "/shop", dir.path .. "/out/a")))
+      clean_copy(dir.path .. "/shop", dir.path .. "/out/a")))
     assert_copies(0)
   end)
 end)
