@@ -40,6 +40,8 @@ describe("the check of an SQLite file", function()
     intact = { ["an unchanged file"] = { INDEX .. VIEW, tostring } },
     stale = {
       ["an expression"] = { INDEX, STALE },
+      ["a second index after 100 stale rows"] =
+        { INDEX .. "CREATE INDEX j ON t (b) WHERE a * 4 < 1000", STALE },
       ["a file in WAL mode"] = { INDEX .. "PRAGMA journal_mode = WAL", STALE },
       ["large pages"] = { INDEX .. "PRAGMA page_size = 16384; VACUUM", STALE },
       ["a partial index"] = { "CREATE INDEX i ON t (b) WHERE a * 9 < 1000", STALE },
@@ -60,7 +62,8 @@ describe("the check of an SQLite file", function()
         .. "INSERT INTO u VALUES (NULL)", STALE, replace("TON", "NOT") },
       ["new syntax beside a broken page"] = { VIEW .. INDEX, NEWER, break_last_page },
       ["a schema that is not SQL"] = { VIEW, replace("CREATE VIEW", "xxxxxx VIEW") },
-      ["a wrong root page"] = { INDEX, replace("indexit.", "indexit\127") },
+      ["a wrong root page"] = { "", replace("tablett.", "tablett\127") },
+      ["an orphan index"] = { "CREATE TABLE u (a UNIQUE)", replace("UNIQUE", "UNIQUX") },
       ["a broken header"] = { "", replace("^SQL", "XML") },
     },
     schema = {
@@ -77,6 +80,11 @@ describe("the check of an SQLite file", function()
       end)
     end
   end
+
+  it("does not blame the version for a wrong root page", function()
+    classify("", replace("tablett.", "tablett\127"))
+    assert.matches("invalid rootpage$", select(2, source.open(path)).message)
+  end)
 
   it("refuses to restore a schema with an unknown function", function()
     classify("CREATE INDEX i ON t (abs(a))", replace("abs", "new"))
