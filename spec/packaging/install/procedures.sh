@@ -116,7 +116,7 @@ recover_quorum() {
     on_all 'systemctl start dqlite'
 }
 
-# The fetched sets belong to another user, and the oldest has to be deleted.
+# The fetched sets belong to another user, and to the former cluster.
 rebuild() {
   on_all 'systemctl stop dqlite; dir=${DQLITE_DIR:-/var/lib/dqlite}; mv $dir $dir.old' &&
     on 3 'chown -R 12345 dqlite' &&
