@@ -96,7 +96,8 @@ end
 -- Lists the indexes whose entries SQLite computes: partial ones, and those on an expression or a
 -- virtual column. A stored column keeps its value in every version.
 local COMPUTED_INDEXES = [[
-SELECT i.name, printf('"%w"', i.name), i.partial
+SELECT i.name, printf('"%w"', i.name), i.partial, printf('"%w"', s.name),
+  (SELECT sql FROM sqlite_schema WHERE type = 'index' AND name = i.name)
 FROM sqlite_schema AS s CROSS JOIN temp.pragma_index_list(s.name) AS i
 WHERE s.type = 'table' AND s.rootpage > 0 AND (i.partial OR EXISTS (
   SELECT 1 FROM temp.pragma_index_xinfo(i.name) WHERE cid = -2
@@ -114,6 +115,28 @@ local function list_stale_complaints(file)
     complaints["wrong # of entries in index " .. name] = is_partial and quoted or nil
   end
   return complaints
+end
+
+-- True if a partial index has entries for rows that do not meet its condition, which the integrity
+-- check of SQLite 3.46 overlooks. INDEXED BY compiles only with the WHERE of that condition.
+local function has_surplus(file, index, table_name, sql)
+  local count = "SELECT count(*) FROM " .. table_name
+  for position in sql:lower():gmatch "()where" do
+    local clause = sql:sub(position)
+    if file:query(("%s INDEXED BY %s %s"):format(count, index, clause)) then
+      local entries, err = file:rows(1)
+      if not entries then return is_corruption(err) end
+      local rows = file:select(("%s NOT INDEXED %s"):format(count, clause))
+      return rows and entries[1][1] > rows[1][1]
+    end
+  end
+end
+
+local function add_partial_suspects(file, suspects)
+  for _, row in ipairs(file:select(COMPUTED_INDEXES) or {}) do
+    local quoted, is_partial, table_name, sql = row[2], row[3] == 1, row[4], row[5]
+    if is_partial and has_surplus(file, quoted, table_name, sql) then suspects[quoted] = true end
+  end
 end
 
 local function without_row(text)
@@ -227,6 +250,7 @@ function file_check.classify(file)
   local found, err = check_integrity(file, list_stale_complaints(file))
   if not found then return classify_error(file, err) end
   if found.damage then return damaged(found.damage) end
+  add_partial_suspects(file, found.suspects)
   if next(found.suspects) then return classify_suspects(file, found.suspects) end
   return { kind = "intact", violation = found.violation }
 end

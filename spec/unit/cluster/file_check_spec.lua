@@ -81,6 +81,21 @@ describe("the check of an SQLite file", function()
     end
   end
 
+  -- SQLite 3.40 notices these itself, but 3.46 does not.
+  for _, index in ipairs {
+    "i ON t (b) WHERE a * 9 > 1000",
+    '"where 1" ON t (a) /* where */ where(t.a * 9 > 1000) AND b <> \'where\' -- where',
+    "i ON t (b) WHERE a * 9 BETWEEN 1000 AND 9999",
+    "i ON t (a) WHERE a = 1 OR a * 9 > 1000",
+    "i ON t (b) WHERE v < 1200",
+    "i ON t (b) WHERE a * 10 IN (1000, 5) AND a < 150",
+  } do
+    it("finds the surplus entries of the index " .. index, function()
+      assert.equal("intact", classify("CREATE INDEX " .. index).kind)
+      assert.equal("stale", classify("CREATE INDEX " .. index, STALE).kind)
+    end)
+  end
+
   it("does not blame the version for a wrong root page", function()
     classify("", replace("tablett.", "tablett\127"))
     assert.matches("invalid rootpage$", select(2, source.open(path)).message)
