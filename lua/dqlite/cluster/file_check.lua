@@ -32,14 +32,20 @@ local function is_corruption(err)
     or err.message:find "not a database"
 end
 
+-- No version of SQLite accepts a schema with these faults.
+local BROKEN_SCHEMA = { "^invalid rootpage", "^orphan index", "^no such table", " already exists$" }
+
 --- Returns true if an error, from a node or a file, means that SQLite does not understand a
 -- statement in the schema. A newer version may.
 -- @param err may be nil
 function file_check.is_schema_error(err)
   local message = errors.is_error(err) and err.message or ""
   local cause = message:match "malformed database schema %(.*%) %- (.*)"
-  if cause then return not (cause:find "^invalid rootpage" or cause:find "^orphan index") end
-  return message:find "unknown function: " ~= nil
+  if not cause then return message:find "unknown function: " ~= nil end
+  for _, pattern in ipairs(BROKEN_SCHEMA) do
+    if cause:find(pattern) then return false end
+  end
+  return true
 end
 
 --- Explains such an error from a local file.

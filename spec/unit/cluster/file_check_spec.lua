@@ -64,6 +64,9 @@ describe("the check of an SQLite file", function()
       ["a schema that is not SQL"] = { VIEW, replace("CREATE VIEW", "xxxxxx VIEW") },
       ["a wrong root page"] = { "", replace("tablett.", "tablett\127") },
       ["an orphan index"] = { "CREATE TABLE u (a UNIQUE)", replace("UNIQUE", "UNIQUX") },
+      ["an index without its table"] = { INDEX, replace("ON t", "ON u") },
+      ["two tables of one name"] =
+        { "CREATE TABLE u (a)", replace("tableuu(.CREATE TABLE) u", "tablett%1 t") },
       ["a broken header"] = { "", replace("^SQL", "XML") },
     },
     schema = {
