@@ -21,6 +21,8 @@ local CORRECTIONS = {
   },
   sqlite_stat4 = { "PRAGMA clean.secure_delete = ON", "DELETE FROM clean.sqlite_stat4" },
 }
+local TO_CORRECT = [[SELECT name FROM main.sqlite_schema
+EXCEPT SELECT name FROM clean.sqlite_schema WHERE name = 'sqlite_sequence']]
 
 local function run(file, text)
   local rows, err = file:select(text)
@@ -43,7 +45,7 @@ local function vacuum_into(file, path)
   run(file, "COMMIT")
   run(file, "VACUUM INTO " .. literal)
   run(file, "ATTACH " .. literal .. " AS clean")
-  for _, row in ipairs(run(file, "SELECT name FROM main.sqlite_schema")) do
+  for _, row in ipairs(run(file, TO_CORRECT)) do
     for _, text in ipairs(CORRECTIONS[row[1]] or {}) do run(file, text) end
   end
   for _, entry in ipairs(tables) do compare_rowids(file, entry) end

@@ -61,6 +61,12 @@ describe("a backup after a DELETE", function()
     assert.equal("status 1\n", shell "grep -rl secret out")
   end)
 
+  it("has no free pages if a table uses AUTOINCREMENT", function()
+    shell [[luadqlite sql shop "CREATE TABLE a (id INTEGER PRIMARY KEY AUTOINCREMENT)"
+      luadqlite backup shop out/a]]
+    assert.equal("\0\0\0\0", scratch.read(dir.path .. "/out/a"):sub(37, 40))
+  end)
+
   it("lacks them even if it cannot be restored", function()
     shell([[luadqlite sql shop "PRAGMA writable_schema = ON;]]
       .. "INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)"
