@@ -329,7 +329,8 @@ local function pattern_refusal(name)
   for _, wildcard in ipairs { "[*?]", "%[.+%]", "{.+}", "^%%", "%%$" } do
     if name:find(wildcard) then
       return ("'%s' looks like a pattern, but a right names exactly one database: repeat the option"
-        .. " for each database"):format(errors.visible(name))
+        .. " for each database. If one really has this name, see docs/security.md")
+        :format(errors.visible(name))
     end
   end
 end

@@ -477,8 +477,9 @@ describe("certificates with rights #fts5 #rtree", function()
 
   it("are not patterns", function()
     for i, name in ipairs { "tenant-*", "*", "a?c", "t[0-9]", "t{1,2}", "tenant-%", "%-eu" } do
-      assert.matches("looks like a pattern.*status 2", luadqlite("", "certificates", dir,
-        "--client", "tenants", "--read", "shop", i % 2 == 0 and "--read" or "--write", name))
+      local said = luadqlite("", "certificates", dir,
+        "--client", "tenants", "--read", "shop", i % 2 == 0 and "--read" or "--write", name)
+      assert.matches("looks like a pattern.* docs/security.md.*status 2", said)
     end
     issue("tenants", "--write", "tenant-1", "--write", "tenant_2.db")
   end)
