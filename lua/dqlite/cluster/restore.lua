@@ -301,6 +301,7 @@ end
 
 function Restore:plan_indexes()
   local schema = self.schema
+  schemas.set_sizes(schema, sizes.measure_indexes(self.file))
   for _, index in ipairs(sizes.find_large_indexes(self.file, schema.indexes, self.quota)) do
     schemas.move_before_rows(self.file, schema, index)
   end

@@ -78,7 +78,9 @@ local function read_table(file, name)
   local rowid = #columns < MAX_COLUMNS and find_rowid(file, name, is_taken)
   if rowid then table.insert(columns, 1, rowid) end
   return { name = name, rowid = rowid, columns = table.concat(columns, ", "),
-    filter = filter_of(file, name), is_internal = INTERNAL[name] ~= nil }
+    filter = filter_of(file, name), is_internal = INTERNAL[name] ~= nil,
+    added_bytes = 0, rewritten_pages = 0, is_shuffled = false, -- see move_before_rows
+  }
 end
 
 -- Adds a row of OBJECTS to the result of `read`. Returns an error, or nil.
@@ -87,11 +89,10 @@ local function add_object(result, file, row)
   if kind == "table" then
     local entry, err = read_table(file, name)
     if not entry then return err end
-    entry.added_bytes, entry.rewritten_pages = 0, 0
     append(result.tables, entry)
     for _, text in ipairs(INTERNAL[name] or { sql }) do append(result.before_rows, text) end
   elseif kind == "index" then
-    append(result.indexes, { name = name, sql = sql, table = row[5] })
+    append(result.indexes, { name = name, sql = sql, table = row[5], bytes = nil, row_bytes = 0 })
   elseif kind == "virtual" then
     append(result.virtual_tables, { name = name, sql = ADD_VIRTUAL .. literals .. ")" })
   else
@@ -123,6 +124,14 @@ function schemas.read(file)
   return result
 end
 
+--- Stores the result of `measure_indexes` (restore_size) in the indexes.
+function schemas.set_sizes(schema, sizes)
+  for _, index in ipairs(schema.indexes) do
+    local size = sizes[index.name]
+    if size then index.bytes, index.row_bytes = size.bytes, size.row_bytes end
+  end
+end
+
 -- Half of all random keys descend. This fails for a partial index or without a rowid.
 local IS_DESCENDING = [[SELECT total(is_down) > 0.55 * count(*)
 FROM (SELECT rowid < lag(rowid) OVER () AS is_down FROM %s INDEXED BY %s)]]
@@ -145,7 +154,7 @@ function schemas.move_before_rows(file, schema, index)
   end
   for _, entry in ipairs(schema.tables) do
     if entry.name == index.table then
-      entry.added_bytes = entry.added_bytes + (index.row_bytes or 0)
+      entry.added_bytes = entry.added_bytes + index.row_bytes
       entry.rewritten_pages = entry.rewritten_pages + 1
       entry.is_shuffled = entry.is_shuffled or may_descend(file, index)
     end

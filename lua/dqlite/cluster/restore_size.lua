@@ -36,21 +36,19 @@ local INDEXES = [[
 SELECT printf('"%w"', name), pgsize, ncell FROM temp.dqlite_restoring WHERE aggregate = 1
   AND name IN (SELECT name FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL)]]
 
--- Without dbstat, the indexes have no `bytes`.
-local function measure_indexes(file, indexes)
-  local rows = {}
-  for _, row in ipairs(file:select(DBSTAT) and file:select(INDEXES) or {}) do rows[row[1]] = row end
-  for _, index in ipairs(indexes) do
-    local row = rows[index.name]
-    if row then index.bytes, index.row_bytes = row[2], math.ceil(row[2] / (row[3] + 1)) end
+--- Returns the `bytes` and `row_bytes` of each index by name, or of none without dbstat.
+function restore_size.measure_indexes(file)
+  local sizes = {}
+  for _, row in ipairs(file:select(DBSTAT) and file:select(INDEXES) or {}) do
+    sizes[row[1]] = { bytes = row[2], row_bytes = math.ceil(row[2] / (row[3] + 1)) }
   end
+  return sizes
 end
 
---- Sets `bytes` and `row_bytes` in the indexes of a schema. Returns those that the nodes may lack
--- the memory to build in one transaction. `quota` is the result of `check_quota`.
+--- Returns the indexes that the nodes may lack the memory to build in one transaction. `quota` is
+-- the result of `check_quota`.
 function restore_size.find_large_indexes(file, indexes, quota)
   local large, room = {}, quota and quota.spare_bytes / INDEX_COPIES or math.huge
-  measure_indexes(file, indexes)
   for _, index in ipairs(indexes) do
     local bytes = index.bytes or file.header.page_count * file.header.page_size
     if bytes > math.max(room, SMALL_INDEX_BYTES) then

@@ -106,7 +106,7 @@ describe("at the quota,", function()
   for _, key in ipairs { "(-v, zeroblob(700))", "(v / 3 DESC, zeroblob(700))",
     "(-v, zeroblob(700)) WHERE v > 0" } do
     it("a large descending index stays dense: " .. key, function()
-      local roomy, node = start(400e6), start(9e6)
+      local roomy, node = start(400e6), start(8e6)
       local old = create(roomy, "shop")
       assert(full_node.insert(old, "INSERT INTO t SELECT i", 10000))
       assert(old:execute("CREATE INDEX i ON t " .. key))

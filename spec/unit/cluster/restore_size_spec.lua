@@ -1,11 +1,9 @@
 local restore_size = require "dqlite.cluster.restore_size"
 
 -- Takes the megabytes of each index in a file of 200 MB, and returns the positions of large ones.
-local function find_large(megabytes, quota, lacks_dbstat)
-  local rows, indexes, positions = {}, {}, {}
-  for i, size in ipairs(megabytes) do rows[i], indexes[i] = { i, size * 1e6, 100 }, { name = i } end
-  local file = { header = { page_count = 2e5, page_size = 1000 },
-    select = function() return not lacks_dbstat and rows end }
+local function find_large(megabytes, quota)
+  local file, indexes, positions = { header = { page_count = 2e5, page_size = 1000 } }, {}, {}
+  for i, size in ipairs(megabytes) do indexes[i] = { name = i, bytes = size and size * 1e6 } end
   for i, index in ipairs(restore_size.find_large_indexes(file, indexes, quota)) do
     positions[i] = index.name
   end
@@ -23,7 +21,7 @@ describe("a restore builds in steps", function()
   end)
 
   it("indexes of unknown size, unless the whole file would fit", function()
-    assert.same({ 1, 2 }, find_large({ 1, 1 }, { spare_bytes = 500e6 }, true))
-    assert.same({}, find_large({ 1, 1 }, { spare_bytes = 700e6 }, true))
+    assert.same({ 1, 2 }, find_large({ false, false }, { spare_bytes = 500e6 }))
+    assert.same({}, find_large({ false, false }, { spare_bytes = 700e6 }))
   end)
 end)
