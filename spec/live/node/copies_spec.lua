@@ -132,6 +132,25 @@ describe("a node with room for one copy #quota", function()
     end)
   end)
 
+  it("serves small dumps at once, as `luadqlite status` needs", function()
+    local stalled = stall_dump(leader)
+    assert(ask(leader.address, "DUMP", { database = "padding" }))
+    assert.is_nil((ask(leader.address, "DUMP", { database = "unknown" })))
+    assert.is_true(stalled(DATA_BYTES))
+  end)
+
+  it("gives no turn to a request that is incomplete or refused", function()
+    local body = ("\0"):rep(256 * 256 * 8)
+    local WITH_UNKNOWN_SCHEMA = "\0\0\1\0" .. DUMP:sub(5, 5) .. "\8\0\0"
+    for header, rest in pairs { [DUMP:sub(1, 8)] = DUMP:sub(9), [WITH_UNKNOWN_SCHEMA] = body } do
+      local read = send(leader, header)
+      assert.is_string(dump(leader))
+      sockets[#sockets]:write(rest)
+      assert.is_true(read(1))
+      table.remove(sockets):close()
+    end
+  end)
+
   it("waits for a slow dump #slow", function()
     local first, second = stall_dump(leader), send(leader, DUMP)
     for i = 1, 40 do

@@ -4,6 +4,8 @@
 
 #include "node/server/receive.h"
 
+#include <string.h>
+
 #include "core/le.h"
 #include "node/raft/lease.h"
 #include "node/raft/peer.h"
@@ -14,9 +16,11 @@
 #include "node/server/rights.h"
 #include "node/server/validate.h"
 #include "node/sql/authorizer.h"
+#include "node/sql/catalog.h"
 #include "node/storage/disk.h"
 
 #define PROMOTION_PING_MS 1000
+#define SMALL_DUMP_PAGES 256 /* less than the page cache of a connection */
 
 /* Requests that the node injects. The first is CLUSTER with roles. */
 static const char LIST_MEMBERS[2 * DQC_WORD] = "\1\0\0\0\x10\0\0\0\1";
@@ -122,8 +126,8 @@ static void enqueue(struct dqn_connection *connection,
     dqn_activity_wait(&connection->activity, request);
 }
 
-/* Returns false if the next request has to wait. The write queue, the drain and
- * the check of rights need all of a small one. */
+/* Returns false if the next request has to wait. The write queue, the drain,
+ * dumps and the check of rights need all of a small one. */
 static int admit(struct dqn_connection *connection, struct dqc_bytes input)
 {
   struct dqc_frame request;
@@ -134,7 +138,7 @@ static int admit(struct dqn_connection *connection, struct dqc_bytes input)
   if (input.len < DQC_HEADER ||
       (rc == DQC_DONE && request.schema && dqn_is_partial_list(input)) ||
       (rc == DQC_WANT_READ &&
-       (dqn_runs_statement(input.ptr[4]) ||
+       (dqn_runs_statement(input.ptr[4]) || input.ptr[4] == DQC_REQUEST_DUMP ||
         input.ptr[4] == DQC_REQUEST_ASSIGN ||
         input.ptr[4] == DQC_REQUEST_TRANSFER || connection->client->rights))) {
     if (connection->is_idle)
@@ -159,31 +163,40 @@ static int admit(struct dqn_connection *connection, struct dqc_bytes input)
   return dqn_writer_proceed(&connection->writer);
 }
 
-static bool admit_dump(struct dqn_connection *connection)
+/* `luadqlite status` dumps a small database, and must not wait for a backup. */
+static bool is_large_dump(const struct dqn_connection *connection)
 {
-  struct dqn_node *node = connection->client->node;
-  bool is_admitted = dqn_admit_dump(node);
-  if (is_admitted)
-    dqn_copy_begin(node, &connection->dump, &connection->stream);
-  else
-    hold_input(connection);
-  return is_admitted;
+  const struct dqn_input *input = &connection->stream.input;
+  const char *name = (const char *)input->bytes + DQC_HEADER;
+  if (input->bytes[4] != DQC_REQUEST_DUMP) return false;
+  if (!memchr(name, '\0', input->size - DQC_HEADER)) return true;
+  const struct dqn_database *database =
+      dqn_find_database(connection->client->node, name);
+  return database && dqn_load(&database->pages) > SMALL_DUMP_PAGES;
 }
 
 static size_t on_header_bytes(struct dqn_connection *connection,
                               struct dqc_bytes input)
 {
   struct dqn_stream *stream = &connection->stream;
+  struct dqn_client *client = connection->client;
   if (!admit(connection, input)) return 0;
-  if (stream->input.bytes[4] == DQC_REQUEST_DUMP && !admit_dump(connection))
+  bool needs_copy = is_large_dump(connection);
+  if (needs_copy && !dqn_admit_dump(client->node)) {
+    hold_input(connection);
     return 0;
-  if (connection->client->group &&
+  }
+  if (client->group &&
       !dqn_stream_prepend(stream, BEGIN_GROUP, sizeof BEGIN_GROUP))
     return 0;
-  if (begin_request(connection, stream->input.bytes) == 0) return DQC_HEADER;
-  send_refusal(connection);
-  dqn_stream_fail(stream, UV_EPROTO);
-  return 0;
+  if (begin_request(connection, stream->input.bytes) != 0) {
+    send_refusal(connection);
+    dqn_stream_fail(stream, UV_EPROTO);
+    return 0;
+  }
+  if (needs_copy && !client->request.forced_code)
+    dqn_copy_begin(client->node, &connection->dump, stream);
+  return DQC_HEADER;
 }
 
 /* A body can have 1 GB, so it is passed on as it arrives. A large request
