@@ -178,6 +178,22 @@ describe("a node with room for one copy #quota", function()
     end)
   end)
 
+  it("keeps no snapshot for a node that has died", function()
+    local node = nodes:add_node "spare"
+    leader:restart() -- raft then remembers the node's answer for a whole election timeout
+    assert_one_copy(leader, function()
+      stall_dump(leader)
+      nodes:assign(node, "standby")
+      eventually("the node has answered", function() return quota.show(leader, "FOLLOWERS") end)
+      node:kill()
+      table.remove(sockets):close()
+      for _ = 1, 5 do
+        dqlite.sleep(0.2) -- for raft's next attempt
+        assert.is_string(dump(leader))
+      end
+    end)
+  end)
+
   it("drops a snapshot that has stalled before it receives another", function()
     local node = add_outdated()
     local stalled = send_snapshot(node, ("x"):rep(DATA_BYTES - 1), DATA_BYTES)

@@ -8,7 +8,6 @@
 #define RAFT_LEADER 3
 #define RAFT_CHANGE 3 /* the type of an entry with a configuration */
 #define RAFT_NOTLEADER 7
-#define RAFT_NOCONNECTION 16
 
 struct entry {
   uint64_t term;

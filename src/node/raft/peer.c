@@ -83,6 +83,13 @@ struct dqn_peer *dqn_peer_open(struct dqn_node *node,
   return node->peers = peer;
 }
 
+bool dqn_has_peer(const struct dqn_node *node, uint64_t id)
+{
+  const struct dqn_peer *peer = node->peers;
+  while (peer && peer->id != id) peer = peer->next;
+  return peer != NULL;
+}
+
 /* ---- the follower's side of the lease ---- */
 
 /* A node that has granted a lease neither votes nor wins an election until the

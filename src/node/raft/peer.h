@@ -15,6 +15,9 @@ struct dqn_peer *dqn_peer_open(struct dqn_node *node,
                                struct dqn_stream *stream,
                                const uint8_t *connect);
 
+/* True if the node with this id has a connection to this one. */
+bool dqn_has_peer(const struct dqn_node *node, uint64_t id);
+
 /* Inspects the stream's input, and returns like a dqn_frame_cb. */
 size_t dqn_peer_feed(struct dqn_peer *peer);
 
