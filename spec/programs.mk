@@ -87,6 +87,7 @@ $(patsubst %,$(BUILD)/sanitize/spec/core/%_test,raft_message segment node_files)
 $(BUILD)/sanitize/spec/core/retention_test: $(BUILD)/sanitize/src/node/storage/retention.o
 $(BUILD)/sanitize/spec/core/large_messages_test: \
   $(patsubst %,$(BUILD)/sanitize/src/node/%.o,state raft/large_messages raft/message)
+$(BUILD)/sanitize/spec/core/copies_test: $(patsubst %,$(BUILD)/sanitize/src/node/%.o,state raft/copies)
 $(BUILD)/sanitize/spec/core/daily_log_test: $(BUILD)/sanitize/src/node/os/log.o
 $(BUILD)/sanitize/spec/core/plt_hook_test: $(BUILD)/sanitize/src/node/os/plt_hook.o
 $(BUILD)/sanitize/spec/core/plt_hook_test: LDLIBS += -lsqlite3 -ldl

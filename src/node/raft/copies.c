@@ -11,25 +11,40 @@
 /* The kernel closes a stalled connection that raft has dialed (os/net.c). */
 #define STALL_MS 5000
 
+/* The quorum may depend on a snapshot, so a slow client must give way. */
+#define MAX_SNAPSHOT_DELAY_MS 20000
+
 static uint64_t position_of(const struct dqn_stream *stream)
 {
   return stream->n_reads - stream->plaintext.len -
          stream->handle->write_queue_size;
 }
 
-static void close_if_stalled(struct dqn_copy *copy)
+static void close_copy(const struct dqn_copy *copy)
 {
   char address[DQN_ADDRESS_SIZE];
+  if (copy->stream->is_aborted) return;
+  dqn_peer_address(copy->stream->fd, address);
+  dqn_log(DQN_WARNING("limit_exceeded", .address = address),
+          "closed a connection whose backup or snapshot was too slow, because "
+          "another one needs its memory");
+  dqn_stream_abort(copy->stream);
+}
+
+static void close_if_stalled(struct dqn_copy *copy)
+{
   uint64_t position = position_of(copy->stream);
   if (position != copy->position) copy->progressed_at = dqn_now();
   copy->position = position;
-  if (dqn_now() - copy->progressed_at < STALL_MS || copy->stream->is_aborted)
-    return;
-  dqn_peer_address(copy->stream->fd, address);
-  dqn_log(DQN_WARNING("limit_exceeded", .address = address),
-          "closed a connection whose backup or snapshot had stalled, because "
-          "another one needs its memory");
-  dqn_stream_abort(copy->stream);
+  if (dqn_now() - copy->progressed_at >= STALL_MS) close_copy(copy);
+}
+
+static void close_overdue(struct dqn_node *node)
+{
+  for (struct dqn_copy *each = node->copies.list; each; each = each->next) {
+    if (!each->deadline) each->deadline = dqn_now() + MAX_SNAPSHOT_DELAY_MS;
+    if (dqn_now() >= each->deadline) close_copy(each);
+  }
 }
 
 /* The spare memory excludes the first copy. As much again is left for the log and
@@ -50,6 +65,7 @@ static bool admit(struct dqn_node *node, uint64_t bytes)
 bool dqn_admit_snapshot(struct dqn_node *node, uint64_t bytes)
 {
   bool is_admitted = admit(node, bytes);
+  if (!is_admitted) close_overdue(node);
   node->copies.reserved_until =
       is_admitted ? 0 : dqn_now() + node->limits.election_timeout_ms;
   return is_admitted;
@@ -71,7 +87,7 @@ void dqn_copy_begin(struct dqn_node *node, struct dqn_copy *copy,
 {
   DQN_ASSERT(!copy->stream);
   *copy = (struct dqn_copy){node->copies.list, stream, position_of(stream),
-                            dqn_now()};
+                            dqn_now(), 0};
   node->copies.list = copy;
   dqn_count_copy(node, 1);
 }

@@ -14,10 +14,11 @@ struct dqn_copy {
   struct dqn_stream *stream; /* NULL unless the copy exists */
   uint64_t position; /* changes whenever the stream makes progress */
   int64_t progressed_at; /* of dqn_now */
+  int64_t deadline; /* likewise; 0 until a snapshot waits for this copy */
 };
 
 /* These return true if there is room for another copy. Otherwise they close any
- * connection whose copy has stalled, and the caller must ask again later.
+ * connection whose copy is too slow, and the caller must ask again later.
  * Snapshots take precedence. `bytes` is the snapshot's size. */
 bool dqn_admit_snapshot(struct dqn_node *node, uint64_t bytes);
 bool dqn_admit_dump(struct dqn_node *node);
