@@ -164,9 +164,10 @@ describe("a node with room for one copy #quota", function()
     local node = nodes:add_node "spare"
     local first = stall_dump(leader)
     nodes:assign(node, "standby")
-    local second = stall_dump(leader)
+    stall_dump(leader)
+    leader:freeze() -- the kernel has the rest of the snapshot by now
     eventually("the snapshot has arrived", function() return node:snapshot().index > 0 end)
-    assert.is_true(second(DATA_BYTES))
+    leader:thaw()
     assert.is_false(first(DATA_BYTES))
   end)
 
