@@ -1,6 +1,9 @@
 /* Turns for copies of the data, in virtual time. */
 #define _GNU_SOURCE
 
+#include <sys/socket.h>
+#include <unistd.h>
+
 #include "node/os/log.h"
 #include "node/raft/copies.h"
 #include "node/raft/member_memory.h"
@@ -51,7 +54,8 @@ static void begin(void)
   node = (struct dqn_node){.usage.pages = DATA_BYTES / DQN_PAGE_BYTES,
                            .limits.election_timeout_ms = ELECTION_MS};
   handle.write_queue_size = DATA_BYTES;
-  stream = (struct dqn_stream){.handle = &handle, .plaintext.len = DATA_BYTES};
+  stream = (struct dqn_stream){
+      .handle = &handle, .fd = -1, .plaintext.len = DATA_BYTES};
   copy.stream = NULL;
   spare_bytes = 0;
   now += 100000;
@@ -91,6 +95,21 @@ static void closes_a_copy_once_it_makes_no_progress(void)
   CHECK(is_closed_for_dump_after(1));
 }
 
+static void sees_progress_in_the_buffer_of_the_socket(void)
+{
+  int ends[2];
+  char byte = 0;
+  begin();
+  CHECK_EQ(socketpair(AF_UNIX, SOCK_STREAM, 0, ends), 0);
+  stream.fd = ends[0];
+  CHECK_EQ(write(ends[0], &byte, 1), 1);
+  CHECK(!is_closed_for_dump_after(1));
+  CHECK_EQ(read(ends[1], &byte, 1), 1);
+  CHECK(!is_closed_for_dump_after(60000));
+  close(ends[0]);
+  close(ends[1]);
+}
+
 static void keeps_the_turn_of_a_snapshot(bool asks_again)
 {
   begin();
@@ -121,6 +140,7 @@ int main(void)
 {
   TEST(admits_as_many_as_fit());
   TEST(closes_a_copy_once_it_makes_no_progress());
+  TEST(sees_progress_in_the_buffer_of_the_socket());
   TEST(keeps_the_turn_of_a_snapshot(true));
   TEST(keeps_the_turn_of_a_snapshot(false));
   TEST(lets_a_slow_copy_delay_a_snapshot_for_20_seconds());

@@ -3,6 +3,7 @@
 
 #include "node/raft/copies.h"
 
+#include <sys/ioctl.h>
 #include <sys/param.h>
 
 #include "node/os/log.h"
@@ -14,10 +15,13 @@
 /* The quorum may depend on a snapshot, so a slow client must give way. */
 #define MAX_SNAPSHOT_DELAY_MS 20000
 
+/* libuv's queue shrinks only when the kernel has sent a megabyte or so. */
 static uint64_t position_of(const struct dqn_stream *stream)
 {
+  int unsent = 0;
+  ioctl(stream->fd, TIOCOUTQ, &unsent);
   return stream->n_reads - stream->plaintext.len -
-         stream->handle->write_queue_size;
+         stream->handle->write_queue_size - (uint64_t)unsent;
 }
 
 static void close_copy(const struct dqn_copy *copy)
