@@ -132,6 +132,12 @@ describe("a node with room for one copy #quota", function()
     end)
   end)
 
+  it("ends a turn with the response, or with a connection that gets none", function()
+    send(leader, "\0\0\1\0" .. DUMP:sub(5, 8)) -- the header of a long request
+    table.remove(sockets):close()
+    assert.is_true(send(leader, DUMP .. DUMP)(2 * DATA_BYTES))
+  end)
+
   it("serves small dumps at once, as `luadqlite status` needs", function()
     local stalled = stall_dump(leader)
     assert(ask(leader.address, "DUMP", { database = "padding" }))
