@@ -100,7 +100,8 @@ local function add_outdated()
   return node
 end
 
--- Asserts that a node needs at most one more copy of the data while a function runs.
+-- Asserts that a node needs at most one more copy of the data while a function runs. The buffers
+-- for compression take half as much again.
 local function assert_one_copy(node, fn)
   local dir = "/proc/" .. node.process.pid
   local function peak() return scratch.read(dir .. "/status"):match "VmHWM:%s*(%d+)" * 1024 end
@@ -108,7 +109,7 @@ local function assert_one_copy(node, fn)
   local before = peak()
   fn()
   local copies = (peak() - before) / DATA_BYTES
-  assert(copies < 1.7 or quota.is_sanitized, copies .. " copies")
+  assert(copies < 1.85 or quota.is_sanitized, copies .. " copies")
 end
 
 before_each(function() sockets = {} end)
@@ -237,7 +238,7 @@ describe("a node #quota", function()
   end
 
   it("frees its databases before a snapshot replaces them", function()
-    start(AMPLE)
+    start(SHORT) -- or it could receive a repeated snapshot during the installation
     local node = add_outdated()
     node:restart() -- so that another thread has allocated the pages
     local index = leader:snapshot().index
