@@ -144,8 +144,8 @@ int64_t dqn_change_limit(const struct dqn_node *node)
 }
 
 /* Returns the memory for a large commit, which is held `copies` times at first. It
- * then stays in the log and the WAL, while the log goes on growing, and the node
- * must still be able to load a snapshot. `used` excludes the commit's growth. */
+ * then stays in the log and the WAL, and must leave room for a copy of the data
+ * and for the entries up to the next snapshot. `used` excludes its growth. */
 static int64_t memory_for_commit(const struct dqn_node *node, int64_t used,
                                  int64_t bytes, int64_t growth, int copies)
 {
