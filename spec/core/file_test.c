@@ -54,7 +54,7 @@ static int read_status(const char *path, size_t max)
 {
   struct dqc_buf out;
   dqc_buf_init(&out, dqc_alloc_default);
-  int rc = dqc_file_read(path, max, 0, &out);
+  int rc = dqc_file_read(path, max, false, &out);
   dqc_buf_free(&out);
   return rc;
 }
@@ -63,7 +63,7 @@ static void check_content(const char *path, struct dqc_bytes expected)
 {
   struct dqc_buf out;
   dqc_buf_init(&out, dqc_alloc_default);
-  CHECK_EQ(dqc_file_read(path, expected.len, 0, &out), DQC_DONE);
+  CHECK_EQ(dqc_file_read(path, expected.len, false, &out), DQC_DONE);
   CHECK_BYTES(dqc_buf_view(&out), expected);
   dqc_buf_free(&out);
 }
@@ -160,11 +160,11 @@ static void test_followed(void)
   const char *const refused[] = {"loop", "pipe", "directory"};
   dqc_buf_init(&out, dqc_alloc_default);
   CHECK_EQ(replace(PATH, "text"), DQC_DONE);
-  CHECK_EQ(dqc_file_read("link", 100, 1, &out), DQC_DONE);
+  CHECK_EQ(dqc_file_read("link", 100, true, &out), DQC_DONE);
   CHECK_EQ(dqc_buf_len(&out), 4);
-  CHECK_EQ(dqc_file_read("dangling", 100, 1, &out), DQC_EOS);
+  CHECK_EQ(dqc_file_read("dangling", 100, true, &out), DQC_EOS);
   for (size_t i = 0; i < sizeof refused / sizeof *refused; i++) {
-    CHECK_EQ(dqc_file_read(refused[i], 100, 1, &out), DQC_EVALUE);
+    CHECK_EQ(dqc_file_read(refused[i], 100, true, &out), DQC_EVALUE);
   }
   dqc_buf_free(&out);
 }
@@ -228,7 +228,7 @@ static int read_without(struct dqc_alloc alloc)
 {
   struct dqc_buf out;
   dqc_buf_init(&out, alloc);
-  int rc = dqc_file_read(PATH, LARGE, 0, &out);
+  int rc = dqc_file_read(PATH, LARGE, false, &out);
   dqc_buf_free(&out);
   return rc;
 }

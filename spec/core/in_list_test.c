@@ -16,7 +16,7 @@ static int expand(struct dqc_alloc alloc, const char *sql,
   struct dqc_value values[] = {make_integer(1), make_text("[1]")};
   struct dqc_buf out;
   size_t number = 0;
-  values[1].is_list = 1;
+  values[1].is_list = true;
   values[1].short_len = short_len;
   dqc_buf_init(&out, alloc);
   int rc = dqc_expand_lists(&out, bytes_of(sql), values, 2, &number);

@@ -18,10 +18,10 @@ static void invert(uint8_t *to, struct dqc_bytes bytes)
   for (size_t i = 0; i < bytes.len; i++) to[i] = (uint8_t)~bytes.ptr[i];
 }
 
-static int encode(struct dqc_layer *layer, struct dqc_bytes bytes)
+static bool encode(struct dqc_layer *layer, struct dqc_bytes bytes)
 {
   uint8_t inverted[64];
-  if (!is_ready || layer->broken) return 0;
+  if (!is_ready || layer->broken) return false;
   CHECK(bytes.len <= sizeof inverted);
   invert(inverted, bytes);
   return layer->append(&layer->out, inverted, bytes.len) == DQC_DONE;

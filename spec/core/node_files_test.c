@@ -32,7 +32,7 @@ static int dump_segment(struct text *text, struct dqc_bytes file)
   struct dqn_segment segment = {.size = file.len, .window = file};
   struct dqn_run run;
   if (dqn_format_of(file) != DQN_FORMAT ||
-      !dqn_next_run(&segment, DQN_SEGMENT_HEADER_BYTES, 1, &run))
+      !dqn_next_run(&segment, DQN_SEGMENT_HEADER_BYTES, true, &run))
     return 0;
   text_add(text, "entries=%" PRIu64 " term=%" PRIu64 " begins_log=%d ",
            run.entries, run.last_term, run.begins_log);

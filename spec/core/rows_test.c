@@ -103,7 +103,7 @@ static void test_no_columns(void)
       DQC_EPROTO);
   CHECK_EQ(dqc_rows_begin(bytes_from(bare, 15), &rows), DQC_EPROTO);
   dqc_buf_init(&out, dqc_alloc_default);
-  CHECK_EQ(dqc_put_rows(&out, NULL, 0, NULL, 0, 0), DQC_DONE);
+  CHECK_EQ(dqc_put_rows(&out, NULL, 0, NULL, 0, false), DQC_DONE);
   struct dqc_bytes body = guard_copy(&guard, dqc_buf_view(&out));
   CHECK_EQ(body.len, 16);
   CHECK_EQ(dqc_rows_begin(body, &rows), DQC_DONE);

@@ -35,13 +35,13 @@ static void make_segment(uint8_t segment[SIZE])
 static const uint8_t *file;
 
 /* The window has the exact size, so that ASan sees any read beyond it. */
-static int move(struct dqn_segment *segment, uint64_t offset, size_t size)
+static bool move(struct dqn_segment *segment, uint64_t offset, size_t size)
 {
   free((void *)segment->window.ptr);
   segment->window =
       (struct dqc_bytes){memcpy(malloc(size), file + offset, size), size};
   segment->offset = offset;
-  return 1;
+  return true;
 }
 
 static int find_run(const uint8_t *bytes, size_t size, uint64_t offset,

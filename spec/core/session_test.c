@@ -356,7 +356,7 @@ static int read_parts(struct dqc_bytes frame, size_t most, struct text *log)
   struct dqc_message dump = make_request("DUMP");
   int rc = DQC_WANT_READ;
   dqc_session_init(&session, dqc_alloc_default, 16);
-  session.splits_files = 1;
+  session.splits_files = true;
   CHECK_EQ(talk_send(&session, &dump), DQC_DONE);
   while (!reply.last &&
          (rc == DQC_DONE || (rc == DQC_WANT_READ && frame.len))) {

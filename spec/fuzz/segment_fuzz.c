@@ -56,7 +56,7 @@ static void check_segment(uint8_t *bytes, size_t size)
   HOLDS(check_runs(segment, 1) == entries);
   if (marked == 0) return;
   HOLDS(dqn_next_run(&(struct dqn_segment){.size = size, .window = segment},
-                     DQN_SEGMENT_HEADER_BYTES, 0, &run));
+                     DQN_SEGMENT_HEADER_BYTES, false, &run));
   HOLDS(run.begins_write && run.end == DQN_SEGMENT_HEADER_BYTES + marked);
 }
 

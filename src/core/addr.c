@@ -1,6 +1,7 @@
 /* Parses node addresses. */
 #include "core/addr.h"
 
+#include <stdbool.h>
 #include <string.h>
 
 #define MAX_ADDRESS_BYTES 256
@@ -29,7 +30,7 @@ static const char *parse_port(struct dqc_bytes digits, uint16_t *port)
 
 static const char *parse_path(struct dqc_bytes text, struct dqc_addr *addr)
 {
-  int is_abstract = text.ptr[0] == '@';
+  bool is_abstract = text.ptr[0] == '@';
   if (text.len > MAX_SOCKET_PATH_BYTES)
     return "a socket path cannot be longer than 107 bytes";
   if (text.len < 2) return "the socket path is empty";
@@ -44,7 +45,7 @@ static const char *split_host(struct dqc_bytes text, struct dqc_bytes *host,
                               size_t *colon)
 {
   const uint8_t *end;
-  int bracket = text.ptr[0] == '[';
+  bool bracket = text.ptr[0] == '[';
   end = memchr(text.ptr, bracket ? ']' : ':', text.len);
   if (!end) return bracket ? "the \"]\" is missing" : "the port is missing";
   *colon = (size_t)(end - text.ptr) + (bracket ? 1 : 0);

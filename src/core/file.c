@@ -67,7 +67,7 @@ static int check_regular(int fd)
   return S_ISREG(st.st_mode) ? DQC_DONE : DQC_EVALUE;
 }
 
-int dqc_file_read(const char *path, size_t max, int follows,
+int dqc_file_read(const char *path, size_t max, bool follows,
                   struct dqc_buf *out)
 {
   /* Without O_NONBLOCK, opening a named pipe would block until it has a
@@ -78,8 +78,8 @@ int dqc_file_read(const char *path, size_t max, int follows,
   if (fd < 0) {
     /* open() fails on a socket, and on a symbolic link with O_NOFOLLOW. In
      * each pair, the first errno is Linux's and the second FreeBSD's. */
-    int is_link = errno == ELOOP || errno == EMLINK;
-    int is_socket = errno == ENXIO || errno == EOPNOTSUPP;
+    bool is_link = errno == ELOOP || errno == EMLINK;
+    bool is_socket = errno == ENXIO || errno == EOPNOTSUPP;
     return is_link || is_socket ? DQC_EVALUE : DQC_EOS;
   }
   int rc = check_regular(fd);

@@ -3,6 +3,8 @@
 #ifndef DQC_FILE_H
 #define DQC_FILE_H
 
+#include <stdbool.h>
+
 #include "core/buf.h"
 
 #pragma GCC visibility push(hidden)
@@ -12,7 +14,7 @@
  * DQC_ENOMEM, or DQC_EOS (with errno ENOENT if it does not exist). After an
  * error, `out` may hold part of the file. A symbolic link is followed if
  * `follows` is set, and otherwise gives DQC_EVALUE. */
-int dqc_file_read(const char *path, size_t max, int follows,
+int dqc_file_read(const char *path, size_t max, bool follows,
                   struct dqc_buf *out);
 
 /* Creates or atomically replaces the file, with mode 0600: readers see the old
@@ -32,7 +34,7 @@ int dqc_file_replace(const char *path, struct dqc_bytes bytes,
 struct dqc_new_file {
   int dir; /* parent directory; `base` and `temporary` are relative to it */
   int fd;
-  int is_nameless;
+  bool is_nameless;
   const char *base;
   char temporary[32];
 };

@@ -1,6 +1,7 @@
 /* Rewrites IN (?) for parameters that hold a list as JSON text. */
 #include "core/in_list.h"
 
+#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -33,7 +34,7 @@ static void track_column(struct expansion *e, struct dqc_token token)
       (token.kind == DQC_TOKEN_DOT && e->place == AFTER_COLUMN)) {
     e->place = AFTER_START;
   } else {
-    int is_column = e->place == AFTER_START && dqc_token_is_name(token);
+    bool is_column = e->place == AFTER_START && dqc_token_is_name(token);
     e->place = is_column ? AFTER_COLUMN : AFTER_OTHER;
   }
 }
@@ -94,7 +95,7 @@ static int write_list(struct expansion *e, unsigned len, size_t number)
   return write_elements(e, len, number);
 }
 
-static int reads_json_array(struct dqc_token function)
+static bool reads_json_array(struct dqc_token function)
 {
   return dqc_token_names(function, "json_each") ||
          dqc_token_names(function, "json_tree") ||
@@ -103,9 +104,9 @@ static int reads_json_array(struct dqc_token function)
 
 static int place_list(struct expansion *e, unsigned len, size_t number)
 {
-  int is_first = e->open.kind == DQC_TOKEN_OPEN;
-  int is_alone = is_first && e->next.kind == DQC_TOKEN_CLOSE;
-  int is_argument = is_alone || (is_first && e->next.kind == DQC_TOKEN_COMMA);
+  bool is_first = e->open.kind == DQC_TOKEN_OPEN;
+  bool is_alone = is_first && e->next.kind == DQC_TOKEN_CLOSE;
+  bool is_argument = is_alone || (is_first && e->next.kind == DQC_TOKEN_COMMA);
   if (is_alone && dqc_token_is(e->word, "IN"))
     return write_list(e, len, number);
   return is_argument && reads_json_array(e->word) ? DQC_DONE : DQC_EVALUE;

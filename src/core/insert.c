@@ -12,7 +12,7 @@ struct scan {
   size_t at; /* offset of the token */
 };
 
-static int is(const struct scan *scan, const char *word)
+static bool is(const struct scan *scan, const char *word)
 {
   return dqc_token_is(scan->token, word);
 }
@@ -26,7 +26,7 @@ static void advance(struct scan *scan)
                              scan->text.len - scan->at};
     scan->token = dqc_token_first(rest);
   } while (scan->token.kind == DQC_TOKEN_SPACE);
-  if (is(scan, "UPDATE")) scan->insert->updates = 1;
+  if (is(scan, "UPDATE")) scan->insert->updates = true;
 }
 
 /* Skips a WITH clause, stopping at the statement's verb (such as INSERT).
@@ -36,7 +36,7 @@ static void advance(struct scan *scan)
 static void skip_with(struct scan *scan)
 {
   size_t depth = 0;
-  int closed = 0;
+  bool closed = false;
   while (scan->token.kind != DQC_TOKEN_END) {
     advance(scan);
     uint8_t kind = scan->token.kind;
@@ -50,15 +50,15 @@ static void skip_with(struct scan *scan)
 /* Reads "INSERT [OR action] INTO" or "REPLACE INTO", stopping at the table
  * name. Returns false for OR FAIL, which keeps partial changes after a
  * conflict, and for OR ROLLBACK, which aborts the transaction. */
-static int read_verb(struct scan *scan)
+static bool read_verb(struct scan *scan)
 {
   struct dqc_insert *insert = scan->insert;
-  int is_plain = 1;
-  insert->replaces = (uint8_t)is(scan, "REPLACE");
+  bool is_plain = true;
+  insert->replaces = is(scan, "REPLACE");
   advance(scan);
   if (is(scan, "OR")) {
     advance(scan);
-    insert->replaces = (uint8_t)is(scan, "REPLACE");
+    insert->replaces = is(scan, "REPLACE");
     is_plain = insert->replaces || is(scan, "IGNORE") || is(scan, "ABORT");
     advance(scan);
   }
@@ -67,17 +67,17 @@ static int read_verb(struct scan *scan)
 }
 
 /* Reads the table name. Returns true if it is not qualified with a schema. */
-static int read_table(struct scan *scan)
+static bool read_table(struct scan *scan)
 {
   struct dqc_insert *insert = scan->insert;
   insert->table = scan->token.bytes;
   advance(scan);
-  if (scan->token.kind != DQC_TOKEN_DOT) return 1;
+  if (scan->token.kind != DQC_TOKEN_DOT) return true;
   advance(scan);
   insert->schema = insert->table;
   insert->table = scan->token.bytes;
   advance(scan);
-  return 0;
+  return false;
 }
 
 static void skip_columns(struct scan *scan)
@@ -93,7 +93,7 @@ static void skip_columns(struct scan *scan)
 /* True if the statement ends here, or ends with a simple ON CONFLICT clause:
  * one without parameters, function calls, subqueries, IN or RETURNING. Such a
  * clause can read only the existing row and the new one. */
-static int read_conflict(struct scan *scan)
+static bool read_conflict(struct scan *scan)
 {
   if (!is(scan, "ON")) return scan->token.kind == DQC_TOKEN_END;
   scan->insert->tail = scan->at;
@@ -101,13 +101,13 @@ static int read_conflict(struct scan *scan)
   advance(scan);
   skip_columns(scan);
   while (scan->token.kind != DQC_TOKEN_END) {
-    if (scan->token.kind == DQC_TOKEN_PARAM) return 0;
+    if (scan->token.kind == DQC_TOKEN_PARAM) return false;
     /* An opening parenthesis could start a function call or a subquery. */
-    if (scan->token.kind == DQC_TOKEN_OPEN) return 0;
-    if (is(scan, "IN") || is(scan, "RETURNING")) return 0;
+    if (scan->token.kind == DQC_TOKEN_OPEN) return false;
+    if (is(scan, "IN") || is(scan, "RETURNING")) return false;
     advance(scan);
   }
-  return 1;
+  return true;
 }
 
 /* Returns the number of parameters if the rest of the statement is VALUES (?,
@@ -136,11 +136,11 @@ void dqc_insert_scan(struct dqc_insert *insert, struct dqc_bytes text)
   struct scan scan = {.insert = insert, .text = text};
   memset(insert, 0, sizeof *insert);
   advance(&scan);
-  int has_with = is(&scan, "WITH");
+  bool has_with = is(&scan, "WITH");
   if (has_with) skip_with(&scan);
   if (!is(&scan, "INSERT") && !is(&scan, "REPLACE")) return;
-  int is_plain = read_verb(&scan);
-  if (!read_table(&scan) || has_with) is_plain = 0;
+  bool is_plain = read_verb(&scan);
+  if (!read_table(&scan) || has_with) is_plain = false;
   skip_columns(&scan);
   if (is_plain) insert->params = read_values(&scan);
   while (scan.token.kind != DQC_TOKEN_END) advance(&scan);

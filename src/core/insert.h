@@ -3,6 +3,8 @@
 #ifndef DQC_INSERT_H
 #define DQC_INSERT_H
 
+#include <stdbool.h>
+
 #include "core/buf.h"
 
 #pragma GCC visibility push(hidden)
@@ -11,8 +13,8 @@ struct dqc_insert {
   /* The target table and its schema, if given, as written (including quotes).
    * Both are empty if the statement is not an INSERT or REPLACE. */
   struct dqc_bytes schema, table;
-  uint8_t updates; /* ON CONFLICT .. DO UPDATE */
-  uint8_t replaces; /* REPLACE, or INSERT OR REPLACE */
+  bool updates; /* ON CONFLICT .. DO UPDATE */
+  bool replaces; /* REPLACE, or INSERT OR REPLACE */
 
   /* The fields below describe only statements of this form:
    *   INSERT [OR IGNORE | OR ABORT | OR REPLACE] INTO table [(columns)]

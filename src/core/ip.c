@@ -7,6 +7,7 @@
 #include <errno.h>
 #include <netdb.h>
 #include <netinet/in.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -118,7 +119,7 @@ int dqc_ip_unused_port(const char *ip, uint16_t *port)
   int rc = dqc_ip_parse(&addr, &list);
   if (rc) return rc;
   int fd = dqc_adopt_socket(socket(list->ai_family, SOCKET_TYPE, 0));
-  int is_any = *port == 0;
+  bool is_any = *port == 0;
   rc = bound_port(fd, list, port);
   if (!rc && is_any) reserve_port(fd, list);
   freeaddrinfo(list);

@@ -73,7 +73,7 @@ int dqc_take_count(struct dqc_bytes *input, size_t smallest, size_t *count)
   return DQC_DONE;
 }
 
-int dqc_take_server(struct dqc_bytes *input, int roles,
+int dqc_take_server(struct dqc_bytes *input, bool roles,
                     struct dqc_server *server)
 {
   memset(server, 0, sizeof *server);

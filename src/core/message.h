@@ -3,6 +3,8 @@
 #ifndef DQC_MESSAGE_H
 #define DQC_MESSAGE_H
 
+#include <stdbool.h>
+
 #include "core/frame.h"
 #include "core/rows.h"
 #include "core/schema.h"
@@ -58,7 +60,7 @@ const struct dqc_layout *dqc_layout_named(const char *name, uint8_t schema);
 /* The value of one message field. The members in use depend on the field's
  * kind (enum dqc_kind), as noted below. */
 struct dqc_field {
-  uint8_t absent; /* ROLE: the message omits this optional field */
+  bool absent; /* ROLE: the message omits this optional field */
   uint64_t word; /* U64, I64, U32, ID, ROLE */
   /* TEXT: the string. PARAMS, SERVERS, FILES after decoding: the field's raw
    * bytes, still to be parsed. */
@@ -73,7 +75,7 @@ struct dqc_field {
   /* Number of `values` per row (ROWS) or per server (SERVERS: 3 with roles, 2
    * without). */
   size_t columns;
-  uint8_t more; /* ROWS: another frame follows */
+  bool more; /* ROWS: another frame follows */
 };
 
 struct dqc_message {
@@ -107,7 +109,7 @@ struct dqc_server {
   struct dqc_bytes address;
 };
 int dqc_take_count(struct dqc_bytes *input, size_t smallest, size_t *count);
-int dqc_take_server(struct dqc_bytes *input, int roles,
+int dqc_take_server(struct dqc_bytes *input, bool roles,
                     struct dqc_server *server);
 int dqc_take_file(struct dqc_bytes *input, struct dqc_bytes *name,
                   struct dqc_bytes *content);

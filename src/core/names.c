@@ -9,6 +9,7 @@
 #include <netdb.h>
 #include <pthread.h>
 #include <signal.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -206,7 +207,7 @@ int dqc_names_cached(const char *name, struct dqc_names *names)
 {
   enter();
   const struct host *host = find(name);
-  int is_known = host && host->last.count > 0;
+  bool is_known = host && host->last.count > 0;
   if (is_known) *names = host->last;
   leave();
   return is_known ? DQC_DONE : DQC_EOS;

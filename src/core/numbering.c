@@ -103,7 +103,7 @@ static int count_name(struct dqc_sql *sql, struct dqc_bytes text,
   uint32_t *slot = find_slot(sql, text, token);
   if (*slot) return DQC_DONE;
   if (sql->params == MAX_PARAM_NUMBER) {
-    sql->misnumbered = 1;
+    sql->misnumbered = true;
     return DQC_DONE;
   }
   struct dqc_sql_name name = {(uint32_t)sql->params + 1,
@@ -131,7 +131,7 @@ static void count_number(struct dqc_sql *sql, struct dqc_bytes token)
 {
   size_t number = token.len == 1 ? sql->params + 1 : explicit_number(token);
   if (number == 0 || number > MAX_PARAM_NUMBER) {
-    sql->misnumbered = 1;
+    sql->misnumbered = true;
   } else if (number > sql->params) {
     sql->params = number;
   }
@@ -159,5 +159,5 @@ void dqc_param_clear(struct dqc_sql *sql)
   dqc_buf_truncate(&sql->name_list, 0);
   dqc_buf_truncate(&sql->name_index, 0);
   sql->params = sql->names = 0;
-  sql->misnumbered = 0;
+  sql->misnumbered = false;
 }

@@ -64,7 +64,7 @@ int dqc_fds_poll(struct pollfd *fds, size_t n, int timeout)
   return found < 0 ? DQC_EOS : DQC_DONE;
 }
 
-int dqc_fds_is_ready(const struct pollfd *fds, size_t i)
+bool dqc_fds_is_ready(const struct pollfd *fds, size_t i)
 {
   return fds[i].revents != 0;
 }

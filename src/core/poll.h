@@ -2,6 +2,7 @@
 #ifndef DQC_POLL_H
 #define DQC_POLL_H
 
+#include <stdbool.h>
 #include <stddef.h>
 
 #pragma GCC visibility push(hidden)
@@ -32,7 +33,7 @@ void dqc_fds_put(struct pollfd *fds, size_t i, int fd, int events);
 /* Waits until at least one descriptor is ready or has an error. Returns the
  * same as dqc_poll_wait. */
 int dqc_fds_poll(struct pollfd *fds, size_t n, int timeout);
-int dqc_fds_is_ready(const struct pollfd *fds, size_t i);
+bool dqc_fds_is_ready(const struct pollfd *fds, size_t i);
 
 #pragma GCC visibility pop
 

@@ -5,6 +5,8 @@
 #ifndef DQC_REFUSAL_H
 #define DQC_REFUSAL_H
 
+#include <stdbool.h>
+
 #include "core/message.h"
 #include "core/token.h"
 
@@ -30,14 +32,14 @@ const char *dqc_database_refusal(struct dqc_bytes name);
 
 /* Returns why the SQL function `name` must not be called, or NULL. Sets
  * *only_reads if the refusal applies only to SELECT statements. */
-const char *dqc_function_refusal(struct dqc_token name, int *only_reads);
+const char *dqc_function_refusal(struct dqc_token name, bool *only_reads);
 
 /* Returns why the PRAGMA `name` must not be used, or NULL. `setter` is true if
  * the statement assigns a value. `prefix_len` is strlen("pragma_") for a bare
  * name (PRAGMA optimize), and 0 for the table-valued form
  * (pragma_optimize). */
 const char *dqc_pragma_refusal(struct dqc_token name, size_t prefix_len,
-                               int setter);
+                               bool setter);
 
 #pragma GCC visibility pop
 

@@ -104,7 +104,7 @@ static int decode(struct dqc_session *session, const struct dqc_frame *frame,
   if (rc)
     return dqc_session_fail(session, rc,
                             decode_error_text(frame, &reply->message));
-  reply->last = 1;
+  reply->last = true;
   if (frame->type != DQC_RESPONSE_ROWS) return DQC_DONE;
   const struct dqc_rows *rows = &reply->message.fields[0].rows;
   reply->last = !rows->more;
@@ -125,9 +125,9 @@ static int next_whole_frame(struct dqc_session *session,
 
 /* True if the next input belongs to a FILES reply that is streamed in
  * parts. */
-static int is_split(const struct dqc_session *session)
+static bool is_split(const struct dqc_session *session)
 {
-  if (!session->splits_files) return 0;
+  if (!session->splits_files) return false;
   struct dqc_bytes input = dqc_buf_view(&session->in);
   return session->body ||
          (input.len >= DQC_HEADER && input.ptr[4] == DQC_RESPONSE_FILES);

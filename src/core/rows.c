@@ -17,7 +17,7 @@ static int take_names(struct dqc_bytes *input, size_t columns,
   return DQC_DONE;
 }
 
-static int take_marker(struct dqc_bytes *input, uint8_t *more)
+static int take_marker(struct dqc_bytes *input, bool *more)
 {
   if (input->len < DQC_WORD) return DQC_EPROTO;
   input->len -= DQC_WORD;
@@ -43,20 +43,20 @@ int dqc_rows_begin(struct dqc_bytes body, struct dqc_rows *rows)
   return DQC_DONE;
 }
 
-int dqc_rows_same_names(struct dqc_bytes one, struct dqc_bytes other,
-                        size_t columns)
+bool dqc_rows_same_names(struct dqc_bytes one, struct dqc_bytes other,
+                         size_t columns)
 {
   struct dqc_bytes a, b;
   for (size_t i = 0; i < columns; i++) {
-    if (dqc_take_text(&one, &a) || dqc_take_text(&other, &b)) return 0;
-    if (a.len != b.len || memcmp(a.ptr, b.ptr, a.len) != 0) return 0;
+    if (dqc_take_text(&one, &a) || dqc_take_text(&other, &b)) return false;
+    if (a.len != b.len || memcmp(a.ptr, b.ptr, a.len) != 0) return false;
   }
   return one.len == 0 && other.len == 0;
 }
 
 int dqc_put_rows(struct dqc_buf *out, const struct dqc_value *names,
                  size_t columns, const struct dqc_value *values, size_t count,
-                 int more)
+                 bool more)
 {
   int rc = dqc_put_u64(out, columns);
   for (size_t i = 0; !rc && i < columns; i++) {

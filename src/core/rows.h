@@ -3,6 +3,8 @@
 #ifndef DQC_ROWS_H
 #define DQC_ROWS_H
 
+#include <stdbool.h>
+
 #include "core/take.h"
 
 #pragma GCC visibility push(hidden)
@@ -12,7 +14,7 @@ struct dqc_rows {
   /* The encoded column names; read with dqc_take_text. */
   struct dqc_bytes names;
   struct dqc_bytes rows; /* the rows, one after the other, for dqc_row_begin */
-  uint8_t more; /* another ROWS frame of this result follows */
+  bool more; /* another ROWS frame of this result follows */
 };
 
 /* Splits the body of a ROWS frame into column names, row data and end marker.
@@ -29,13 +31,13 @@ static inline void dqc_rows_commit(struct dqc_rows *rows,
 }
 
 /* True if both lists hold the same names in the same order. */
-int dqc_rows_same_names(struct dqc_bytes one, struct dqc_bytes other,
-                        size_t columns);
+bool dqc_rows_same_names(struct dqc_bytes one, struct dqc_bytes other,
+                         size_t columns);
 
 /* Encodes a ROWS body from the column names and `count` rows of values. */
 int dqc_put_rows(struct dqc_buf *out, const struct dqc_value *names,
                  size_t columns, const struct dqc_value *values, size_t count,
-                 int more);
+                 bool more);
 
 #pragma GCC visibility pop
 

@@ -79,23 +79,23 @@ size_t dqc_session_outstanding(const struct dqc_session *session)
 }
 
 /* Copies the first entry of `queue` to *entry and advances the view past it,
- * leaving the underlying buffer unchanged. Returns 0 if the view is empty. */
-static int take_entry(struct dqc_bytes *queue, struct dqc_expected *entry)
+ * leaving the buffer unchanged. Returns false if the view is empty. */
+static bool take_entry(struct dqc_bytes *queue, struct dqc_expected *entry)
 {
-  if (!queue->len) return 0;
+  if (!queue->len) return false;
   memcpy(entry, queue->ptr, sizeof *entry);
   queue->ptr += sizeof *entry;
   queue->len -= sizeof *entry;
-  return 1;
+  return true;
 }
 
-static int is_sent(const struct dqc_session *session,
-                   const struct dqc_expected *expected)
+static bool is_sent(const struct dqc_session *session,
+                    const struct dqc_expected *expected)
 {
   return expected->end + dqc_buf_len(&session->out) <= session->encoded;
 }
 
-int dqc_session_awaits(const struct dqc_session *session, uint64_t *tag)
+bool dqc_session_awaits(const struct dqc_session *session, uint64_t *tag)
 {
   struct dqc_expected expected;
   struct dqc_bytes queue = dqc_buf_view(&session->queue);
@@ -105,18 +105,18 @@ int dqc_session_awaits(const struct dqc_session *session, uint64_t *tag)
     *tag = expected.tag;
     return is_sent(session, &expected);
   }
-  return 0;
+  return false;
 }
 
-int dqc_session_awaits_rows(const struct dqc_session *session)
+bool dqc_session_awaits_rows(const struct dqc_session *session)
 {
   struct dqc_expected expected;
   struct dqc_bytes queue = dqc_buf_view(&session->queue);
   while (take_entry(&queue, &expected)) {
-    if (!is_sent(session, &expected)) return 0;
-    if (expected.response == DQC_RESPONSE_ROWS) return 1;
+    if (!is_sent(session, &expected)) return false;
+    if (expected.response == DQC_RESPONSE_ROWS) return true;
   }
-  return 0;
+  return false;
 }
 
 int dqc_session_fail_unasked(struct dqc_session *session, int type)
@@ -140,7 +140,7 @@ static int check_no_stray_input(struct dqc_session *session, size_t incomplete)
   if (dqc_buf_len(&session->queue) > incomplete) return DQC_DONE;
   struct dqc_bytes in = dqc_buf_view(&session->in);
   if (in.len == session->current) return DQC_DONE;
-  int has_header = in.len - session->current >= DQC_HEADER;
+  bool has_header = in.len - session->current >= DQC_HEADER;
   return dqc_session_fail_unasked(
       session, has_header ? in.ptr[session->current + 4] : -1);
 }
@@ -170,8 +170,8 @@ int dqc_session_send(struct dqc_session *session,
                      const struct dqc_message *message)
 {
   const struct dqc_layout *l = message->layout;
-  struct dqc_expected expected = {0, session->tag, l->number, l->response, 0,
-                                  0};
+  struct dqc_expected expected = {
+      .tag = session->tag, .request = l->number, .response = l->response};
   size_t before = dqc_buf_len(&session->out);
   uint8_t *room;
   if (session->status) return session->status;
@@ -185,7 +185,7 @@ int dqc_session_send(struct dqc_session *session,
     dqc_buf_truncate(&session->out, before);
     return rc;
   }
-  session->version_sent = 1;
+  session->version_sent = true;
   session->filler_bytes = 0;
   session->encoded += dqc_buf_len(&session->out) - before;
   expected.end = session->encoded;
@@ -245,7 +245,7 @@ void dqc_session_sent(struct dqc_session *session, size_t n)
   dqc_buf_consume(session->layer ? &session->layer->out : &session->out, n);
 }
 
-int dqc_session_is_guarded(const struct dqc_session *session)
+bool dqc_session_is_guarded(const struct dqc_session *session)
 {
   return (session->extra & 0xFF00) == DQC_GUARDED;
 }
@@ -275,8 +275,8 @@ void dqc_session_filler_sent(struct dqc_session *session)
                                   0,
                                   DQC_REQUEST_LEADER,
                                   DQC_RESPONSE_SERVER,
-                                  0,
-                                  1};
+                                  false,
+                                  true};
   if (session->filler_bytes == 0) {
     /* cannot fail: dqc_session_filler has reserved the memory */
     dqc_buf_append(&session->queue, &expected, sizeof expected);
@@ -296,7 +296,7 @@ static size_t read_size(const struct dqc_session *session,
   struct dqc_frame frame;
   size_t need, want = MIN_READ_BYTES;
   if (session->body) return BULK_READ_BYTES;
-  int filled = session->in.size > 0 && dqc_buf_room(&session->in) == 0;
+  bool filled = session->in.size > 0 && dqc_buf_room(&session->in) == 0;
   if (filled && dqc_buf_len(&session->in) + want < BULK_READ_BYTES) {
     want = BULK_READ_BYTES - dqc_buf_len(&session->in);
   }

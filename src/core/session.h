@@ -7,6 +7,8 @@
 #ifndef DQC_SESSION_H
 #define DQC_SESSION_H
 
+#include <stdbool.h>
+
 #include "core/message.h"
 
 #pragma GCC visibility push(hidden)
@@ -26,9 +28,9 @@ struct dqc_layer {
    * has no session. */
   int (*append)(struct dqc_buf *buf, const void *bytes, size_t n);
 
-  /* Encodes outgoing bytes and appends them to `out`. Returns 0 if the layer
-   * cannot accept them now. */
-  int (*encode)(struct dqc_layer *layer, struct dqc_bytes bytes);
+  /* Encodes outgoing bytes and appends them to `out`. Returns false if the
+   * layer cannot accept them now. */
+  bool (*encode)(struct dqc_layer *layer, struct dqc_bytes bytes);
   /* Decodes bytes from the start of `in` into `room`, which holds at least
    * DQC_LAYER_CHUNK_BYTES. Returns the number of bytes produced, or 0 if more
    * input is needed. */
@@ -46,10 +48,10 @@ struct dqc_expected {
   uint64_t tag;
   uint8_t request;
   uint8_t response;
-  uint8_t roles;
+  bool roles;
   /* Discard the reply: the request was sent only to carry TCP acknowledgements
    * (see dqc_session_filler). */
-  uint8_t dropped;
+  bool dropped;
 };
 
 struct dqc_session {
@@ -77,11 +79,11 @@ struct dqc_session {
   /* How many bytes of the current dummy LEADER request have been sent (see
    * dqc_session_filler); 0 if none is in progress. */
   uint8_t filler_bytes;
-  uint8_t version_sent; /* the protocol version was written */
-  uint8_t in_result; /* more frames of the current result follow */
+  bool version_sent; /* the protocol version was written */
+  bool in_result; /* more frames of the current result follow */
   /* If set, a FILES reply (a database dump) is returned piece by piece as it
    * arrives, so max_message does not limit it. See struct dqc_part. */
-  uint8_t splits_files;
+  bool splits_files;
   /* While a FILES reply is streamed: the bytes still to be read of the whole
    * reply (`body`) and of the current file (`file`). */
   uint64_t body, file;
@@ -101,8 +103,8 @@ struct dqc_part {
 struct dqc_reply {
   uint64_t tag; /* the value of session->tag when the request was encoded */
   uint8_t request; /* the request's number, enum dqc_request */
-  uint8_t roles; /* SERVERS: the entries have roles */
-  uint8_t last; /* 0 if more ROWS frames or FILES parts of this reply follow */
+  bool roles; /* SERVERS: the entries have roles */
+  bool last; /* no more ROWS frames or FILES parts of this reply follow */
   /* Valid until the session gets more input or returns the next reply. */
   struct dqc_message message;
   /* For a streamed FILES reply: the data, in place of message.fields. */
@@ -131,7 +133,8 @@ int dqc_session_send(struct dqc_session *session,
 struct dqc_mark {
   size_t out, queue;
   uint64_t encoded;
-  uint8_t version_sent, filler_bytes;
+  bool version_sent;
+  uint8_t filler_bytes;
 };
 struct dqc_mark dqc_session_mark(const struct dqc_session *session);
 void dqc_session_undo(struct dqc_session *session,
@@ -153,7 +156,7 @@ void dqc_session_sent(struct dqc_session *session, size_t n);
 /* True if the server is a guarded node: one that runs with the hooks of
  * node/install.h, which keep clients from crashing it. Valid after the first
  * reply. */
-int dqc_session_is_guarded(const struct dqc_session *session);
+bool dqc_session_is_guarded(const struct dqc_session *session);
 
 /* Returns DQC_NEW_ROWID or DQC_NO_NEW_ROWID for the latest reply, or 0 if the
  * server does not tell. */
@@ -207,10 +210,10 @@ size_t dqc_session_outstanding(const struct dqc_session *session);
 
 /* True if the oldest outstanding request has been sent completely, so its
  * reply is due. Sets *tag to the tag of that request. */
-int dqc_session_awaits(const struct dqc_session *session, uint64_t *tag);
+bool dqc_session_awaits(const struct dqc_session *session, uint64_t *tag);
 
 /* True if a completely sent request is still waiting for ROWS. */
-int dqc_session_awaits_rows(const struct dqc_session *session);
+bool dqc_session_awaits_rows(const struct dqc_session *session);
 
 #pragma GCC visibility pop
 

@@ -44,7 +44,7 @@ void dqc_sock_init(struct dqc_sock *sock)
   sock->forks = dqc_fork_count();
 }
 
-int dqc_sock_inherited(const struct dqc_sock *sock)
+bool dqc_sock_inherited(const struct dqc_sock *sock)
 {
   return sock->forks != dqc_fork_count();
 }
@@ -74,7 +74,7 @@ static void tune(struct dqc_sock *sock)
 {
   int fd = sock->fd;
   if (!sock->has_sent || sock->tuned) return;
-  sock->tuned = 1;
+  sock->tuned = true;
   if (!sock->tcp) return;
   set_option(fd, IPPROTO_TCP, TCP_NODELAY, 1);
   set_option(fd, SOL_SOCKET, SO_KEEPALIVE, 1);
@@ -112,12 +112,12 @@ static int open_socket(struct dqc_sock *sock, int family, int timeout_ms)
  * already established. That is usual on the same machine, and saves a poll().
  * If it is still in progress, errno stays EINPROGRESS. Linux only: elsewhere,
  * a second connect() does not report why the first one failed. */
-static int connect_again(int fd, const struct sockaddr *to, socklen_t len)
+static bool connect_again(int fd, const struct sockaddr *to, socklen_t len)
 {
-  if (!DQC_LINUX) return 0;
-  if (connect(fd, to, len) == 0 || errno == EISCONN) return 1;
+  if (!DQC_LINUX) return false;
+  if (connect(fd, to, len) == 0 || errno == EISCONN) return true;
   if (errno == EALREADY) errno = EINPROGRESS;
-  return 0;
+  return false;
 }
 
 static int begin_connect(struct dqc_sock *sock, const struct sockaddr *to,
@@ -161,7 +161,7 @@ int dqc_sock_connect(struct dqc_sock *sock, const struct dqc_addr *addr,
   if (addr->kind != DQC_ADDR_TCP) return connect_path(sock, addr, timeout_ms);
   int rc = dqc_ip_parse(addr, &list);
   if (rc) return rc;
-  sock->tcp = 1;
+  sock->tcp = true;
   rc = begin_connect(sock, list->ai_addr, list->ai_addrlen, timeout_ms);
   freeaddrinfo(list);
   return rc;
@@ -215,7 +215,7 @@ static int receive(struct dqc_sock *sock, uint8_t *room, size_t size,
   *n = 0;
   if (got > 0) {
     *n = (size_t)got;
-    sock->received = 1;
+    sock->received = true;
     return DQC_DONE;
   }
   if (got == 0 || errno == ECONNRESET) return DQC_ECLOSED;
@@ -229,7 +229,7 @@ int dqc_sock_recv(struct dqc_sock *sock, uint8_t *room, size_t size, size_t *n)
 {
   *n = 0;
   if (sock->just_sent) {
-    sock->just_sent = 0;
+    sock->just_sent = false;
     return DQC_WANT_READ;
   }
   dqc_sock_acknowledge(sock);
@@ -277,7 +277,7 @@ void dqc_sock_gather(struct dqc_sock *sock, int timeout)
  * less than an eighth of it. */
 static void set_recv_timeout(struct dqc_sock *sock, int timeout)
 {
-  int too_long = sock->recv_timeout_ms > timeout && timeout >= SHORT_WAIT_MS;
+  bool too_long = sock->recv_timeout_ms > timeout && timeout >= SHORT_WAIT_MS;
   if (sock->recv_timeout_ms > 0 && timeout / 8 <= sock->recv_timeout_ms &&
       !too_long)
     return;
@@ -291,7 +291,7 @@ int dqc_sock_recv_wait(struct dqc_sock *sock, uint8_t *room, size_t size,
 {
   int ready;
   *n = 0;
-  sock->just_sent = 0;
+  sock->just_sent = false;
   dqc_sock_acknowledge(sock);
   if (MAY_BLOCK) set_recv_timeout(sock, timeout);
   if (sock->recv_timeout_ms > 0 && sock->recv_timeout_ms <= timeout) {
@@ -310,9 +310,9 @@ int dqc_sock_send(struct dqc_sock *sock, struct dqc_bytes bytes, size_t *n)
   *n = 0;
   if (sent >= 0) {
     *n = (size_t)sent;
-    sock->received = 0;
+    sock->received = false;
     sock->just_sent = (size_t)sent == bytes.len;
-    sock->has_sent = 1;
+    sock->has_sent = true;
     return DQC_DONE;
   }
   if (errno == EAGAIN || errno == EWOULDBLOCK || errno == EINTR) {
@@ -328,28 +328,28 @@ int dqc_sock_wait(struct dqc_sock *sock, int wanted, int timeout, int *ready)
   struct dqc_poll one = {sock->fd, wanted, 0};
   int rc = dqc_poll_wait(&one, 1, timeout);
   *ready = one.ready;
-  if (one.ready & DQC_WANT_READ) sock->just_sent = 0;
+  if (one.ready & DQC_WANT_READ) sock->just_sent = false;
   return rc;
 }
 
-int dqc_sock_is_retransmitting(const struct dqc_sock *sock)
+bool dqc_sock_is_retransmitting(const struct dqc_sock *sock)
 {
 #if DQC_LINUX
   struct tcp_info info;
   socklen_t len = sizeof info;
-  if (!sock->tcp) return 0;
-  if (getsockopt(sock->fd, IPPROTO_TCP, TCP_INFO, &info, &len)) return 0;
+  if (!sock->tcp) return false;
+  if (getsockopt(sock->fd, IPPROTO_TCP, TCP_INFO, &info, &len)) return false;
   return info.tcpi_retransmits >= 2;
 #else
   (void)sock;
-  return 0;
+  return false;
 #endif
 }
 
-int dqc_sock_alive(struct dqc_sock *sock)
+bool dqc_sock_alive(struct dqc_sock *sock)
 {
   uint8_t byte;
-  if (sock->fd < 0) return 0;
+  if (sock->fd < 0) return false;
   ssize_t n = recv(sock->fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT);
   return n < 0 && (errno == EAGAIN || errno == EWOULDBLOCK);
 }

@@ -4,6 +4,8 @@
 #ifndef DQC_SOCK_H
 #define DQC_SOCK_H
 
+#include <stdbool.h>
+
 #include "core/addr.h"
 #include "core/pace.h"
 
@@ -11,14 +13,14 @@
 
 struct dqc_sock {
   int fd; /* -1: closed */
-  uint8_t tcp;
-  uint8_t received; /* something was received since the last send */
-  uint8_t just_sent; /* no receive was tried since the last complete send */
-  uint8_t has_sent; /* something was sent */
-  uint8_t tuned; /* its TCP options are set */
+  bool tcp;
+  bool received; /* something was received since the last send */
+  bool just_sent; /* no receive was tried since the last complete send */
+  bool has_sent; /* something was sent */
+  bool tuned; /* its TCP options are set */
   /* A DNS lookup is in progress: fd comes from dqc_names_resolve and is not a
    * connection. */
-  uint8_t resolves;
+  bool resolves;
   unsigned forks; /* dqc_fork_count() of the process that opened it */
   int recv_timeout_ms; /* SO_RCVTIMEO, or 0 if not set */
   size_t due; /* number of outstanding replies */
@@ -49,7 +51,7 @@ int dqc_sock_block(struct dqc_sock *sock);
 
 /* True if the socket was inherited across a fork. It may then only be closed,
  * which does not affect the parent's connection. */
-int dqc_sock_inherited(const struct dqc_sock *sock);
+bool dqc_sock_inherited(const struct dqc_sock *sock);
 
 /* Receives up to size bytes. Returns DQC_DONE with *n >= 1, DQC_WANT_READ,
  * DQC_ECLOSED or DQC_EOS. Right after a complete send no reply can have
@@ -89,11 +91,11 @@ int dqc_sock_wait(struct dqc_sock *sock, int wanted, int timeout, int *ready);
 
 /* True if the kernel has retransmitted data at least twice without an
  * acknowledgement from the peer. */
-int dqc_sock_is_retransmitting(const struct dqc_sock *sock);
+bool dqc_sock_is_retransmitting(const struct dqc_sock *sock);
 
 /* True if the connection is open and has no unread data. Needs no round
  * trip. */
-int dqc_sock_alive(struct dqc_sock *sock);
+bool dqc_sock_alive(struct dqc_sock *sock);
 
 #pragma GCC visibility pop
 

@@ -19,13 +19,13 @@ struct scan {
   size_t depth; /* parenthesis nesting depth, including the current token */
   size_t commas;
   uint8_t trigger; /* enum trigger */
-  uint8_t virtual_table;
-  uint8_t returning;
-  uint8_t creates_table;
-  uint8_t fills_table; /* past the AS of CREATE TABLE ... AS SELECT */
-  uint8_t in_body; /* past the name of the object that is defined */
+  bool virtual_table;
+  bool returning;
+  bool creates_table;
+  bool fills_table; /* past the AS of CREATE TABLE ... AS SELECT */
+  bool in_body; /* past the name of the object that is defined */
   /* The next token could be a table name in a FROM or JOIN clause. */
-  uint8_t at_table;
+  bool at_table;
   /* A stack with one bit per open parenthesis, the innermost in bit 0. A bit
    * is set if that level is in a FROM clause, where a comma precedes a table
    * name. */
@@ -40,7 +40,7 @@ enum trigger { NO_TRIGGER, IN_TRIGGER, AT_SEMI, AT_END };
 
 /* ---- token by token ---- */
 
-static int is(const struct scan *scan, const char *word)
+static bool is(const struct scan *scan, const char *word)
 {
   return dqc_token_is(scan->token, word);
 }
@@ -54,7 +54,7 @@ static struct dqc_token token_at(const struct scan *scan, size_t i)
 
 /* Skips whitespace and comments from offset i, and optionally semicolons.
  * Returns the offset of the next token. */
-static size_t skip(const struct scan *scan, size_t i, int semicolons)
+static size_t skip(const struct scan *scan, size_t i, bool semicolons)
 {
   struct dqc_token token = token_at(scan, i);
   while (token.kind == DQC_TOKEN_SPACE ||
@@ -65,7 +65,7 @@ static size_t skip(const struct scan *scan, size_t i, int semicolons)
   return i;
 }
 
-static int semicolon_ends_statement(const struct scan *scan)
+static bool semicolon_ends_statement(const struct scan *scan)
 {
   if (scan->virtual_table) return scan->depth == 0;
   return scan->trigger == NO_TRIGGER || scan->trigger == AT_END;
@@ -84,7 +84,7 @@ static void track_trigger(struct scan *scan)
 }
 
 /* True if a `*` after this token can mean "all columns". */
-static int precedes_star(struct dqc_token token)
+static bool precedes_star(struct dqc_token token)
 {
   return token.kind == DQC_TOKEN_COMMA || token.kind == DQC_TOKEN_DOT ||
          dqc_token_is(token, "SELECT") || dqc_token_is(token, "DISTINCT") ||
@@ -94,10 +94,10 @@ static int precedes_star(struct dqc_token token)
 /* True if the token is the FAIL of INSERT/UPDATE OR FAIL, ON CONFLICT FAIL or
  * RAISE(FAIL), with which a failed statement keeps its partial changes. The
  * preceding tokens are checked because a column can also be named FAIL. */
-static int is_fail_clause(const struct scan *scan)
+static bool is_fail_clause(const struct scan *scan)
 {
   struct dqc_token last = scan->before[0], before_last = scan->before[1];
-  if (!is(scan, "FAIL")) return 0;
+  if (!is(scan, "FAIL")) return false;
   if (dqc_token_is(last, "OR")) {
     return dqc_token_is(before_last, "INSERT") ||
            dqc_token_is(before_last, "UPDATE");
@@ -113,8 +113,9 @@ static int is_fail_clause(const struct scan *scan)
  * conservatively treated as a FROM clause. */
 static void track_table_position(struct scan *scan)
 {
-  uint8_t kind = scan->token.kind, at_table = scan->at_table;
-  scan->at_table = 0;
+  uint8_t kind = scan->token.kind;
+  bool at_table = scan->at_table;
+  scan->at_table = false;
   if (kind == DQC_TOKEN_OPEN) {
     scan->lists = scan->lists << 1 | at_table;
     scan->at_table = at_table;
@@ -126,7 +127,7 @@ static void track_table_position(struct scan *scan)
              (is(scan, "FROM") &&
               !dqc_token_is(scan->before[0], "DISTINCT"))) {
     scan->lists |= 1;
-    scan->at_table = 1;
+    scan->at_table = true;
   } else if (is(scan, "SELECT") || is(scan, "VALUES") || is(scan, "GROUP") ||
              is(scan, "ORDER") || is(scan, "RETURNING")) {
     scan->lists &= ~(uint64_t)1;
@@ -144,7 +145,7 @@ static void check_pragma_table(struct scan *scan)
       last.kind != DQC_TOKEN_DOT && !dqc_token_is(last, "IN")) {
     return;
   }
-  const char *refusal = dqc_pragma_refusal(token, 0, 0);
+  const char *refusal = dqc_pragma_refusal(token, 0, false);
   if (refusal) scan->sql->refusal = refusal;
 }
 
@@ -152,7 +153,7 @@ static void check_pragma_table(struct scan *scan)
  * forbidden SQL function. */
 static void check_function(struct scan *scan, struct dqc_token name)
 {
-  int only_reads = 0;
+  bool only_reads = false;
   const char *refusal = dqc_function_refusal(name, &only_reads);
   if (!refusal) return;
   *(only_reads ? &scan->read_refusal : &scan->sql->refusal) = refusal;
@@ -169,10 +170,10 @@ static void track_counters(struct scan *scan)
   if (kind != DQC_TOKEN_CLOSE && kind != DQC_TOKEN_STAR && !is(scan, "ALL") &&
       !is(scan, "DISTINCT"))
     return;
-  if (dqc_token_names(name, "last_insert_rowid")) sql->reads_rowid = 1;
+  if (dqc_token_names(name, "last_insert_rowid")) sql->reads_rowid = true;
   if (dqc_token_names(name, "changes") ||
       dqc_token_names(name, "total_changes"))
-    sql->reads_changes = 1;
+    sql->reads_changes = true;
 }
 
 static void track_definition(struct scan *scan)
@@ -193,16 +194,16 @@ static void inspect_token(struct scan *scan)
   if (kind == DQC_TOKEN_OPEN) check_function(scan, last);
   if (last.kind == DQC_TOKEN_OPEN) track_counters(scan);
   if (kind == DQC_TOKEN_CLOSE && scan->depth > 0) scan->depth--;
-  if (kind == DQC_TOKEN_STAR && precedes_star(last)) sql->star = 1;
+  if (kind == DQC_TOKEN_STAR && precedes_star(last)) sql->star = true;
   if (kind == DQC_TOKEN_COMMA && ++scan->commas == DQC_SQL_WIDE - 1) {
-    sql->wide = 1;
+    sql->wide = true;
   }
   if (kind == DQC_TOKEN_DOT && dqc_token_names(last, "temp")) {
-    sql->temporary = 1;
+    sql->temporary = true;
   }
-  if (is(scan, "ROLLBACK")) sql->rollback = 1;
-  if (is(scan, "RETURNING")) scan->returning = 1;
-  if (is_fail_clause(scan)) sql->fails = 1;
+  if (is(scan, "ROLLBACK")) sql->rollback = true;
+  if (is(scan, "RETURNING")) scan->returning = true;
+  if (is_fail_clause(scan)) sql->fails = true;
   check_pragma_table(scan);
   track_table_position(scan);
   track_definition(scan);
@@ -225,7 +226,7 @@ static void advance(struct scan *scan)
   size_t end = scan->begin + before.bytes.len;
   scan->before[1] = scan->before[0];
   scan->before[0] = before;
-  scan->begin = skip(scan, end, 0);
+  scan->begin = skip(scan, end, false);
   scan->token = token_at(scan, scan->begin);
   end = scan->begin + scan->token.bytes.len;
   if (scan->token.kind == DQC_TOKEN_END ||
@@ -275,7 +276,7 @@ static void read_verb(struct scan *scan)
 static void read_explain(struct scan *scan)
 {
   if (!is(scan, "EXPLAIN")) return;
-  scan->sql->explain = 1;
+  scan->sql->explain = true;
   advance(scan);
   if (!is(scan, "QUERY")) return;
   advance(scan);
@@ -288,9 +289,9 @@ static void read_explain(struct scan *scan)
  * neither AS nor a comma. */
 static void read_with(struct scan *scan)
 {
-  int closed = 0;
+  bool closed = false;
   if (!is(scan, "WITH")) return;
-  scan->sql->with = 1;
+  scan->sql->with = true;
   while (scan->token.kind != DQC_TOKEN_END) {
     advance(scan);
     uint8_t kind = scan->token.kind;
@@ -306,12 +307,12 @@ static void read_create(struct scan *scan)
 {
   advance(scan);
   if (is(scan, "TEMP") || is(scan, "TEMPORARY")) {
-    scan->sql->temporary = 1;
+    scan->sql->temporary = true;
     advance(scan);
   }
-  if (is(scan, "TABLE")) scan->creates_table = 1;
+  if (is(scan, "TABLE")) scan->creates_table = true;
   if (is(scan, "TRIGGER")) scan->trigger = IN_TRIGGER;
-  if (is(scan, "VIRTUAL")) scan->virtual_table = 1;
+  if (is(scan, "VIRTUAL")) scan->virtual_table = true;
 }
 
 static void read_rollback(struct scan *scan)
@@ -341,7 +342,7 @@ static void read_qualified_name(struct scan *scan)
   advance(scan);
 }
 
-static int is_sign(const struct scan *scan, uint8_t sign)
+static bool is_sign(const struct scan *scan, uint8_t sign)
 {
   return scan->token.kind == DQC_TOKEN_OTHER && *scan->token.bytes.ptr == sign;
 }
@@ -350,7 +351,7 @@ static void read_pragma_value(struct scan *scan)
 {
   advance(scan);
   if (scan->token.kind == DQC_TOKEN_EQ) advance(scan); /* == */
-  if (is_sign(scan, '-')) scan->sql->negative = 1;
+  if (is_sign(scan, '-')) scan->sql->negative = true;
   if (is_sign(scan, '-') || is_sign(scan, '+')) advance(scan);
   scan->sql->value = scan->token;
 }
@@ -439,7 +440,7 @@ static int scan_statement(struct scan *scan)
   if (scan->read_refusal && sql->kind == DQC_SQL_READ) {
     sql->refusal = scan->read_refusal;
   }
-  sql->more = skip(scan, sql->next, 1) < scan->text.len;
+  sql->more = skip(scan, sql->next, true) < scan->text.len;
   return scan->rc;
 }
 
@@ -448,7 +449,7 @@ int dqc_sql_scan(struct dqc_sql *sql, struct dqc_bytes text)
   struct scan scan = {.sql = sql, .text = text};
   reset(sql);
   if ((uint32_t)text.len != text.len) return DQC_ETOOBIG;
-  sql->begin = sql->end = scan.begin = skip(&scan, 0, 1);
+  sql->begin = sql->end = scan.begin = skip(&scan, 0, true);
   if (sql->begin == text.len) {
     sql->kind = DQC_SQL_EMPTY;
     sql->next = text.len;

@@ -5,6 +5,8 @@
 #ifndef DQC_SQL_H
 #define DQC_SQL_H
 
+#include <stdbool.h>
+
 #include "core/buf.h"
 #include "core/token.h"
 
@@ -41,25 +43,25 @@ struct dqc_sql {
   uint8_t kind;
   /* The keyword that decided the kind, in upper case; "" if there is none. */
   const char *verb;
-  uint8_t explain; /* EXPLAIN or EXPLAIN QUERY PLAN precedes */
-  uint8_t with; /* WITH precedes the verb */
-  uint8_t returning; /* INSERT, UPDATE or DELETE with a RETURNING clause */
-  uint8_t star; /* a column list has a bare * or t.* */
+  bool explain; /* EXPLAIN or EXPLAIN QUERY PLAN precedes */
+  bool with; /* WITH precedes the verb */
+  bool returning; /* INSERT, UPDATE or DELETE with a RETURNING clause */
+  bool star; /* a column list has a bare * or t.* */
   /* Judging by its commas, the statement may return DQC_SQL_WIDE or more
    * columns. Such rows can overflow a buffer in the server. */
-  uint8_t wide;
-  uint8_t rollback; /* contains the keyword ROLLBACK, as in OR ROLLBACK */
+  bool wide;
+  bool rollback; /* contains the keyword ROLLBACK, as in OR ROLLBACK */
   /* Has OR FAIL, ON CONFLICT FAIL or RAISE(FAIL), so rows changed before an
    * error are not rolled back. */
-  uint8_t fails;
+  bool fails;
   /* Calls last_insert_rowid(); calls changes() or total_changes(). A trigger,
    * view or column default only stores such a call, and sets neither. */
-  uint8_t reads_rowid, reads_changes;
-  uint8_t setter; /* PRAGMA with a value: = or ( follows its name */
-  uint8_t temporary; /* CREATE TEMP, or a name in the schema temp */
+  bool reads_rowid, reads_changes;
+  bool setter; /* PRAGMA with a value: = or ( follows its name */
+  bool temporary; /* CREATE TEMP, or a name in the schema temp */
   /* `temporary` applies to the object that is defined or dropped, and not just
    * to a name in its definition. */
-  uint8_t temporary_object;
+  bool temporary_object;
 
   /* These tokens point into the text. An absent one has the kind
    * DQC_TOKEN_END. */
@@ -67,7 +69,7 @@ struct dqc_sql {
   struct dqc_token value; /* of a PRAGMA, without its sign */
   struct dqc_token mode; /* of BEGIN: DEFERRED, IMMEDIATE or EXCLUSIVE */
   struct dqc_token drops; /* TABLE, INDEX, TRIGGER or VIEW */
-  uint8_t negative; /* a minus sign precedes `value` */
+  bool negative; /* a minus sign precedes `value` */
 
   /* Why this statement must not be sent to a server, or NULL. The strings are
    * constants, so they can be compared by pointer. It is set even if the
@@ -81,13 +83,13 @@ struct dqc_sql {
   size_t begin, end;
   /* Offset after the `;`, or the length of the text if there is no `;`. */
   size_t next;
-  uint8_t more; /* another statement follows */
+  bool more; /* another statement follows */
 
   /* Number of values that the statement takes: its highest parameter
    * number. */
   size_t params;
   /* Has a parameter that SQLite rejects, such as ?0 or ?32767. */
-  uint8_t misnumbered;
+  bool misnumbered;
   size_t names; /* number of parameters that have a name */
   /* One struct dqc_sql_name per named parameter, ordered by number. */
   struct dqc_buf name_list;

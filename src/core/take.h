@@ -6,6 +6,8 @@
 #ifndef DQC_TAKE_H
 #define DQC_TAKE_H
 
+#include <stdbool.h>
+
 #include "core/le.h"
 #include "core/status.h"
 #include "core/value.h"
@@ -112,7 +114,7 @@ DQC_INLINE int dqc_take_value(struct dqc_bytes *input, uint8_t type,
 struct dqc_tuple {
   const uint8_t *types;
   size_t count, next;
-  uint8_t packed; /* 1: two type codes per byte (rows); 0: one (parameters) */
+  bool packed; /* two type codes per byte (rows), not one (parameters) */
   struct dqc_bytes input;
 };
 
@@ -128,7 +130,7 @@ static inline int dqc_row_begin(struct dqc_tuple *tuple,
   *tuple = (struct dqc_tuple){.input = input};
   int rc = dqc_take_padded(&tuple->input, columns / 2 + columns % 2, &head);
   if (rc) return rc;
-  tuple->packed = 1;
+  tuple->packed = true;
   tuple->count = columns;
   tuple->types = head.ptr;
   return DQC_DONE;

@@ -10,24 +10,24 @@ static uint8_t at(struct dqc_bytes text, size_t i)
   return i < text.len ? text.ptr[i] : 0;
 }
 
-static int is_digit(uint8_t c)
+static bool is_digit(uint8_t c)
 {
   return c >= '0' && c <= '9';
 }
 
-static int is_hex(uint8_t c)
+static bool is_hex(uint8_t c)
 {
   return is_digit(c) || ((c | 0x20) >= 'a' && (c | 0x20) <= 'f');
 }
 
 /* True for whitespace, including the vertical tab, which SQLite accepts within
  * a run of whitespace but not as its first character. */
-static int is_space(uint8_t c)
+static bool is_space(uint8_t c)
 {
   return c == ' ' || (c >= '\t' && c <= '\r');
 }
 
-static int is_name_byte(uint8_t c)
+static bool is_name_byte(uint8_t c)
 {
   uint8_t letter = c | 0x20;
   return (letter >= 'a' && letter <= 'z') || is_digit(c) || c == '_' ||
@@ -196,18 +196,18 @@ struct dqc_token dqc_token_first(struct dqc_bytes text)
   return token;
 }
 
-int dqc_token_is(struct dqc_token token, const char *word)
+bool dqc_token_is(struct dqc_token token, const char *word)
 {
   size_t len = strlen(word);
-  if (token.kind != DQC_TOKEN_WORD || token.bytes.len != len) return 0;
+  if (token.kind != DQC_TOKEN_WORD || token.bytes.len != len) return false;
   for (size_t i = 0; i < len; i++) {
     /* 0xDF clears the bit that makes a letter lower case */
-    if ((token.bytes.ptr[i] & 0xDF) != word[i]) return 0;
+    if ((token.bytes.ptr[i] & 0xDF) != word[i]) return false;
   }
-  return 1;
+  return true;
 }
 
-int dqc_token_is_name(struct dqc_token token)
+bool dqc_token_is_name(struct dqc_token token)
 {
   return token.kind == DQC_TOKEN_WORD || token.kind == DQC_TOKEN_QUOTED;
 }
@@ -217,18 +217,18 @@ static uint8_t lower(uint8_t c)
   return c >= 'A' && c <= 'Z' ? (uint8_t)(c | 0x20) : c;
 }
 
-int dqc_token_names(struct dqc_token token, const char *name)
+bool dqc_token_names(struct dqc_token token, const char *name)
 {
   struct dqc_bytes bytes = token.bytes;
   uint8_t quote = 0;
-  if (!dqc_token_is_name(token)) return 0;
+  if (!dqc_token_is_name(token)) return false;
   if (token.kind == DQC_TOKEN_QUOTED) {
     quote = bytes.ptr[bytes.len - 1];
     bytes.ptr++;
     bytes.len -= 2;
   }
   for (size_t i = 0; i < bytes.len; i++) {
-    if (*name == 0 || lower(bytes.ptr[i]) != (uint8_t)*name++) return 0;
+    if (*name == 0 || lower(bytes.ptr[i]) != (uint8_t)*name++) return false;
     /* In a quoted name, a doubled quote stands for one: skip the second. */
     if (quote && bytes.ptr[i] == quote) i++;
   }

@@ -4,6 +4,8 @@
 #ifndef DQC_TOKEN_H
 #define DQC_TOKEN_H
 
+#include <stdbool.h>
+
 #include "core/buf.h"
 
 #pragma GCC visibility push(hidden)
@@ -35,13 +37,13 @@ struct dqc_token dqc_token_first(struct dqc_bytes text);
 
 /* True if the token is this keyword, ignoring case. `word` must be in upper
  * case. */
-int dqc_token_is(struct dqc_token token, const char *word);
+bool dqc_token_is(struct dqc_token token, const char *word);
 
 /* dqc_token_is_name: true if the token can be an identifier (a word or a
  * quoted token). dqc_token_names: true if the token is the identifier `name`,
  * ignoring quotes and case; `name` must be in lower case. */
-int dqc_token_is_name(struct dqc_token token);
-int dqc_token_names(struct dqc_token token, const char *name);
+bool dqc_token_is_name(struct dqc_token token);
+bool dqc_token_names(struct dqc_token token, const char *name);
 
 #pragma GCC visibility pop
 

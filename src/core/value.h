@@ -4,6 +4,8 @@
 #ifndef DQC_VALUE_H
 #define DQC_VALUE_H
 
+#include <stdbool.h>
+
 #include "core/buf.h"
 
 #pragma GCC visibility push(hidden)
@@ -32,7 +34,7 @@ enum dqc_type {
 
 struct dqc_value {
   uint8_t type;
-  uint8_t is_list; /* a TEXT parameter for dqc_expand_lists; never sent */
+  bool is_list; /* a TEXT parameter for dqc_expand_lists; never sent */
   uint8_t short_len; /* of a list: its length, or DQC_NOT_SHORT */
   union {
     int64_t integer; /* INTEGER, UNIXTIME; BOOLEAN: nonzero is true */

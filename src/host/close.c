@@ -2,6 +2,7 @@
  * Lua state, so a timer on the program's loop closes the state once they have
  * all ended. luv keeps each of them in the registry until then. */
 #include <errno.h>
+#include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>
 
@@ -31,34 +32,34 @@ struct closing {
 
 /* ---- the userdata on top of the stack ---- */
 
-static int has_class(lua_State *L, const char *name)
+static bool has_class(lua_State *L, const char *name)
 {
-  if (!lua_getmetatable(L, -1)) return 0;
+  if (!lua_getmetatable(L, -1)) return false;
   luaL_getmetatable(L, name);
-  int is_same = lua_rawequal(L, -1, -2);
+  bool is_same = lua_rawequal(L, -1, -2);
   lua_pop(L, 2);
   return is_same;
 }
 
 /* A request without a callback is synchronous, or ends with its handle. */
-static int is_async_request(lua_State *L)
+static bool is_async_request(lua_State *L)
 {
-  if (has_class(L, "luv_work_ctx")) return 1;
-  if (!has_class(L, "uv_req") && !has_class(L, "uv_fs")) return 0;
+  if (has_class(L, "luv_work_ctx")) return true;
+  if (!has_class(L, "uv_req") && !has_class(L, "uv_fs")) return false;
   struct dql_luv_request **request = lua_touserdata(L, -1);
   return *request && (*request)->callback_ref != LUA_NOREF;
 }
 
-/* Returns 1 while the loop still refers to the handle. */
-static int close_handle(lua_State *L)
+/* Returns true once the loop no longer refers to the handle. */
+static bool close_handle(lua_State *L)
 {
   struct dql_uv_handle **handle = lua_touserdata(L, -1);
-  if ((*handle)->flags & DQL_UV_CLOSED) return 0;
-  if ((*handle)->flags & DQL_UV_CLOSING) return 1;
+  if ((*handle)->flags & DQL_UV_CLOSED) return true;
+  if ((*handle)->flags & DQL_UV_CLOSING) return false;
   lua_getfield(L, -1, "close");
   lua_pushvalue(L, -2);
   if (lua_pcall(L, 1, 0, 0)) lua_pop(L, 1); /* retried at the next check */
-  return 1;
+  return false;
 }
 
 /* ---- the state ---- */
@@ -72,7 +73,7 @@ static int close_handles(lua_State *L, const struct dql_uv_loop *loop)
   for (lua_pushnil(L); lua_next(L, LUA_REGISTRYINDEX); lua_pop(L, 1)) {
     if (lua_type(L, -1) != LUA_TUSERDATA) continue;
     if (dql_is_luv_handle(L, lua_gettop(L)))
-      pending += close_handle(L);
+      pending += !close_handle(L);
     else if (loop->active_requests > 0)
       pending += is_async_request(L);
   }

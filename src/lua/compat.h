@@ -5,6 +5,7 @@
 
 #include <lauxlib.h>
 #include <lua.h>
+#include <stdbool.h>
 
 #if defined(__GNUC__)
 #define DQL_EXPORT __attribute__((visibility("default")))
@@ -80,7 +81,7 @@ static inline void dql_checkstack(lua_State *L, int slots)
 }
 
 /* Sets a boolean field of the table on top of the stack. */
-static inline void dql_setflag(lua_State *L, const char *name, int value)
+static inline void dql_setflag(lua_State *L, const char *name, bool value)
 {
   lua_pushboolean(L, value);
   lua_setfield(L, -2, name);
@@ -95,7 +96,7 @@ static inline void *dql_testclass(lua_State *L, int index, const char *name)
   if (!block || lua_islightuserdata(L, index)) return NULL;
   if (!lua_getmetatable(L, index)) return NULL;
   lua_rawgetp(L, LUA_REGISTRYINDEX, name);
-  int same = lua_rawequal(L, -1, -2);
+  bool same = lua_rawequal(L, -1, -2);
   lua_pop(L, 2);
   return same ? block : NULL;
 }
@@ -114,7 +115,7 @@ static inline void *dql_testself(lua_State *L)
 {
   void *block = lua_touserdata(L, 1);
   if (!block || !lua_getmetatable(L, 1)) return NULL;
-  int same = lua_rawequal(L, -1, lua_upvalueindex(1));
+  bool same = lua_rawequal(L, -1, lua_upvalueindex(1));
   lua_pop(L, 1);
   return same && !lua_islightuserdata(L, 1) ? block : NULL;
 }

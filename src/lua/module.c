@@ -1,6 +1,9 @@
 /* dqlite.core: the C functions that the Lua files need. This is not a public
  * interface; it changes together with the Lua files. */
 #include "lua/module.h"
+
+#include <stdbool.h>
+
 #include "core/fork.h"
 #include "core/size.h"
 #include "lua/alloc.h"
@@ -89,7 +92,7 @@ static void register_private(lua_State *L)
 static int runs_only(lua_State *L)
 {
   lua_Debug frame;
-  int allowed = 1;
+  bool allowed = true;
   luaL_checktype(L, 1, LUA_TTABLE);
   for (int level = 1; allowed && lua_getstack(L, level, &frame); level++) {
     lua_getinfo(L, "f", &frame);

@@ -8,9 +8,10 @@ __thread struct dqn_node *dqn_thread_node;
 __thread struct dqn_node *dqn_loop_node;
 __thread struct dqn_client *dqn_current_client;
 int dqn_is_exiting;
-int dqn_is_guarded, dqn_has_group_commit;
+bool dqn_is_guarded, dqn_has_group_commit;
 unsigned dqn_version_range;
-int dqn_version, dqn_is_tested;
+int dqn_version;
+bool dqn_is_tested;
 const struct dqn_compat *dqn_compats[DQN_MAX_COMPATS + 1];
 
 static struct dqn_node *nodes;
@@ -63,7 +64,7 @@ void dqn_reset_request(struct dqn_client *client)
 {
   DQN_ASSERT(!client->request.writer);
   client->request = (struct dqn_request_state){0};
-  dqn_set_flag(&client->is_interrupted, 0);
+  dqn_set_flag(&client->is_interrupted, false);
 }
 
 void dqn_reset_transaction(struct dqn_client *client)
@@ -94,7 +95,7 @@ void dqn_force_error(struct dqn_client *client, int code, const char *message)
 
 const char *dqn_drain_reason(const struct dqn_node *node)
 {
-  if (!dqn_is_set(&node->n_refusing)) return NULL;
+  if (!dqn_load(&node->n_refusing)) return NULL;
   return dqn_is_set(&node->is_shutting_down)
              ? "the node is shutting down"
              : "the node is handing over leadership";

@@ -5,6 +5,7 @@
 
 #include <dlfcn.h>
 #include <poll.h>
+#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -32,7 +33,7 @@ static struct {
  * context argument. */
 static struct {
   lua_State *L;
-  int is_done;
+  bool is_done;
   char *text; /* NULL at the end of the input */
 } edit;
 
@@ -70,14 +71,14 @@ static char *next_match(const char *word, int is_continued)
 /* ---- loading ---- */
 
 /* Stores the address of a symbol in a pointer of any type. */
-static int find(void *library, const char *name, void *pointer)
+static bool find(void *library, const char *name, void *pointer)
 {
   void *address = dlsym(library, name);
   memcpy(pointer, &address, sizeof address);
   return address != NULL;
 }
 
-static int find_api(void *library)
+static bool find_api(void *library)
 {
   find(library, "rl_check_signals", &api.check_signals);
   return find(library, "rl_callback_read_char", &api.read_char) &&
@@ -111,7 +112,7 @@ static void configure(void *library)
 static int load_editor(lua_State *L)
 {
   void *library = dlopen(luaL_optstring(L, 1, NULL), RTLD_NOW | RTLD_LOCAL);
-  int is_usable = library && find_api(library);
+  bool is_usable = library && find_api(library);
   if (is_usable) configure(library);
   lua_pushboolean(L, is_usable);
   return 1;
@@ -124,15 +125,15 @@ static void check_loaded(lua_State *L)
 
 /* ---- input ---- */
 
-/* Waits for standard input. Returns 0 if Ctrl-C is pressed first. */
-static int await_input(void)
+/* Waits for standard input. Returns false if Ctrl-C is pressed first. */
+static bool await_input(void)
 {
   struct pollfd input = {STDIN_FILENO, POLLIN, 0};
-  int is_ready = 0;
+  bool is_ready = false;
   for (;;) {
     if (api.check_signals) api.check_signals();
-    if (dql_is_interrupted()) return 0;
-    if (is_ready) return 1;
+    if (dql_is_interrupted()) return false;
+    if (is_ready) return true;
     is_ready = poll(&input, 1, SIGNAL_CHECK_MS) > 0;
   }
 }
@@ -147,7 +148,7 @@ static int wait_for_input(lua_State *L)
 /* Unless the handler is removed here, the library shows the prompt again. */
 static void on_line(char *text)
 {
-  edit.is_done = 1;
+  edit.is_done = true;
   edit.text = text;
   api.remove();
 }
@@ -160,7 +161,7 @@ static int edit_line(lua_State *L)
   luaL_checktype(L, COMPLETER_INDEX, LUA_TFUNCTION);
   check_loaded(L);
   edit.L = L;
-  edit.is_done = 0;
+  edit.is_done = false;
   edit.text = NULL;
   api.install(prompt, on_line);
   while (!edit.is_done && await_input()) api.read_char();

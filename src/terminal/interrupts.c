@@ -2,6 +2,7 @@
  * an error at an arbitrary point, and let the next signal kill the program. */
 #define _XOPEN_SOURCE 700
 
+#include <stdbool.h>
 #include <string.h>
 
 #include "terminal/terminal.h"
@@ -24,7 +25,7 @@ void dql_catch_interrupts(struct sigaction *previous)
   sigaction(SIGINT, &action, previous);
 }
 
-int dql_is_interrupted(void)
+bool dql_is_interrupted(void)
 {
   return count > 0;
 }

@@ -3,6 +3,7 @@
 #define _DARWIN_C_SOURCE /* TIOCGWINSZ */
 
 #include <fcntl.h>
+#include <stdbool.h>
 #include <string.h>
 #include <sys/ioctl.h>
 #include <unistd.h>
@@ -69,7 +70,7 @@ static int columns(lua_State *L)
 {
   struct winsize size;
   int fd = open("/dev/tty", O_RDONLY | O_CLOEXEC);
-  int is_known = fd >= 0 && ioctl(fd, TIOCGWINSZ, &size) == 0 && size.ws_col;
+  bool is_known = fd >= 0 && ioctl(fd, TIOCGWINSZ, &size) == 0 && size.ws_col;
   if (fd >= 0) close(fd);
   if (!is_known) return 0;
   lua_pushinteger(L, size.ws_col);

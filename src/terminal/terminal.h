@@ -4,6 +4,7 @@
 
 #include <locale.h>
 #include <signal.h>
+#include <stdbool.h>
 #ifdef __APPLE__
 #include <xlocale.h>
 #endif
@@ -17,7 +18,7 @@ const char *dql_utf8_locale(void);
 
 /* Installs the SIGINT handler that only counts. `previous` may be NULL. */
 void dql_catch_interrupts(struct sigaction *previous);
-int dql_is_interrupted(void);
+bool dql_is_interrupted(void);
 
 /* Each adds the functions of its file to the table on the stack. */
 void dql_register_editor(lua_State *L);

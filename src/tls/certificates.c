@@ -26,38 +26,39 @@ static BIO *open_text(const struct dqt_text *text)
   return BIO_new_mem_buf(text->bytes, (int)text->length);
 }
 
-/* Passes each certificate in a PEM text to `use`, which returns 1 on success.
- * Returns the number of certificates, or 0 on error. */
-static int read_certificates(SSL_CTX *ctx, const struct dqt_text *text,
-                             int (*use)(SSL_CTX *, X509 *, int))
+/* Passes each certificate in a PEM text to `use`. Returns false on error, or
+ * if there is none. */
+static bool read_certificates(SSL_CTX *ctx, const struct dqt_text *text,
+                              bool (*use)(SSL_CTX *, X509 *, int))
 {
-  int count = 0, ok = 1;
+  int count = 0;
+  bool ok = true;
   X509 *each;
   BIO *bio = open_text(text);
-  if (!bio) return 0;
+  if (!bio) return false;
   while (ok && (each = PEM_read_bio_X509(bio, NULL, no_passphrase, NULL))) {
     ok = use(ctx, each, count++);
     X509_free(each);
   }
   BIO_free(bio);
   /* OpenSSL reports the end of the text as an error. */
-  int at_end = ERR_GET_REASON(ERR_peek_last_error()) == PEM_R_NO_START_LINE;
-  if (!ok || !at_end || count == 0) return 0;
+  bool at_end = ERR_GET_REASON(ERR_peek_last_error()) == PEM_R_NO_START_LINE;
+  if (!ok || !at_end || count == 0) return false;
   ERR_clear_error();
-  return count;
+  return true;
 }
 
-static int add_trusted(SSL_CTX *ctx, X509 *cert, int index)
+static bool add_trusted(SSL_CTX *ctx, X509 *cert, int index)
 {
   (void)index;
   return X509_STORE_add_cert(SSL_CTX_get_cert_store(ctx), cert);
 }
 
 /* The first certificate is our own; the others are the chain to its CA. */
-static int add_to_own_chain(SSL_CTX *ctx, X509 *cert, int index)
+static bool add_to_own_chain(SSL_CTX *ctx, X509 *cert, int index)
 {
   return index == 0 ? SSL_CTX_use_certificate(ctx, cert)
-                    : (int)SSL_CTX_add1_chain_cert(ctx, cert);
+                    : SSL_CTX_add1_chain_cert(ctx, cert);
 }
 
 /* Returns NULL on success, "key" for an unreadable key, or "pair" if the key
@@ -69,7 +70,7 @@ static const char *use_key(SSL_CTX *ctx, const struct dqt_text *text)
       bio ? PEM_read_bio_PrivateKey(bio, NULL, no_passphrase, NULL) : NULL;
   BIO_free(bio);
   if (!key) return "key";
-  int matches =
+  bool matches =
       SSL_CTX_use_PrivateKey(ctx, key) && SSL_CTX_check_private_key(ctx);
   EVP_PKEY_free(key);
   return matches ? NULL : "pair";
@@ -101,7 +102,7 @@ const char *dqt_load(SSL_CTX *ctx, const struct dqt_text texts[DQT_TEXTS])
   return texts[DQT_KEY].bytes ? use_key(ctx, &texts[DQT_KEY]) : "key";
 }
 
-int dqt_first_expiry(const STACK_OF(X509) * chain, struct dqt_expiry *expiry)
+bool dqt_first_expiry(const STACK_OF(X509) * chain, struct dqt_expiry *expiry)
 {
   const X509 *first = NULL;
   int i;
@@ -111,13 +112,13 @@ int dqt_first_expiry(const STACK_OF(X509) * chain, struct dqt_expiry *expiry)
                                     X509_get0_notAfter(first)) < 0)
       first = each;
   }
-  if (!first) return 0;
+  if (!first) return false;
   dqt_subject(first, expiry->subject);
   return ASN1_TIME_diff(&expiry->days, &expiry->seconds, NULL,
                         X509_get0_notAfter(first));
 }
 
-static int is_date_error(int error)
+static bool is_date_error(int error)
 {
   return error == X509_V_ERR_CERT_HAS_EXPIRED ||
          error == X509_V_ERR_CERT_NOT_YET_VALID;
@@ -146,10 +147,10 @@ static X509_STORE_CTX *verify_own(SSL_CTX *ctx)
   return check;
 }
 
-int dqt_own_expiry(SSL_CTX *ctx, struct dqt_expiry *expiry)
+bool dqt_own_expiry(SSL_CTX *ctx, struct dqt_expiry *expiry)
 {
   X509_STORE_CTX *check = verify_own(ctx);
-  int found =
+  bool found =
       check && dqt_first_expiry(X509_STORE_CTX_get0_chain(check), expiry);
   X509_STORE_CTX_free(check);
   return found;
@@ -194,7 +195,7 @@ void dqt_short_name(const X509 *cert, char room[DQT_NAME_BYTES])
 {
   char subject[DQT_NAME_BYTES] = "";
   dqt_subject(cert, subject);
-  int is_simple =
+  bool is_simple =
       strncmp(subject, "/CN=", 4) == 0 && !strchr(subject + 1, '/');
   strcpy(room, is_simple ? subject + 4 : subject);
   for (char *c = room; *c; c++)
@@ -220,10 +221,9 @@ void dqt_list_names(const X509 *cert, char room[DQT_NAME_BYTES])
 }
 
 /* If `host` is an IP address, requires the server's certificate to list it,
- * and returns 1; otherwise returns 0. The address is parsed here because
- * OpenSSL 1.1.1 would mistake the name "10.0.0.1.example" for an IP
- * address. */
-static int expect_ip(SSL *ssl, const char *host)
+ * and returns true. The address is parsed here because OpenSSL 1.1.1 would
+ * mistake the name "10.0.0.1.example" for an IP address. */
+static bool expect_ip(SSL *ssl, const char *host)
 {
   unsigned char bytes[16];
   size_t length = inet_pton(AF_INET, host, bytes) == 1    ? 4
@@ -233,12 +233,13 @@ static int expect_ip(SSL *ssl, const char *host)
          X509_VERIFY_PARAM_set1_ip(SSL_get0_param(ssl), bytes, length);
 }
 
-int dqt_dial(SSL *ssl, const char *host, int verifies, SSL_verify_cb callback)
+bool dqt_dial(SSL *ssl, const char *host, bool verifies,
+              SSL_verify_cb callback)
 {
   SSL_set_connect_state(ssl);
   if (verifies) SSL_set_verify(ssl, SSL_VERIFY_PEER, callback);
   if (!host) return !verifies;
-  if (expect_ip(ssl, host)) return 1;
+  if (expect_ip(ssl, host)) return true;
   SSL_set_hostflags(ssl, X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS);
   return SSL_set_tlsext_host_name(ssl, host) &&
          X509_VERIFY_PARAM_set1_host(SSL_get0_param(ssl), host, 0);

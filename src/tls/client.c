@@ -1,6 +1,7 @@
 /* Client-side TLS, used by lua/dqlite/loop/tls.lua. A "filter" encrypts a
  * session's output buffer and decrypts its input buffer (struct dqc_layer in
  * core/session.h). It has no socket and never blocks. */
+#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -22,8 +23,8 @@ struct filter {
   struct dqc_layer layer; /* must be first: a filter is cast to this type */
   SSL *ssl; /* NULL once closed */
   BIO_METHOD *method; /* the method table of the BIO in `ssl` */
-  uint8_t is_ready; /* the handshake is done */
-  uint8_t has_read; /* application data has been received */
+  bool is_ready; /* the handshake is done */
+  bool has_read; /* application data has been received */
   const char *failure; /* "expired", "refused", etc. (see `fail`), or NULL */
   int verify_error; /* X509_V_ERR_* for a rejected certificate, or 0 */
   /* The subject of the rejected certificate, or its names after a name
@@ -97,7 +98,7 @@ static int context_expiry(lua_State *L)
 {
   const struct context *c = dql_checkself(L, CONTEXT);
   struct dqt_expiry expiry;
-  int found = c->ctx && dqt_own_expiry(c->ctx, &expiry);
+  bool found = c->ctx && dqt_own_expiry(c->ctx, &expiry);
   ERR_clear_error();
   return found ? push_expiry(L, &expiry) : 0;
 }
@@ -124,7 +125,7 @@ static int count_revoked(lua_State *L)
   struct dqt_revocations list = {0};
   struct dqt_text text;
   text.bytes = luaL_checklstring(L, 1, &text.length);
-  if (!dqt_read_revocations(&list, text, 0))
+  if (!dqt_read_revocations(&list, text, false))
     return luaL_error(L, "not enough memory");
   free(list.serials);
   lua_pushinteger(L, (lua_Integer)list.summary.count);
@@ -180,7 +181,7 @@ static BIO *new_bio(struct filter *f)
 
 /* ---- encrypting, decrypting and classifying failures ---- */
 
-static int is_name_mismatch(int verify_error)
+static bool is_name_mismatch(int verify_error)
 {
   return verify_error == X509_V_ERR_HOSTNAME_MISMATCH ||
          verify_error == X509_V_ERR_IP_ADDRESS_MISMATCH;
@@ -198,7 +199,7 @@ static const char *verify_error_kind(int verify_error)
 
 /* True for the TLS alerts with which a server rejects our certificate, or the
  * lack of one. */
-static int is_certificate_alert(int alert)
+static bool is_certificate_alert(int alert)
 {
   return (alert >= SSL_AD_BAD_CERTIFICATE &&
           alert <= SSL_AD_CERTIFICATE_UNKNOWN) ||
@@ -229,18 +230,18 @@ static void fail(struct filter *f, int rc)
 
 /* Returns false if the last OpenSSL call only needs more input. Otherwise
  * records its failure and returns true. */
-static int has_failed(struct filter *f, int rc)
+static bool has_failed(struct filter *f, int rc)
 {
-  if (SSL_get_error(f->ssl, rc) == SSL_ERROR_WANT_READ) return 0;
+  if (SSL_get_error(f->ssl, rc) == SSL_ERROR_WANT_READ) return false;
   fail(f, rc);
-  return 1;
+  return true;
 }
 
-static int encrypt(struct dqc_layer *layer, struct dqc_bytes text)
+static bool encrypt(struct dqc_layer *layer, struct dqc_bytes text)
 {
   struct filter *f = (struct filter *)layer;
   size_t written;
-  if (!f->is_ready || layer->broken) return 0;
+  if (!f->is_ready || layer->broken) return false;
   ERR_clear_error();
   int rc = SSL_write_ex(f->ssl, text.ptr, text.len, &written);
   if (rc != 1) (void)has_failed(f, rc);
@@ -255,7 +256,7 @@ static size_t decrypt(struct dqc_layer *layer, uint8_t *room, size_t size)
   ERR_clear_error();
   int rc = SSL_read_ex(f->ssl, room, size, &n);
   if (rc != 1 && has_failed(f, rc)) return 0;
-  if (n) f->has_read = 1;
+  if (n) f->has_read = true;
   return n;
 }
 
@@ -266,7 +267,7 @@ static void close_ssl(struct dqc_layer *layer)
   SSL_free(f->ssl);
   BIO_meth_free(f->method);
   f->ssl = NULL;
-  f->is_ready = 0;
+  f->is_ready = false;
 }
 
 /* ---- filters: the Lua objects that hold one connection's TLS state ---- */
@@ -289,16 +290,16 @@ static int record_rejection(int accepted, X509_STORE_CTX *store)
   return 0;
 }
 
-/* Creates the filter's SSL object, as a client of `host`. Returns 0 if out of
- * memory. */
-static int open_filter(struct filter *f, SSL_CTX *ctx, const char *host,
-                       int verifies)
+/* Creates the filter's SSL object, as a client of `host`. Returns false if out
+ * of memory. */
+static bool open_filter(struct filter *f, SSL_CTX *ctx, const char *host,
+                        bool verifies)
 {
   f->ssl = SSL_new(ctx);
-  if (!f->ssl) return 0;
+  if (!f->ssl) return false;
   SSL_set_app_data(f->ssl, f);
   BIO *bio = new_bio(f);
-  if (!bio) return 0;
+  if (!bio) return false;
   SSL_set_bio(f->ssl, bio, bio);
   return dqt_dial(f->ssl, host, verifies, record_rejection);
 }
@@ -307,7 +308,7 @@ static int open_filter(struct filter *f, SSL_CTX *ctx, const char *host,
 static int new_filter(lua_State *L)
 {
   struct context *c = dql_checkself(L, CONTEXT);
-  int verifies = lua_toboolean(L, 3);
+  bool verifies = lua_toboolean(L, 3);
   const char *host =
       verifies ? luaL_checkstring(L, 2) : luaL_optstring(L, 2, NULL);
   luaL_argcheck(L, c->ctx, 1, "closed");
@@ -370,7 +371,7 @@ static int filter_expiry(lua_State *L)
 {
   const struct filter *f = dql_checkself(L, FILTER);
   struct dqt_expiry expiry;
-  int found =
+  bool found =
       f->ssl && dqt_first_expiry(SSL_get0_verified_chain(f->ssl), &expiry);
   return found ? push_expiry(L, &expiry) : 0;
 }

@@ -2,6 +2,8 @@
 #ifndef DQT_CORE_H
 #define DQT_CORE_H
 
+#include <stdbool.h>
+
 #include <openssl/ssl.h>
 
 #include "lua/compat.h"
@@ -27,8 +29,9 @@ const char *dqt_load(SSL_CTX *ctx, const struct dqt_text texts[DQT_TEXTS]);
 
 /* Sets up a connection as the client of `host`, a name or an IP address,
  * optionally verifying the server's certificate. `callback` may be NULL.
- * Returns 0 if out of memory. */
-int dqt_dial(SSL *ssl, const char *host, int verifies, SSL_verify_cb callback);
+ * Returns false if out of memory. */
+bool dqt_dial(SSL *ssl, const char *host, bool verifies,
+              SSL_verify_cb callback);
 
 /* These describe a certificate in `room`: dqt_list_names by its DNS names and
  * IP addresses, dqt_subject by its subject. Each falls back to the other if
@@ -47,9 +50,10 @@ struct dqt_expiry {
 };
 
 /* These find the certificate that expires first: in a chain, or among a
- * context's own certificate and its CAs. They return 0 if there is none. */
-int dqt_first_expiry(const STACK_OF(X509) * chain, struct dqt_expiry *expiry);
-int dqt_own_expiry(SSL_CTX *ctx, struct dqt_expiry *expiry);
+ * context's own certificate and its CAs. They return false if there is
+ * none. */
+bool dqt_first_expiry(const STACK_OF(X509) * chain, struct dqt_expiry *expiry);
+bool dqt_own_expiry(SSL_CTX *ctx, struct dqt_expiry *expiry);
 
 /* Returns X509_V_ERR_CERT_HAS_EXPIRED or X509_V_ERR_CERT_NOT_YET_VALID, and the
  * subject, if that applies to a context's own certificate or one of its CAs.
@@ -65,7 +69,7 @@ void dqt_identify(const SSL *ssl, const X509 *cert, struct dqt_identity *peer);
 
 /* True if the certificate has a critical extension that OpenSSL does not
  * support, other than the one that holds our access rights. */
-int dqt_has_unknown_critical_extension(const X509 *cert);
+bool dqt_has_unknown_critical_extension(const X509 *cert);
 
 /* Adds the function `endpoint` to the table on top of the stack. */
 void dqt_open_endpoint(lua_State *L);

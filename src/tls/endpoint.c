@@ -21,7 +21,7 @@ struct endpoint {
   /* The name expected in the certificates of other nodes, or NULL for the
    * dialed host. */
   const char *host;
-  int verifies;
+  bool verifies;
   BIO *loaded; /* the latest texts, or NULL if they were unusable */
   SSL_CTX *ctx;
   struct dqt_revocations revocations;
@@ -32,7 +32,7 @@ struct endpoint {
 struct peer {
   struct peer *next, **link;
   struct endpoint *endpoint;
-  int enforces_rights;
+  bool enforces_rights;
   X509 *cert; /* set when the handshake completes */
   struct dqt_identity identity;
   int fd;
@@ -86,7 +86,7 @@ static size_t append(BIO *all, const char *source)
   return total;
 }
 
-static int is_same(BIO *a, BIO *b)
+static bool is_same(BIO *a, BIO *b)
 {
   char *x, *y;
   long n = BIO_get_mem_data(a, &x);
@@ -125,13 +125,13 @@ static SSL_CTX *load(const struct dqt_text texts[DQT_TEXTS])
   return ctx;
 }
 
-/* Returns 0 if any text is unusable, as in the middle of a renewal. The
+/* Returns false if any text is unusable, as in the middle of a renewal. The
  * previous certificates then stay in use, and revocations are only added. */
-static int use_texts(struct endpoint *e,
-                     const struct dqt_text texts[DQT_TEXTS])
+static bool use_texts(struct endpoint *e,
+                      const struct dqt_text texts[DQT_TEXTS])
 {
   SSL_CTX *ctx = load(texts);
-  int is_used =
+  bool is_used =
       dqt_read_revocations(&e->revocations, texts[DQT_CA], !ctx) && ctx;
   SSL_CTX_free(is_used ? e->ctx : ctx);
   if (is_used) e->ctx = ctx;
@@ -145,7 +145,7 @@ static void refresh(struct endpoint *e)
   BIO *all = BIO_new(BIO_s_mem());
   if (!all) return;
   read_sources(e, all, texts);
-  int is_loaded = is_same(all, e->loaded) || use_texts(e, texts);
+  bool is_loaded = is_same(all, e->loaded) || use_texts(e, texts);
   BIO_free(e->loaded);
   e->loaded = is_loaded ? all : NULL;
   if (!is_loaded) BIO_free(all);
@@ -160,11 +160,11 @@ static struct dqt_revocation_summary revocations(struct dqt_endpoint *endpoint)
   return summary;
 }
 
-static int has_reload_failed(struct dqt_endpoint *endpoint)
+static bool has_reload_failed(struct dqt_endpoint *endpoint)
 {
   const struct endpoint *e = (struct endpoint *)endpoint;
   pthread_mutex_lock(&lock);
-  int has_failed = e->ctx && !e->loaded;
+  bool has_failed = e->ctx && !e->loaded;
   pthread_mutex_unlock(&lock);
   return has_failed;
 }
@@ -206,16 +206,16 @@ static int verify_client(int is_valid, X509_STORE_CTX *check)
   return error == X509_V_OK;
 }
 
-static int set_up_server(SSL *ssl)
+static bool set_up_server(SSL *ssl)
 {
   SSL_set_accept_state(ssl);
   SSL_set_verify(ssl, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT,
                  verify_client);
-  return 1;
+  return true;
 }
 
-static int set_up_client(SSL *ssl, const struct endpoint *e,
-                         const char *address)
+static bool set_up_client(SSL *ssl, const struct endpoint *e,
+                          const char *address)
 {
   char host[256];
   if (e->host) return dqt_dial(ssl, e->host, e->verifies, NULL);
@@ -225,7 +225,7 @@ static int set_up_client(SSL *ssl, const struct endpoint *e,
 }
 
 static void *open_tls(struct dqt_endpoint *endpoint, int fd,
-                      const char *address, int enforces_rights,
+                      const char *address, bool enforces_rights,
                       dqt_revoked_cb *on_revoked)
 {
   struct endpoint *e = (struct endpoint *)endpoint;
@@ -239,8 +239,8 @@ static void *open_tls(struct dqt_endpoint *endpoint, int fd,
   refresh(e);
   SSL *ssl = e->ctx ? SSL_new(e->ctx) : NULL;
   pthread_mutex_unlock(&lock);
-  int done = ssl && SSL_set_app_data(ssl, peer) && SSL_set_fd(ssl, fd) &&
-             (address ? set_up_client(ssl, e, address) : set_up_server(ssl));
+  bool done = ssl && SSL_set_app_data(ssl, peer) && SSL_set_fd(ssl, fd) &&
+              (address ? set_up_client(ssl, e, address) : set_up_server(ssl));
   ERR_clear_error();
   if (done) return ssl;
   SSL_free(ssl);
@@ -277,14 +277,14 @@ static const char *failure_reason(SSL *ssl)
 }
 
 /* Adds a connection to the endpoint's list of peers after its handshake.
- * Returns 0 instead if its certificate has been revoked, which may have
+ * Returns false instead if its certificate has been revoked, which may have
  * happened during the handshake. */
-static int add_peer(SSL *ssl)
+static bool add_peer(SSL *ssl)
 {
   struct peer *peer = SSL_get_app_data(ssl);
   struct endpoint *e = peer->endpoint;
   peer->cert = SSL_get_peer_certificate(ssl);
-  if (!peer->cert) return 0;
+  if (!peer->cert) return false;
   dqt_identify(ssl, peer->cert, &peer->identity);
   pthread_mutex_lock(&lock);
   if (!dqt_is_revoked(&e->revocations, peer->cert)) {
@@ -293,7 +293,7 @@ static int add_peer(SSL *ssl)
     if (peer->next) peer->next->link = &peer->next;
     e->peers = peer;
   }
-  int is_added = peer->link != NULL;
+  bool is_added = peer->link != NULL;
   pthread_mutex_unlock(&lock);
   return is_added;
 }
@@ -327,8 +327,8 @@ static int receive(void *tls, void *bytes, int size)
   /* SSL_read may queue replies of its own, for example to key updates.
    * Disconnect a peer that lets these pile up unread, or they would use
    * unlimited memory. */
-  int would_block = wanted_event(tls, n) == POLLIN &&
-                    BIO_pending(SSL_get_wbio(tls)) <= DQT_OWN_BYTES;
+  bool would_block = wanted_event(tls, n) == POLLIN &&
+                     BIO_pending(SSL_get_wbio(tls)) <= DQT_OWN_BYTES;
   return would_block ? 0 : -1;
 }
 
@@ -339,19 +339,19 @@ static int send_bytes(void *tls, const void *bytes, int size)
   return wanted_event(tls, n) < 0 ? -1 : 0;
 }
 
-static int adopt(void *tls, int fd)
+static bool adopt(void *tls, int fd)
 {
   BIO *memory = BIO_new(BIO_s_mem());
   if (!memory || !SSL_set_fd(tls, fd)) {
     BIO_free(memory);
-    return 0;
+    return false;
   }
   SSL_set0_wbio(tls, memory);
   struct peer *peer = SSL_get_app_data(tls);
   pthread_mutex_lock(&lock);
   peer->fd = fd;
   pthread_mutex_unlock(&lock);
-  return 1;
+  return true;
 }
 
 static size_t take(void *tls, void *bytes, size_t size)

@@ -5,12 +5,13 @@
 #ifndef DQT_ENDPOINT_H
 #define DQT_ENDPOINT_H
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
 /* The metatable name of the endpoint userdata. The suffix is the ABI
  * version. */
-#define DQT_ENDPOINT "dqlite.tls_endpoint.4"
+#define DQT_ENDPOINT "dqlite.tls_endpoint.5"
 
 /* Limit on unsent bytes that TLS itself generates, such as key updates. */
 #define DQT_OWN_BYTES 4096
@@ -43,7 +44,7 @@ struct dqt_endpoint {
    * only if `enforces_rights` is set. The other functions require the socket
    * to be non-blocking. */
   void *(*open)(struct dqt_endpoint *endpoint, int fd, const char *address,
-                int enforces_rights, dqt_revoked_cb *on_revoked);
+                bool enforces_rights, dqt_revoked_cb *on_revoked);
 
   /* Returns 0 when the handshake is complete, POLLIN or POLLOUT to be called
    * again after that event, or -1 on failure. `reason` is then a static
@@ -57,8 +58,8 @@ struct dqt_endpoint {
 
   /* Switches the connection to read from `fd`, and to write its ciphertext to
    * a memory buffer, which the caller empties with `take` and sends itself.
-   * Returns 0 if out of memory. */
-  int (*adopt)(void *tls, int fd);
+   * Returns false if out of memory. */
+  bool (*adopt)(void *tls, int fd);
 
   /* After `adopt`: moves up to `size` bytes of outgoing ciphertext into
    * `bytes`, and returns their number. Besides the data from `send`, the
@@ -80,7 +81,7 @@ struct dqt_endpoint {
 
   /* True if the files could not be used when they were last read, so that the
    * previous certificates are still in effect. */
-  int (*has_reload_failed)(struct dqt_endpoint *endpoint);
+  bool (*has_reload_failed)(struct dqt_endpoint *endpoint);
 
   /* Sends close_notify if it can, and frees the state. The socket stays open. */
   void (*close)(void *tls);

@@ -23,15 +23,15 @@
 /* ---- lines, which have been converted to upper case ---- */
 
 /* Skips blanks, and then `word` if it follows. Returns whether it did. */
-static int skip(const char **at, const char *word)
+static bool skip(const char **at, const char *word)
 {
   *at += strspn(*at, BLANKS);
-  if (strncmp(*at, word, strlen(word)) != 0) return 0;
+  if (strncmp(*at, word, strlen(word)) != 0) return false;
   *at += strlen(word);
-  return 1;
+  return true;
 }
 
-static int consists_of(const char *line, const char *characters)
+static bool consists_of(const char *line, const char *characters)
 {
   return line[strspn(line, characters)] == '\0';
 }
@@ -56,27 +56,27 @@ static const char *read_serial(const char *at, dqt_serial serial)
   return at;
 }
 
-static int begins_with_serial(const char *text)
+static bool begins_with_serial(const char *text)
 {
   skip(&text, "0X");
   return strspn(text, HEX) >= MIN_BARE_DIGITS;
 }
 
 /* False if what follows a serial is more of it ("1A 2B 3C"), or another. */
-static int is_comment(const char *rest)
+static bool is_comment(const char *rest)
 {
-  int is_spaced = strspn(rest, HEX " ") >= strlen(" 2B 3C") &&
-                  rest[3] == ' ' && strspn(rest + 1, HEX) == 2;
+  bool is_spaced = strspn(rest, HEX " ") >= strlen(" 2B 3C") &&
+                   rest[3] == ' ' && strspn(rest + 1, HEX) == 2;
   return strchr(BLANKS "#", *rest) && !is_spaced &&
          !begins_with_serial(rest) && !strstr(rest, "SERIAL=");
 }
 
 /* False for the output of `openssl x509 -text`, which indents its numbers. */
-static int resembles_revocation(const char *line)
+static bool resembles_revocation(const char *line)
 {
   if (strstr(line, "REVOK") || strstr(line, "SERIAL=") ||
       strstr(line, "BEGIN X509 CRL") || begins_with_serial(line))
-    return 1;
+    return true;
   return !strchr(BLANKS, *line) &&
          (strstr(line, "REVOC") || strstr(line, "SERIAL ") ||
           strspn(line, HEX ":") >= MIN_BARE_DIGITS ||
@@ -104,7 +104,7 @@ static enum line_kind read_line(struct dqt_revocations *list, const char *line)
 static void read_lines(struct dqt_revocations *list, char *text)
 {
   size_t mistake = 0, trailing = 0; /* the first line of each kind */
-  int is_in_pem = 0;
+  bool is_in_pem = false;
   for (size_t number = 1; text; number++) {
     const char *line = strsep(&text, "\n");
     if (is_in_pem && consists_of(line, BASE64 BLANKS)) continue;
@@ -159,13 +159,13 @@ static uint32_t checksum(const struct dqt_revocations *list)
   return sum;
 }
 
-int dqt_read_revocations(struct dqt_revocations *list, struct dqt_text text,
-                         int keeps_old)
+bool dqt_read_revocations(struct dqt_revocations *list, struct dqt_text text,
+                          bool keeps_old)
 {
   size_t n_old = keeps_old ? list->summary.count : 0;
   struct dqt_revocations new = {.summary.count = n_old};
   char *copy = to_upper(text);
-  if (!copy) return 0;
+  if (!copy) return false;
   new.serials =
       calloc(n_old + text.length / MIN_LINE_BYTES + 1, sizeof(dqt_serial));
   if (new.serials) {
@@ -180,7 +180,7 @@ int dqt_read_revocations(struct dqt_revocations *list, struct dqt_text text,
   return new.serials != NULL;
 }
 
-int dqt_is_revoked(const struct dqt_revocations *list, const X509 *cert)
+bool dqt_is_revoked(const struct dqt_revocations *list, const X509 *cert)
 {
   const ASN1_INTEGER *number = X509_get0_serialNumber(cert);
   const unsigned char *bytes = ASN1_STRING_get0_data(number);

@@ -3,6 +3,8 @@
 #ifndef DQT_REVOCATIONS_H
 #define DQT_REVOCATIONS_H
 
+#include <stdbool.h>
+
 #include "tls/common.h"
 #include "tls/endpoint.h"
 
@@ -18,11 +20,11 @@ struct dqt_revocations {
 };
 
 /* Replaces the list with the one in a text, or extends it if `keeps_old` is
- * set. Returns 0, leaving the list unchanged, if out of memory. */
-int dqt_read_revocations(struct dqt_revocations *list, struct dqt_text text,
-                         int keeps_old);
+ * set. Returns false, leaving the list unchanged, if out of memory. */
+bool dqt_read_revocations(struct dqt_revocations *list, struct dqt_text text,
+                          bool keeps_old);
 
-int dqt_is_revoked(const struct dqt_revocations *list, const X509 *cert);
+bool dqt_is_revoked(const struct dqt_revocations *list, const X509 *cert);
 
 #pragma GCC visibility pop
 

@@ -54,13 +54,13 @@ void dqt_identify(const SSL *ssl, const X509 *cert, struct dqt_identity *peer)
     peer->expires = time(NULL) + (int64_t)left.days * 86400 + left.seconds;
 }
 
-int dqt_has_unknown_critical_extension(const X509 *cert)
+bool dqt_has_unknown_critical_extension(const X509 *cert)
 {
   for (int i = 0; i < X509_get_ext_count(cert); i++) {
     X509_EXTENSION *extension = extension_at(cert, i);
     if (X509_EXTENSION_get_critical(extension) &&
         !X509_supported_extension(extension) && !rights_in(extension))
-      return 1;
+      return true;
   }
-  return 0;
+  return false;
 }

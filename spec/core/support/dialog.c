@@ -10,7 +10,7 @@ void dialog_begin_with(struct dialog *dialog, const struct vectors *vectors,
 {
   dialog->vectors = vectors;
   dqc_session_init(&dialog->session, alloc, DQC_FRAME_MAX);
-  dialog->session.version_sent = 1;
+  dialog->session.version_sent = true;
   text_init(&dialog->written);
   text_init(&dialog->log);
 }

@@ -3,6 +3,8 @@
  * result. */
 #include "lua/call/call.h"
 
+#include <stdbool.h>
+
 #include "core/fork.h"
 #include "core/status.h"
 #include "lua/call/can_yield.h"
@@ -27,16 +29,16 @@
  * response is enough; for a stream, the first frame of rows. Otherwise the
  * responses to the helper requests sent with it (PREPARE, FINALIZE, ...) must
  * have arrived too, so that none is left unread. */
-static int is_complete(const struct dql_session *s)
+static bool is_complete(const struct dql_session *s)
 {
   if (s->call.is_pipelined) return s->result.progress == DQL_REPLY_DONE;
   if (s->result.kind == DQL_STREAM && s->result.progress != DQL_REPLY_NONE &&
       !s->result.failed)
-    return 1;
+    return true;
   return dqc_session_outstanding(&s->core) == 0;
 }
 
-static int is_list(uint8_t call_kind)
+static bool is_list(uint8_t call_kind)
 {
   return call_kind == DQL_FETCH || call_kind == DQL_FETCHALL ||
          call_kind == DQL_FETCHCOL;
@@ -73,7 +75,7 @@ static int finish(lua_State *L, struct dql_session *s, int refs)
 
 /* True in a forked child. The child shares the socket with its parent, so any
  * byte it sent would corrupt the connection for both. */
-static int is_inherited(const struct dql_session *s)
+static bool is_inherited(const struct dql_session *s)
 {
   return s->forks != dqc_fork_count();
 }
@@ -123,7 +125,7 @@ static int call_completed_result(lua_State *L)
   lua_settop(L, 1);
   dql_getuservalue(L, 1);
   lua_rawgeti(L, 2, DQL_RESULT);
-  s->result.id_in_doubt = 0;
+  s->result.id_in_doubt = false;
   finish(L, s, 2);
   lua_pushboolean(L, 1);
   lua_replace(L, -3);
@@ -135,29 +137,29 @@ static int call_completed_result(lua_State *L)
 /* True if C can begin the call by itself: the connection is idle and known to
  * be alive, and the caller is able to wait. Otherwise Lua code begins it,
  * after more thorough checks. */
-static int can_use_fast_path(lua_State *L, const struct dql_session *s)
+static bool can_use_fast_path(lua_State *L, const struct dql_session *s)
 {
   if (s->call.is_active || s->options.no_fast_path || s->cursor.open_id ||
       s->readers || s->core.status)
-    return 0;
-  if (s->transport.sock && s->transport.sock->fd < 0) return 0;
-  if (is_inherited(s)) return 0;
-  if (dqc_session_outstanding(&s->core)) return 0;
+    return false;
+  if (s->transport.sock && s->transport.sock->fd < 0) return false;
+  if (is_inherited(s)) return false;
+  if (dqc_session_outstanding(&s->core)) return false;
   if (s->transaction.scope == DQL_SCOPE_FUNCTION && s->transaction.owner != L)
-    return 0;
-  if (s->call.deadline <= s->call.started_at) return 0;
+    return false;
+  if (s->call.deadline <= s->call.started_at) return false;
   lua_Number idle = s->call.started_at - s->transport.last_activity;
   if (idle > IDLE_CHECK_SECONDS) {
     if (idle > IDLE_PING_SECONDS || !s->transport.sock ||
         !dqc_sock_alive(s->transport.sock))
-      return 0;
+      return false;
   }
   return s->transport.is_blocking ? dql_has_no_loop(L) : dql_can_yield(L);
 }
 
 /* On a node that cannot confirm its leadership, a no-op write precedes a
  * linearizable read, or the transaction that contains it. */
-static int may_need_barrier(const struct dql_session *s, uint32_t flags)
+static bool may_need_barrier(const struct dql_session *s, uint32_t flags)
 {
   return s->options.is_linearizable && !s->server.confirms_leadership &&
          !s->call.is_internal && (dql_is_read(flags) || flags & DQL_BEGINS);
@@ -166,11 +168,11 @@ static int may_need_barrier(const struct dql_session *s, uint32_t flags)
 /* True if dqlite.client.preflight must run before this statement is sent, for
  * example to reject SQL that would crash the server, or to verify that the
  * transaction is still open. */
-static int needs_preflight(const struct dql_session *s, uint32_t flags)
+static bool needs_preflight(const struct dql_session *s, uint32_t flags)
 {
-  if (s->call.skips_preflight) return 0;
-  if (!(flags & DQL_PLAIN) || may_need_barrier(s, flags)) return 1;
-  if (s->transaction.scope == DQL_SCOPE_NONE) return 0;
+  if (s->call.skips_preflight) return false;
+  if (!(flags & DQL_PLAIN) || may_need_barrier(s, flags)) return true;
+  if (s->transaction.scope == DQL_SCOPE_NONE) return false;
   return s->transaction.state != DQL_TX_OPEN || flags & DQL_CONTROLS ||
          s->transaction.is_inspected ||
          (s->transaction.is_read_only && flags & DQL_WRITES);
@@ -180,13 +182,15 @@ static void reset_result(struct dql_session *s, enum dql_call_kind call_kind)
 {
   s->result.kind = (uint8_t)call_kind;
   s->result.progress = DQL_REPLY_NONE;
-  s->result.failed = s->result.rejection = s->result.id_in_doubt = 0;
+  s->result.failed = s->result.id_in_doubt = false;
+  s->result.rejection = 0;
   s->result.bytes = s->result.rows = 0;
-  s->transport.has_read = s->transport.late_reads = 0;
+  s->transport.has_read = false;
+  s->transport.late_reads = 0;
 }
 
 /* True if the arguments from 3 to `last` are more than just parameters. */
-static int has_options(lua_State *L, int last)
+static bool has_options(lua_State *L, int last)
 {
   return last >= 3 &&
          ((last > 3 && lua_istable(L, 3)) || dql_is_options(L, last));
@@ -275,9 +279,9 @@ static int call_begin(lua_State *L)
     s->call.deadline = s->options.max_deadline;
   if (!can_use_fast_path(L, s)) return dql_want(L, DQL_WANT_BEGIN);
   dql_enter(s, now);
-  s->call.is_single = 1;
+  s->call.is_single = true;
   int pushed = run(L, s);
-  if (pushed == 2 && lua_isnil(L, -2)) dql_leave(s, 0);
+  if (pushed == 2 && lua_isnil(L, -2)) dql_leave(s, false);
   return pushed;
 }
 
@@ -289,7 +293,7 @@ static int call_run(lua_State *L)
 {
   struct dql_session *s = dql_idle_session(L);
   if (!s->call.is_active) return luaL_error(L, "no call has begun");
-  s->call.is_single = 0;
+  s->call.is_single = false;
   return run(L, s);
 }
 
@@ -312,11 +316,11 @@ static int call_enqueue(lua_State *L)
 
 /* ---- continuing a call: after a wait, or with the next result ---- */
 
-static int continue_call(lua_State *L, int is_next)
+static int continue_call(lua_State *L, bool is_next)
 {
   struct dql_session *s = dql_idle_session(L);
   if (!s->call.is_active) return luaL_error(L, "no call has begun");
-  if (is_next) s->call.in_doubt = (uint8_t)lua_toboolean(L, 2);
+  if (is_next) s->call.in_doubt = lua_toboolean(L, 2);
   lua_settop(L, 1);
   dql_getuservalue(L, 1);
   if (is_next) {
@@ -335,10 +339,10 @@ static int continue_call(lua_State *L, int is_next)
  * need not end it. */
 static int call_resume(lua_State *L)
 {
-  int pushed = continue_call(L, 0);
+  int pushed = continue_call(L, false);
   struct dql_session *s = lua_touserdata(L, 1);
   if (pushed != 2 || !lua_isnil(L, -2) || !s->call.is_single) return pushed;
-  dql_leave(s, 0);
+  dql_leave(s, false);
   lua_pushboolean(L, 1);
   return 3;
 }
@@ -350,7 +354,7 @@ static int call_resume(lua_State *L)
  * applied even if its response is lost. */
 static int call_next_result(lua_State *L)
 {
-  return continue_call(L, 1);
+  return continue_call(L, true);
 }
 
 /* Sets the field `name` to a table { execute =, fetch =, ... } of closures of

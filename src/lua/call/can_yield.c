@@ -14,9 +14,9 @@ extern int lua_isyieldable(lua_State *L) __attribute__((weak));
 #define knows_yieldable() (lua_isyieldable != NULL)
 #elif LUA_VERSION_NUM < 503
 #define lua_isyieldable(L) 0
-#define knows_yieldable() 0
+#define knows_yieldable() false
 #else
-#define knows_yieldable() 1
+#define knows_yieldable() true
 #endif
 
 void dql_push_yield_upvalues(lua_State *L)
@@ -28,27 +28,27 @@ void dql_push_yield_upvalues(lua_State *L)
   lua_pushliteral(L, "dqlite.loop.backend.host");
 }
 
-int dql_has_no_background_tasks(lua_State *L)
+bool dql_has_no_background_tasks(lua_State *L)
 {
-  const int *has_tasks = lua_touserdata(L, lua_upvalueindex(HAS_TASKS));
-  return *has_tasks == 0;
+  const bool *has_tasks = lua_touserdata(L, lua_upvalueindex(HAS_TASKS));
+  return !*has_tasks;
 }
 
-static int is_loaded(lua_State *L, int name)
+static bool is_loaded(lua_State *L, int name)
 {
   lua_pushvalue(L, lua_upvalueindex(name));
   lua_rawget(L, lua_upvalueindex(LOADED));
-  int is_there = !lua_isnil(L, -1);
+  bool is_there = !lua_isnil(L, -1);
   lua_pop(L, 1);
   return is_there;
 }
 
-int dql_has_no_loop(lua_State *L)
+bool dql_has_no_loop(lua_State *L)
 {
   return !is_loaded(L, LUV) && !is_loaded(L, CQUEUES) && !is_loaded(L, HOST);
 }
 
-int dql_can_yield(lua_State *L)
+bool dql_can_yield(lua_State *L)
 {
   return knows_yieldable() && lua_isyieldable(L) && !is_loaded(L, CQUEUES);
 }
@@ -75,15 +75,15 @@ static int set_background_tasks(lua_State *L)
 {
   lua_Integer n = luaL_checkinteger(L, 1);
   lua_rawgetp(L, LUA_REGISTRYINDEX, KEY);
-  int *has_tasks = lua_touserdata(L, -1);
+  bool *has_tasks = lua_touserdata(L, -1);
   *has_tasks = n > 0;
   return 0;
 }
 
 void dql_register_can_yield(lua_State *L)
 {
-  int *has_tasks = dql_newuserdata(L, sizeof *has_tasks, 0);
-  *has_tasks = 0;
+  bool *has_tasks = dql_newuserdata(L, sizeof *has_tasks, 0);
+  *has_tasks = false;
   lua_rawsetp(L, LUA_REGISTRYINDEX, KEY);
   lua_pushcfunction(L, running);
   lua_setfield(L, -2, "running");

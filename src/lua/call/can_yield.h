@@ -4,6 +4,8 @@
 #ifndef DQL_CAN_YIELD_H
 #define DQL_CAN_YIELD_H
 
+#include <stdbool.h>
+
 #include "lua/compat.h"
 
 #pragma GCC visibility push(hidden)
@@ -15,14 +17,14 @@ void dql_push_yield_upvalues(lua_State *L);
 
 /* True if the built-in scheduler (used when the program has no event loop) has
  * no background tasks, so a blocking system call would stall nothing. */
-int dql_has_no_background_tasks(lua_State *L);
+bool dql_has_no_background_tasks(lua_State *L);
 
 /* True if no event loop is loaded that a blocking system call would stall. */
-int dql_has_no_loop(lua_State *L);
+bool dql_has_no_loop(lua_State *L);
 
 /* True if the caller can certainly yield. False when cqueues is loaded,
  * because only Lua can tell whether one of its controllers runs the caller. */
-int dql_can_yield(lua_State *L);
+bool dql_can_yield(lua_State *L);
 
 /* Adds `running`, `set_background_tasks` and, where Lua supports it,
  * `is_yieldable` to the table on the stack. */

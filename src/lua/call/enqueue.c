@@ -2,6 +2,7 @@
  * the statement cache or work around bugs in stock dqlite servers. */
 #include "lua/call/enqueue.h"
 
+#include <stdbool.h>
 #include <string.h>
 
 #include "core/status.h"
@@ -50,25 +51,25 @@ static const char GROW_BUFFER_SQL[] = "SELECT zeroblob(4096)";
  * would also work, but not inside a transaction. */
 static const char NO_SPILL_SQL[] = "PRAGMA cache_spill = 2147483647";
 
-static int changes_pages(const struct dql_session *s, uint32_t flags)
+static bool changes_pages(const struct dql_session *s, uint32_t flags)
 {
   return flags & DQL_WRITES && !(flags & DQL_COMMITS) && !s->call.is_internal;
 }
 
 static int enqueue_before(struct dql_session *s, uint32_t flags,
-                          int refreshes_schema)
+                          bool refreshes_schema)
 {
   uint64_t tag = DQL_TAG(DQL_BEFORE, 0, flags);
   int rc = DQC_DONE;
   if (dqc_session_is_guarded(&s->core))
-    s->server.has_spill_off = s->server.has_large_buffer = 1;
+    s->server.has_spill_off = s->server.has_large_buffer = true;
   if (!s->server.has_spill_off && changes_pages(s, flags)) {
     rc = enqueue_sql(s, DQC_REQUEST_EXEC_SQL, tag, TEXT(NO_SPILL_SQL), 0);
-    s->server.has_spill_off = 1;
+    s->server.has_spill_off = true;
   }
   if (!rc && flags & DQL_WIDE && !s->server.has_large_buffer) {
     rc = enqueue_sql(s, DQC_REQUEST_QUERY_SQL, tag, TEXT(GROW_BUFFER_SQL), 0);
-    s->server.has_large_buffer = 1;
+    s->server.has_large_buffer = true;
   }
   if (rc || !refreshes_schema) return rc;
   if (s->transaction.state != DQL_TX_OPEN) {
@@ -115,7 +116,7 @@ static int enqueue_prepare(lua_State *L, struct dql_session *s, int refs,
                            struct dql_statement *st, struct dqc_bytes text)
 {
   lua_rawgeti(L, refs, DQL_PREPARING);
-  int is_busy = lua_toboolean(L, -1);
+  bool is_busy = lua_toboolean(L, -1);
   lua_pop(L, 1);
   if (is_busy) return DQC_DONE;
   int rc = enqueue_sql(s, DQC_REQUEST_PREPARE, DQL_TAG(DQL_AFTER, 0, 0), text,
@@ -129,9 +130,10 @@ static int enqueue_prepare(lua_State *L, struct dql_session *s, int refs,
 
 static int enqueue_after(lua_State *L, struct dql_session *s, int refs,
                          struct dql_statement *st, struct dqc_bytes text,
-                         int refreshes_schema)
+                         bool refreshes_schema)
 {
-  int rc = DQC_DONE, is_repeated = st->last_used != 0;
+  int rc = DQC_DONE;
+  bool is_repeated = st->last_used != 0;
   if (refreshes_schema && s->transaction.state != DQL_TX_OPEN) {
     rc = enqueue_sql(s, DQC_REQUEST_EXEC_SQL, DQL_TAG(DQL_AFTER, 0, 0),
                      TEXT(REFRESH_END_SQL), 0);
@@ -167,7 +169,7 @@ static uint32_t duration_flags(const struct dql_session *s,
   return st->params ? 0 : DQL_QUICK;
 }
 
-static int needs_confirmation(const struct dql_session *s, uint32_t flags)
+static bool needs_confirmation(const struct dql_session *s, uint32_t flags)
 {
   return s->options.is_linearizable && s->server.confirms_leadership &&
          !s->call.is_internal && dql_is_read(flags);
@@ -179,11 +181,11 @@ enqueue_statement(struct dql_session *s, enum dql_call_kind call_kind,
                   const struct dql_params *params, uint16_t lock_wait)
 {
   struct dqc_message message;
-  int runs_any = call_kind == DQL_EXECUTE || call_kind == DQL_QUERY;
-  int as_query = !runs_any || st->flags & DQL_YIELDS_ROWS;
+  bool runs_any = call_kind == DQL_EXECUTE || call_kind == DQL_QUERY;
+  bool as_query = !runs_any || st->flags & DQL_YIELDS_ROWS;
   uint8_t by_id = as_query ? DQC_REQUEST_QUERY : DQC_REQUEST_EXEC;
   uint8_t by_text = as_query ? DQC_REQUEST_QUERY_SQL : DQC_REQUEST_EXEC_SQL;
-  int is_prepared = st->state == DQL_PREPARED && !params->rewritten;
+  bool is_prepared = st->state == DQL_PREPARED && !params->rewritten;
   memset(&message, 0, sizeof message);
   message.layout = dqc_layout_of(DQC_TO_SERVER, is_prepared ? by_id : by_text,
                                  params->count > UINT8_MAX);
@@ -220,8 +222,8 @@ int dql_cancel_list(lua_State *L)
 {
   struct dql_session *s = dql_idle_session(L);
   struct dqc_mark start = s->call.list_start, now = dqc_session_mark(&s->core);
-  int is_unsent = now.out >= start.out && now.queue >= start.queue &&
-                  now.out - start.out == now.encoded - start.encoded;
+  bool is_unsent = now.out >= start.out && now.queue >= start.queue &&
+                   now.out - start.out == now.encoded - start.encoded;
   if (s->call.list_flags && is_unsent) dqc_session_undo(&s->core, &start);
   s->call.list_flags = 0;
   return 0;
@@ -250,7 +252,7 @@ static int enqueue_in_list(lua_State *L, struct dql_session *s,
   s->core.tag = DQL_TAG(DQL_STATEMENT, call_kind, flags | DQL_WRITES);
   int rc = dqc_session_send(&s->core, &message);
   if (rc) return rc;
-  s->call.in_doubt = s->effects.has_written = 1;
+  s->call.in_doubt = s->effects.has_written = true;
   s->call.list_flags = 0;
   return DQC_DONE;
 }
@@ -262,7 +264,7 @@ static int enqueue_explicit_prepare(struct dql_session *s,
                                     struct dqc_bytes text)
 {
   st->state = DQL_PREPARE_SENT;
-  s->call.in_doubt = 0;
+  s->call.in_doubt = false;
   return enqueue_sql(s, DQC_REQUEST_PREPARE,
                      DQL_TAG(DQL_STATEMENT, DQL_PREPARE, 0), text,
                      s->server.prepare_schema);
@@ -274,7 +276,7 @@ static int discard_since(struct dql_session *s, const struct dqc_mark *mark,
                          int rc)
 {
   dqc_session_undo(&s->core, mark);
-  s->server.has_large_buffer = s->server.has_spill_off = 0;
+  s->server.has_large_buffer = s->server.has_spill_off = false;
   return rc;
 }
 
@@ -291,9 +293,9 @@ int dql_enqueue(lua_State *L, struct dql_session *s, int refs,
   struct dqc_mark mark = dqc_session_mark(&s->core);
   /* Stock servers may send stale column names after a schema change unless the
    * schema is reloaded first. Guarded nodes have that bug fixed. */
-  int refreshes_schema = st->flags & DQL_SCHEMA_DEPENDENT &&
-                         call_kind != DQL_PREPARE &&
-                         !dqc_session_is_guarded(&s->core);
+  bool refreshes_schema = st->flags & DQL_SCHEMA_DEPENDENT &&
+                          call_kind != DQL_PREPARE &&
+                          !dqc_session_is_guarded(&s->core);
   int rc = enqueue_before(s, st->flags, refreshes_schema);
   if (!rc && call_kind == DQL_PREPARE) {
     rc = enqueue_explicit_prepare(s, st, text);
@@ -303,8 +305,8 @@ int dql_enqueue(lua_State *L, struct dql_session *s, int refs,
   if (!rc) rc = enqueue_after(L, s, refs, st, text, refreshes_schema);
   if (rc) return discard_since(s, &mark, rc);
   if (st->flags & DQL_ALTERS && !s->call.is_internal)
-    s->effects.is_altered = 1;
-  if (st->flags & DQL_WRITES) s->effects.has_written = 1;
+    s->effects.is_altered = true;
+  if (st->flags & DQL_WRITES) s->effects.has_written = true;
   dqc_buf_consume(&s->cache.to_finalize, dqc_buf_len(&s->cache.to_finalize));
   st->last_used = ++s->cache.use_counter;
   return DQC_DONE;

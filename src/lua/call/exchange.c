@@ -2,6 +2,8 @@
  * wait, or when Lua does the I/O itself. */
 #include "lua/call/exchange.h"
 
+#include <stdbool.h>
+
 #include "core/status.h"
 #include "lua/call/can_yield.h"
 #include "lua/clock.h"
@@ -33,13 +35,13 @@ static int receive_blocking(struct dql_session *s, uint8_t *room, size_t size,
 }
 
 /* Before each read but a statement's first, updates last_activity and returns
- * 0 if the call has timed out. One read is allowed after the deadline: the
+ * false if the call has timed out. One read is allowed after the deadline: the
  * response may have arrived in time while the program was busy elsewhere. */
-static int check_deadline(struct dql_session *s)
+static bool check_deadline(struct dql_session *s)
 {
-  if (!s->transport.has_read) return 1;
+  if (!s->transport.has_read) return true;
   s->transport.last_activity = dql_now();
-  if (s->transport.last_activity < s->call.deadline) return 1;
+  if (s->transport.last_activity < s->call.deadline) return true;
   return !s->transport.late_reads++;
 }
 
@@ -50,7 +52,7 @@ static int receive(lua_State *L, struct dql_session *s)
   uint8_t *room;
   size_t size, n;
   if (!check_deadline(s)) return DQC_ETIMEOUT;
-  s->transport.has_read = 1;
+  s->transport.has_read = true;
   if (s->transport.is_blocking
           ? !dql_has_no_background_tasks(L)
           : ++s->transport.reads_since_yield > MAX_READS_PER_YIELD) {

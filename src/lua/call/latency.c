@@ -23,13 +23,13 @@ struct dql_latency *dql_check_latency(lua_State *L, int index)
 }
 
 void dql_record_latency(struct dql_latency *latency, lua_Number seconds,
-                        int failed)
+                        bool failed)
 {
   size_t i = 0;
   while (i < BOUND_COUNT && seconds > BOUNDS_SECONDS[i]) i++;
   latency->buckets[i]++;
   latency->calls++;
-  latency->errors += failed != 0;
+  if (failed) latency->errors++;
   latency->seconds += seconds;
 }
 

@@ -2,6 +2,8 @@
 #ifndef DQL_LATENCY_H
 #define DQL_LATENCY_H
 
+#include <stdbool.h>
+
 #include "lua/compat.h"
 
 #pragma GCC visibility push(hidden)
@@ -12,7 +14,7 @@ struct dql_latency;
 struct dql_latency *dql_check_latency(lua_State *L, int index);
 
 void dql_record_latency(struct dql_latency *latency, lua_Number seconds,
-                        int failed);
+                        bool failed);
 
 /* Adds `latency` to the table on the stack. */
 void dql_register_latency(lua_State *L);

@@ -2,6 +2,8 @@
  * busy_timeout. */
 #include "lua/call/lock_wait.h"
 
+#include <stdbool.h>
+
 #include "lua/call/statement_cache.h"
 #include "lua/clock.h"
 
@@ -98,9 +100,10 @@ static void note_transaction(lua_State *L, struct dql_session *s)
 
 /* Returns true if this coroutine has begun a transaction on another session
  * that may still be open. Forgets those that have ended. */
-static int has_other_transaction(lua_State *L, const struct dql_session *s)
+static bool has_other_transaction(lua_State *L, const struct dql_session *s)
 {
-  int top = lua_gettop(L), found = 0;
+  int top = lua_gettop(L);
+  bool found = false;
   push_sessions(L);
   if (lua_istable(L, -1)) {
     for (lua_pushnil(L); !found && lua_next(L, top + 2); lua_pop(L, 1)) {
@@ -121,7 +124,7 @@ static int has_other_transaction(lua_State *L, const struct dql_session *s)
 uint16_t dql_lock_wait(lua_State *L, struct dql_session *s, uint32_t flags)
 {
   /* Stock libdqlite 1.18 takes the lock even for the probe for RETURNING. */
-  if (flags & DQL_LOCKS || s->call.is_internal) s->call.needs_lock = 1;
+  if (flags & DQL_LOCKS || s->call.is_internal) s->call.needs_lock = true;
   if (!(flags & (DQL_WRITES | DQL_BEGINS)) ||
       !dqc_session_is_guarded(&s->core))
     return 0;

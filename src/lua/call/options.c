@@ -1,5 +1,7 @@
 /* Copies the options of a connection, or of one call, from Lua into the
  * session: timeouts, limits and the format of results. */
+#include <stdbool.h>
+
 #include "lua/call/enqueue.h"
 #include "lua/call/lock_wait.h"
 #include "lua/message/session.h"
@@ -13,20 +15,20 @@ static lua_Number number_field(lua_State *L, const char *name)
   return value;
 }
 
-static int flag_field(lua_State *L, const char *name)
+static bool flag_field(lua_State *L, const char *name)
 {
   lua_getfield(L, 2, name);
-  int value = lua_toboolean(L, -1);
+  bool value = lua_toboolean(L, -1);
   lua_pop(L, 1);
   return value;
 }
 
 /* True if the field `name` of the settings equals `text`. */
-static int is_field(lua_State *L, const char *name, const char *text)
+static bool is_field(lua_State *L, const char *name, const char *text)
 {
   lua_getfield(L, 2, name);
   lua_pushstring(L, text);
-  int same = lua_rawequal(L, -1, -2);
+  bool same = lua_rawequal(L, -1, -2);
   lua_pop(L, 2);
   return same;
 }
@@ -42,11 +44,11 @@ static uint8_t int64_field(lua_State *L)
 }
 
 /* Copies settings[name] to index `slot` of the session's user value (the table
- * at stack index 3). Returns 0 if the setting is nil. */
-static int keep_field(lua_State *L, const char *name, int slot)
+ * at stack index 3). Returns false if the setting is nil. */
+static bool keep_field(lua_State *L, const char *name, int slot)
 {
   lua_getfield(L, 2, name);
-  int is_there = !lua_isnil(L, -1);
+  bool is_there = !lua_isnil(L, -1);
   lua_rawseti(L, 3, slot);
   return is_there;
 }
@@ -66,7 +68,7 @@ static int session_configure(lua_State *L)
   s->options.busy_timeout = lua_tonumber(L, -1);
   lua_pop(L, 1);
   s->conversion.int64 = int64_field(L);
-  s->conversion.wrap_blobs = (uint8_t)is_field(L, "blobs", "wrap");
+  s->conversion.wrap_blobs = is_field(L, "blobs", "wrap");
   /* A guarded node sends a NULL date as NULL, so its "" is a real value. */
   s->conversion.raw_dates =
       dqc_session_is_guarded(&s->core) || is_field(L, "dates", "raw");
@@ -74,14 +76,13 @@ static int session_configure(lua_State *L)
   s->options.max_rows = rows;
   s->options.max_bytes =
       bytes < (lua_Number)SIZE_MAX ? (size_t)bytes : SIZE_MAX;
-  s->options.row_types = (uint8_t)flag_field(L, "row_types");
-  s->options.is_linearizable =
-      (uint8_t)is_field(L, "consistency", "linearizable");
+  s->options.row_types = flag_field(L, "row_types");
+  s->options.is_linearizable = is_field(L, "consistency", "linearizable");
   keep_field(L, "null_by_name", DQL_NULL_BY_NAME);
   keep_field(L, "null_by_position", DQL_NULL_BY_POSITION);
-  s->options.has_array_mt = (uint8_t)keep_field(L, "array_mt", DQL_ARRAY_MT);
+  s->options.has_array_mt = keep_field(L, "array_mt", DQL_ARRAY_MT);
   lua_rawgeti(L, 3, DQL_ARRAY_MT);
-  if (!lua_istable(L, -1)) s->options.has_array_mt = 0;
+  if (!lua_istable(L, -1)) s->options.has_array_mt = false;
   return 0;
 }
 
@@ -98,7 +99,7 @@ static int session_set_max_deadline(lua_State *L)
  * not affect the responses that are still outstanding. */
 static int session_set_linearizable(lua_State *L)
 {
-  dql_session_of(L)->options.is_linearizable = (uint8_t)lua_toboolean(L, 2);
+  dql_session_of(L)->options.is_linearizable = lua_toboolean(L, 2);
   return 0;
 }
 

@@ -2,6 +2,8 @@
  * transaction and on last_insert_id. */
 #include "lua/call/result.h"
 
+#include <stdbool.h>
+
 #include "core/status.h"
 #include "lua/call/enqueue.h"
 #include "lua/call/statement_cache.h"
@@ -17,19 +19,19 @@
  * reported. One that may be a repeat is reported if the table is known to
  * assign rowids, omitted if it is known not to, and otherwise flagged with
  * id_in_doubt for Lua to resolve. Nodes since 2.1 say whether it is new. */
-static int record_insert_id(struct dql_session *s, uint32_t flags, int64_t id)
+static bool record_insert_id(struct dql_session *s, uint32_t flags, int64_t id)
 {
-  int may_be_old =
+  bool may_be_old =
       !s->effects.is_id_current || s->effects.last_insert_id == id;
   s->effects.last_insert_id = id;
-  s->effects.is_id_current = 1;
-  if (!(flags & DQL_INSERTS)) return 0;
+  s->effects.is_id_current = true;
+  if (!(flags & DQL_INSERTS)) return false;
   int flag = dqc_session_rowid_flag(&s->core);
   if (flag) return flag == DQC_NEW_ROWID;
-  if (!may_be_old || flags & DQL_ASSIGNS_ID) return 1;
-  if (flags & DQL_ASSIGNS_NO_ID) return 0;
-  s->result.id_in_doubt = 1;
-  return 1;
+  if (!may_be_old || flags & DQL_ASSIGNS_ID) return true;
+  if (flags & DQL_ASSIGNS_NO_ID) return false;
+  s->result.id_in_doubt = true;
+  return true;
 }
 
 /* Sets rows_affected and last_insert_id in the table on top of the stack. They
@@ -40,7 +42,7 @@ static void set_counts(lua_State *L, struct dql_session *s, uint32_t flags,
 {
   int64_t id = (int64_t)m->fields[0].word;
   uint64_t affected = m->fields[1].word;
-  int has_id = record_insert_id(s, affected ? flags : 0, id);
+  bool has_id = record_insert_id(s, affected ? flags : 0, id);
   if (!(flags & DQL_COUNTS)) return;
   dql_push_unsigned(L, affected);
   lua_setfield(L, -2, "rows_affected");
@@ -78,7 +80,7 @@ void dql_push_cached_columns(lua_State *L, int refs,
                              const struct dqc_rows *rows)
 {
   lua_rawgeti(L, refs, DQL_NAMES);
-  int same = dql_is_text(L, -1, rows->names);
+  bool same = dql_is_text(L, -1, rows->names);
   lua_pop(L, 1);
   if (same) {
     lua_rawgeti(L, refs, DQL_COLUMNS);
@@ -108,7 +110,7 @@ static int count_rows(lua_State *L, struct dql_session *s, uint32_t flags)
 /* Decodes the first row, or only its first value, and ignores all other
  * rows. */
 static int decode_first_row(lua_State *L, struct dql_session *s, int refs,
-                            int by_name)
+                            bool by_name)
 {
   struct dqc_rows *rows = &s->reply.message.fields[0].rows;
   struct dql_row_format format = {by_name ? DQL_BY_NAME : DQL_FIRST_VALUE,
@@ -127,8 +129,8 @@ static int decode_first_row(lua_State *L, struct dql_session *s, int refs,
 /* True if stack slot refs + 1 holds a table with the rows from earlier frames
  * of this result. The type is checked because a script that calls the
  * session's methods out of order could leave another value there. */
-static int has_partial_result(lua_State *L, const struct dql_session *s,
-                              int refs)
+static bool has_partial_result(lua_State *L, const struct dql_session *s,
+                               int refs)
 {
   return s->result.progress != DQL_REPLY_NONE && lua_istable(L, refs + 1);
 }
@@ -250,8 +252,8 @@ static int decode_rows(lua_State *L, struct dql_session *s, int refs,
   case DQL_FETCH: return decode_list(L, s, refs, DQL_BY_NAME);
   case DQL_FETCHALL: return decode_list(L, s, refs, DQL_BY_POSITION);
   case DQL_FETCHCOL: return decode_list(L, s, refs, DQL_FIRST_VALUE);
-  case DQL_FETCHONE: return decode_first_row(L, s, refs, 1);
-  case DQL_FETCHVAL: return decode_first_row(L, s, refs, 0);
+  case DQL_FETCHONE: return decode_first_row(L, s, refs, true);
+  case DQL_FETCHVAL: return decode_first_row(L, s, refs, false);
   case DQL_QUERY: return decode_query(L, s, refs, flags);
   case DQL_EXECUTE: return count_rows(L, s, flags);
   case DQL_STREAM:
@@ -275,7 +277,7 @@ static int decode_success(lua_State *L, struct dql_session *s, int refs,
   if (s->reply.message.layout->number == DQC_RESPONSE_RESULT) {
     return decode_counts(L, s, call_kind, flags);
   }
-  if (flags & DQL_COUNTS) s->effects.is_id_current = 0;
+  if (flags & DQL_COUNTS) s->effects.is_id_current = false;
   return decode_rows(L, s, refs, call_kind, flags);
 }
 
@@ -293,7 +295,7 @@ static void decode_failure(lua_State *L, struct dql_session *s)
   dql_push_bytes(L, m->fields[1].bytes);
   lua_replace(L, -2);
   s->result.code = m->fields[0].word;
-  s->result.failed = 1;
+  s->result.failed = true;
 }
 
 /* The error that libdqlite 1.12 to 1.14 return for a PREPARE request in the
@@ -336,7 +338,8 @@ int dql_decode_reply(lua_State *L, struct dql_session *s, int refs)
 {
   uint64_t tag = s->reply.tag;
   uint32_t flags = DQL_FLAGS_OF(tag);
-  int rc = DQC_DONE, is_statement = DQL_PART_OF(tag) == DQL_STATEMENT;
+  int rc = DQC_DONE;
+  bool is_statement = DQL_PART_OF(tag) == DQL_STATEMENT;
   if (DQL_PART_OF(tag) == DQL_AFTER) {
     decode_trailing(L, s, refs);
     return DQC_DONE;
@@ -353,7 +356,7 @@ int dql_decode_reply(lua_State *L, struct dql_session *s, int refs)
     if (flags & DQL_INSERTS &&
         s->reply.message.fields[0].word != SQLITE_BUSY) {
       /* A failed INSERT may still have changed the last rowid. */
-      s->effects.is_id_current = 0;
+      s->effects.is_id_current = false;
     }
     if ((s->reply.message.fields[0].word & 0xFF) == SQLITE_CONSTRAINT)
       track_transaction(L, s, flags & DQL_LOCKS);

@@ -10,7 +10,7 @@
 #include "lua/module.h"
 #include "lua/os/sock.h"
 
-static int push_bool(lua_State *L, int value)
+static int push_bool(lua_State *L, bool value)
 {
   lua_pushboolean(L, value);
   return 1;
@@ -42,7 +42,7 @@ static int session_attach(lua_State *L)
  * which checks the connection first, instead of running it directly. */
 static int session_disable_fast_path(lua_State *L)
 {
-  dql_session_of(L)->options.no_fast_path = 1;
+  dql_session_of(L)->options.no_fast_path = true;
   return 0;
 }
 
@@ -63,17 +63,17 @@ static int session_set_histogram(lua_State *L)
 
 #define SLOW_CALL_SECONDS 1
 
-static void record_duration(struct dql_session *s, int failed)
+static void record_duration(struct dql_session *s, bool failed)
 {
   if (!s->metrics.histogram) return;
   lua_Number seconds = dql_now() - s->call.started_at;
-  if (seconds > SLOW_CALL_SECONDS) s->metrics.had_slow_call = 1;
+  if (seconds > SLOW_CALL_SECONDS) s->metrics.had_slow_call = true;
   dql_record_latency(s->metrics.histogram, seconds, failed);
 }
 
-void dql_leave(struct dql_session *s, int failed)
+void dql_leave(struct dql_session *s, bool failed)
 {
-  s->call.is_active = s->call.needs_lock = 0;
+  s->call.is_active = s->call.needs_lock = false;
   record_duration(s, failed);
 }
 
@@ -125,8 +125,8 @@ static int session_is_idle(lua_State *L)
 static int session_take_write_flag(lua_State *L)
 {
   struct dql_session *s = dql_session_of(L);
-  int has_written = s->effects.has_written;
-  s->effects.has_written = 0;
+  bool has_written = s->effects.has_written;
+  s->effects.has_written = false;
   return push_bool(L, has_written);
 }
 
@@ -141,7 +141,7 @@ static int session_is_altered(lua_State *L)
  * new connection, so that its own PRAGMAs do not count as changes. */
 static int session_clear_altered(lua_State *L)
 {
-  dql_session_of(L)->effects.is_altered = 0;
+  dql_session_of(L)->effects.is_altered = false;
   return 0;
 }
 
@@ -161,7 +161,7 @@ static int session_waiting_coroutine(lua_State *L)
  * is already running those checks. */
 static int session_skip_preflight(lua_State *L)
 {
-  dql_session_of(L)->call.skips_preflight = 1;
+  dql_session_of(L)->call.skips_preflight = true;
   return 0;
 }
 
@@ -195,7 +195,7 @@ static int session_response_timeout(lua_State *L)
   enum dql_part part = DQL_PART_OF(tag);
   uint32_t flags = DQL_FLAGS_OF(tag);
   if (part == DQL_RAW_REQUEST) return 0;
-  int is_instant =
+  bool is_instant =
       part != DQL_STATEMENT ||
       (s->transport.sock && dqc_sock_is_retransmitting(s->transport.sock));
   if (!is_instant && !(flags & (DQL_BEGINS | DQL_QUICK))) return 0;
@@ -234,7 +234,7 @@ static int session_next_call(lua_State *L)
  * responses. */
 static int session_set_pipelined(lua_State *L)
 {
-  dql_session_of(L)->call.is_pipelined = (uint8_t)lua_toboolean(L, 2);
+  dql_session_of(L)->call.is_pipelined = lua_toboolean(L, 2);
   return 0;
 }
 
@@ -275,7 +275,7 @@ static int session_is_unsent(lua_State *L)
 static int session_use_old_schema(lua_State *L)
 {
   struct dql_session *s = dql_session_of(L);
-  int is_new = s->server.prepare_schema != 0;
+  bool is_new = s->server.prepare_schema != 0;
   dql_use_old_schema(s);
   return push_bool(L, is_new);
 }
@@ -362,7 +362,7 @@ static int session_set_transaction(lua_State *L)
  * are also exempt from max_result_bytes and do not set is_altered(). */
 static int session_set_internal(lua_State *L)
 {
-  dql_session_of(L)->call.is_internal = (uint8_t)lua_toboolean(L, 2);
+  dql_session_of(L)->call.is_internal = lua_toboolean(L, 2);
   return 0;
 }
 
@@ -378,8 +378,8 @@ static int session_set_scope(lua_State *L)
   if (kind[0] == 'h') s->transaction.scope = DQL_SCOPE_HANDLE;
   if (kind[0] == 'f') s->transaction.scope = DQL_SCOPE_FUNCTION;
   s->transaction.owner = L; /* compared, but never dereferenced */
-  s->transaction.is_read_only = (uint8_t)lua_toboolean(L, 3);
-  s->transaction.is_inspected = (uint8_t)lua_toboolean(L, 4);
+  s->transaction.is_read_only = lua_toboolean(L, 3);
+  s->transaction.is_inspected = lua_toboolean(L, 4);
   return 0;
 }
 
@@ -398,7 +398,7 @@ static int session_interrupt(lua_State *L)
 }
 
 /* True if the server may hold the write lock for this connection. */
-static int holds_lock(const struct dql_session *s, uint32_t flags)
+static bool holds_lock(const struct dql_session *s, uint32_t flags)
 {
   return s->transaction.state != DQL_TX_NONE ||
          flags & (DQL_BEGINS | DQL_RETURNS);
@@ -417,23 +417,24 @@ static int session_abandon(lua_State *L)
 {
   struct dql_session *s = dql_session_of(L);
   uint64_t tag;
-  s->call.is_abandoned = 1;
+  s->call.is_abandoned = true;
   s->cursor.open_id = 0;
   /* If `readers` is set, a Lua error has aborted the reading of a response. */
-  if (s->readers || dqc_session_is_guarded(&s->core)) return push_bool(L, 0);
-  if (!dqc_session_awaits(&s->core, &tag)) return push_bool(L, 0);
+  if (s->readers || dqc_session_is_guarded(&s->core))
+    return push_bool(L, false);
+  if (!dqc_session_awaits(&s->core, &tag)) return push_bool(L, false);
   uint32_t flags = DQL_FLAGS_OF(tag);
-  int is_statement_part = DQL_PART_OF(tag) != DQL_RAW_REQUEST;
+  bool is_statement_part = DQL_PART_OF(tag) != DQL_RAW_REQUEST;
   if (!is_statement_part || s->server.version == DQL_SERVER_BEFORE_1_12)
-    return push_bool(L, 0);
+    return push_bool(L, false);
   if (!holds_lock(s, flags)) {
-    int is_after = DQL_PART_OF(tag) == DQL_AFTER;
+    bool is_after = DQL_PART_OF(tag) == DQL_AFTER;
     return push_bool(L, is_after || dqc_session_awaits_rows(&s->core));
   }
   dql_enqueue_rollback(s);
   if (s->transport.sock) (void)dql_send_all(s->transport.sock, &s->core);
-  push_bool(L, 1);
-  return 1 + push_bool(L, 1);
+  push_bool(L, true);
+  return 1 + push_bool(L, true);
 }
 
 const luaL_Reg dql_state_methods[] = {

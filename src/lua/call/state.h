@@ -2,16 +2,19 @@
 #ifndef DQL_STATE_H
 #define DQL_STATE_H
 
+#include <stdbool.h>
+
 #include "lua/message/session.h"
 
 #pragma GCC visibility push(hidden)
 
 static inline void dql_enter(struct dql_session *s, lua_Number now)
 {
-  s->call.is_active = 1;
+  s->call.is_active = true;
   s->call.is_single = s->call.skips_preflight = s->call.is_pipelined =
-      s->call.in_doubt = s->transport.has_read = 0;
-  s->call.has_waited = s->call.list_flags = 0;
+      s->call.in_doubt = s->transport.has_read = false;
+  s->call.has_waited = false;
+  s->call.list_flags = 0;
   s->result.progress = DQL_REPLY_NONE;
   s->cursor.open_id = 0;
   s->transport.last_activity = now;
@@ -19,7 +22,7 @@ static inline void dql_enter(struct dql_session *s, lua_Number now)
 }
 
 /* Ends the call, and records its duration if the session has a histogram. */
-void dql_leave(struct dql_session *session, int failed);
+void dql_leave(struct dql_session *session, bool failed);
 
 #pragma GCC visibility pop
 

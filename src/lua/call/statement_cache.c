@@ -80,11 +80,12 @@ void dql_use_old_schema(struct dql_session *s)
   s->server.version = DQL_SERVER_BEFORE_1_15;
 }
 
-int dql_record_prepared(struct dql_session *s, struct dql_statement *statement,
-                        const struct dqc_message *response)
+bool dql_record_prepared(struct dql_session *s,
+                         struct dql_statement *statement,
+                         const struct dqc_message *response)
 {
   uint32_t id = (uint32_t)response->fields[1].word;
-  int agrees = response->fields[2].word == statement->params;
+  bool agrees = response->fields[2].word == statement->params;
   if (response->layout->schema) {
     s->server.version = DQL_SERVER_1_15;
   } else if (s->server.prepare_schema) {
@@ -92,11 +93,11 @@ int dql_record_prepared(struct dql_session *s, struct dql_statement *statement,
      * ignore the requested format. */
     s->server.version = DQL_SERVER_BEFORE_1_12;
   }
-  int is_stable = !(statement->flags & DQL_SCHEMA_DEPENDENT);
+  bool is_stable = !(statement->flags & DQL_SCHEMA_DEPENDENT);
   if (agrees && is_stable && statement->state == DQL_PREPARE_SENT) {
     statement->state = DQL_PREPARED;
     statement->id = id;
-    return 1;
+    return true;
   }
   /* The id will not be used, so free it on the server. If that cannot be
    * queued for lack of memory, it merely stays until the connection closes. */
@@ -110,7 +111,7 @@ int dql_record_prepared(struct dql_session *s, struct dql_statement *statement,
  * `cacheable`; the two groups have separate capacities. The cache table is at
  * stack index `statements`. */
 static void evict_lru(lua_State *L, struct dql_session *s, int statements,
-                      int cacheable)
+                      bool cacheable)
 {
   struct dql_statement *oldest = NULL;
   lua_pushnil(L); /* placeholder for the key of the oldest statement */
@@ -142,10 +143,10 @@ void dql_evict_if_long(lua_State *L, struct dql_session *s, int index)
   s->cache.count[0]--;
 }
 
-static int is_set(lua_State *L, int index, const char *name)
+static bool is_set(lua_State *L, int index, const char *name)
 {
   lua_getfield(L, index, name);
-  int set = lua_toboolean(L, -1);
+  bool set = lua_toboolean(L, -1);
   lua_pop(L, 1);
   return set;
 }
@@ -194,7 +195,7 @@ static struct dql_statement *new_statement(lua_State *L, int info)
     st->params = (size_t)lua_tonumber(L, -1);
   } else {
     st->params = dql_check_numbering(L, -1)->count;
-    st->has_names = 1;
+    st->has_names = true;
   }
   lua_rawseti(L, -2, NUMBERING);
   dql_setuservalue(L, -2);
@@ -218,10 +219,10 @@ static int session_cache_statement(lua_State *L)
   dql_push_text_of(L, 5);
   st->is_trimmed = !lua_rawequal(L, 2, -1);
   lua_pop(L, 1);
-  int cacheable = (st->flags & DQL_CACHEABLE) != 0;
+  bool cacheable = (st->flags & DQL_CACHEABLE) != 0;
   lua_pushvalue(L, 2);
   lua_rawget(L, 4);
-  int is_known = !lua_isnil(L, -1);
+  bool is_known = !lua_isnil(L, -1);
   lua_pop(L, 1);
   if (is_known) return 0;
   if (s->cache.count[cacheable] >= s->cache.capacity[cacheable]) {
@@ -265,7 +266,7 @@ static int session_new_statement(lua_State *L)
   lua_settop(L, 2);
   push_statements(L);
   struct dql_statement *st = new_statement(L, 2);
-  st->is_explicit = 1;
+  st->is_explicit = true;
   st->flags &= ~(uint32_t)DQL_CACHEABLE;
   lua_pushvalue(L, 4);
   lua_pushvalue(L, 4);
@@ -295,7 +296,7 @@ static int session_close_statement(lua_State *L)
 static int session_set_assigns_id(lua_State *L)
 {
   dql_session_of(L);
-  int assigns = lua_toboolean(L, 3);
+  bool assigns = lua_toboolean(L, 3);
   lua_settop(L, 2);
   dql_getuservalue(L, 1);
   struct dql_statement *st = dql_find_statement(L, 3, 2);

@@ -6,6 +6,8 @@
 #ifndef DQL_STATEMENT_CACHE_H
 #define DQL_STATEMENT_CACHE_H
 
+#include <stdbool.h>
+
 #include "lua/message/session.h"
 
 #pragma GCC visibility push(hidden)
@@ -48,7 +50,7 @@ enum {
 };
 #define DQL_CONTROLS (DQL_BEGINS | DQL_ENDS | DQL_RELEASES)
 
-static inline int dql_is_read(uint32_t flags)
+static inline bool dql_is_read(uint32_t flags)
 {
   return (flags & (DQL_YIELDS_ROWS | DQL_WRITES)) == DQL_YIELDS_ROWS;
 }
@@ -64,9 +66,9 @@ struct dql_statement {
   uint32_t flags;
   uint32_t id;
   uint8_t state;
-  uint8_t is_explicit; /* prepared by the user, who also closes it */
-  uint8_t is_trimmed; /* the SQL to send is only part of the user's string */
-  uint8_t has_names;
+  bool is_explicit; /* prepared by the user, who also closes it */
+  bool is_trimmed; /* the SQL to send is only part of the user's string */
+  bool has_names;
   size_t params;
   uint64_t last_used;
 };
@@ -92,13 +94,13 @@ void dql_push_numbering_of(lua_State *L, int index);
  * Returns DQC_DONE or DQC_ENOMEM. */
 int dql_defer_finalize(struct dql_session *session, uint32_t id);
 
-/* Stores the statement id from the response to a PREPARE. Returns 0, and
+/* Stores the statement id from the response to a PREPARE. Returns false, and
  * discards the id, if the server counts a different number of parameters than
- * the client. Also discards it, but returns 1, for a query such as SELECT *:
+ * the client. Also discards it, but returns true, for a query like SELECT *:
  * if run by id, it would report stale column names after a schema change. */
-int dql_record_prepared(struct dql_session *session,
-                        struct dql_statement *statement,
-                        const struct dqc_message *response);
+bool dql_record_prepared(struct dql_session *session,
+                         struct dql_statement *statement,
+                         const struct dqc_message *response);
 
 /* Makes future PREPARE requests use the older message format (schema 0), which
  * libdqlite 1.12 to 1.14 require. */

@@ -3,6 +3,7 @@
 #include "lua/call/want.h"
 
 #include <errno.h>
+#include <stdbool.h>
 
 #include "core/cause.h"
 #include "core/status.h"
@@ -31,17 +32,17 @@ int dql_want_wait(lua_State *L, struct dql_session *s, int refs,
   lua_rawgeti(L, refs, DQL_WAITING);
   lua_pushthread(L);
   lua_rawseti(L, -2, 1);
-  s->call.has_waited = 1;
+  s->call.has_waited = true;
   lua_pushinteger(L, what);
   lua_pushnumber(L, s->call.deadline);
   /* With no socket here, Lua does the I/O and detects late responses itself,
    * so the third value, overdue_at, is omitted. */
   if (!s->transport.sock) return 2;
-  int is_overdue = what == DQL_WANT_READ && s->transport.is_blocking &&
-                   dql_has_no_background_tasks(L);
+  bool is_overdue = what == DQL_WANT_READ && s->transport.is_blocking &&
+                    dql_has_no_background_tasks(L);
   lua_Number overdue_at = s->transport.last_activity + DQL_OVERDUE_SECONDS;
   if (overdue_at > s->call.deadline) overdue_at = s->call.deadline;
-  s->transport.has_read = 1;
+  s->transport.has_read = true;
   lua_pushnumber(L, is_overdue ? 0 : overdue_at);
   return 3;
 }

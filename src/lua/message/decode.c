@@ -1,6 +1,8 @@
 /* Converts a struct dqc_message to a Lua table without losing information. */
 #include "lua/message/decode.h"
 
+#include <stdbool.h>
+
 #include "core/status.h"
 #include "lua/value/bytes.h"
 #include "lua/value/rows.h"
@@ -9,7 +11,7 @@
 /* Conversion options that preserve exactly what the server sent: large
  * integers become strings instead of being rounded, and an empty date stays ""
  * instead of becoming NULL. */
-static const struct dql_conversion lossless = {DQL_INT64_STRING, 0, 1};
+static const struct dql_conversion lossless = {DQL_INT64_STRING, false, true};
 
 static void push_lossless(lua_State *L, const struct dqc_value *value)
 {
@@ -69,7 +71,7 @@ static int push_rows(lua_State *L, struct dqc_rows rows)
   return DQC_DONE;
 }
 
-static int push_servers(lua_State *L, struct dqc_bytes input, int roles)
+static int push_servers(lua_State *L, struct dqc_bytes input, bool roles)
 {
   struct dqc_server server;
   size_t count;
@@ -96,9 +98,9 @@ static int push_any_servers(lua_State *L, struct dqc_bytes input, int roles)
 {
   int top = lua_gettop(L);
   if (roles >= 0) return push_servers(L, input, roles);
-  if (push_servers(L, input, 1) == DQC_DONE) return DQC_DONE;
+  if (push_servers(L, input, true) == DQC_DONE) return DQC_DONE;
   lua_settop(L, top);
-  return push_servers(L, input, 0);
+  return push_servers(L, input, false);
 }
 
 static int push_files(lua_State *L, struct dqc_bytes input)

@@ -1,6 +1,7 @@
 /* Validates a Lua table of fields and converts it to a struct dqc_message. */
 #include "lua/message/encode.h"
 
+#include <stdbool.h>
 #include <string.h>
 
 #include "core/le.h"
@@ -19,16 +20,16 @@ static void get_field(lua_State *L, int index, const char *name)
 
 /* ---- checking the message's name and field names ---- */
 
-static int known_key(const struct dqc_layout *layout, const char *key)
+static bool known_key(const struct dqc_layout *layout, const char *key)
 {
   if (strcmp(key, "name") == 0 || strcmp(key, "schema") == 0 ||
       strcmp(key, "number") == 0) {
-    return 1;
+    return true;
   }
   for (size_t i = 0; layout->fields[i].name; i++) {
-    if (strcmp(key, layout->fields[i].name) == 0) return 1;
+    if (strcmp(key, layout->fields[i].name) == 0) return true;
   }
-  return 0;
+  return false;
 }
 
 static void check_keys(lua_State *L, const struct dqc_layout *layout,
@@ -176,7 +177,7 @@ static void read_rows(lua_State *L, int anchors, struct dqc_field *field)
 {
   int rows = lua_gettop(L);
   get_field(L, rows, "more");
-  field->more = (uint8_t)lua_toboolean(L, -1);
+  field->more = lua_toboolean(L, -1);
   get_field(L, rows, "columns");
   check_list(L, "columns");
   field->columns = list_len(L, rows + 2, 0);
@@ -235,7 +236,7 @@ static uint64_t check_word(lua_State *L, const char *name, uint8_t kind)
 }
 
 static void read_server(lua_State *L, int anchors, struct dqc_value *values,
-                        int has_role)
+                        bool has_role)
 {
   get_field(L, -1, "id");
   values[0].as.integer = (int64_t)check_word(L, "id", DQC_KIND_ID);
@@ -247,14 +248,14 @@ static void read_server(lua_State *L, int anchors, struct dqc_value *values,
   lua_pop(L, 1);
 }
 
-static int first_has_role(lua_State *L, int list)
+static bool first_has_role(lua_State *L, int list)
 {
   lua_rawgeti(L, list, 1);
   if (lua_istable(L, -1)) {
     get_field(L, -1, "role");
     lua_remove(L, -2);
   }
-  int has_role = !lua_isnil(L, -1);
+  bool has_role = !lua_isnil(L, -1);
   lua_pop(L, 1);
   return has_role;
 }

@@ -1,4 +1,6 @@
 /* Session methods that convert the current response to Lua values. */
+#include <stdbool.h>
+
 #include "core/fork.h"
 #include "core/status.h"
 #include "lua/call/result.h"
@@ -31,7 +33,7 @@ static int push_unreadable(lua_State *L, struct dql_session *s)
 {
   dqc_session_fail(&s->core, DQC_EPROTO,
                    "the server sent a row that cannot be read");
-  s->has_reply = 0;
+  s->has_reply = false;
   return end_read(s, dql_push_session_error(L, s));
 }
 
@@ -85,7 +87,7 @@ static int session_database(lua_State *L)
  * part() returns. */
 static int session_split_files(lua_State *L)
 {
-  dql_idle_session(L)->core.splits_files = 1;
+  dql_idle_session(L)->core.splits_files = true;
   return 0;
 }
 
@@ -132,8 +134,8 @@ static int session_next_row(lua_State *L)
     lua_pushliteral(L, "broken off");
     return 2;
   }
-  int valid = s->has_reply && s->cursor.open_id && !s->call.is_active &&
-              lua_tonumber(L, 2) == s->cursor.open_id;
+  bool valid = s->has_reply && s->cursor.open_id && !s->call.is_active &&
+               lua_tonumber(L, 2) == s->cursor.open_id;
   if (!valid || s->forks != dqc_fork_count()) return 0;
   struct dqc_rows *rows = &begin_read(L, s, DQC_RESPONSE_ROWS)->fields[0].rows;
   if (rows->rows.len == 0) {

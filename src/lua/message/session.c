@@ -34,7 +34,7 @@ struct dql_session *dql_idle_session(lua_State *L)
 struct dqc_session *dql_check_session(lua_State *L, int index)
 {
   struct dql_session *s = check_idle(L, index);
-  s->has_reply = 0;
+  s->has_reply = false;
   s->cursor.open_id = 0;
   return &s->core;
 }
@@ -76,8 +76,8 @@ static int new_session(lua_State *L)
   memset(s, 0, sizeof *s);
   s->forks = dqc_fork_count();
   s->server.prepare_schema = 1;
-  s->options.no_fast_path = 1;
-  s->effects.is_id_current = 1;
+  s->options.no_fast_path = true;
+  s->effects.is_id_current = true;
   dqc_buf_init(&s->cache.to_finalize, dql_alloc(L));
   dqc_session_init(&s->core, dql_alloc(L), (size_t)max);
   dql_setclass(L, CLASS);
@@ -93,7 +93,7 @@ static int new_session(lua_State *L)
 static int session_gc(lua_State *L)
 {
   struct dql_session *s = dql_session_of(L);
-  s->has_reply = 0; /* other finalizers may still use the session */
+  s->has_reply = false; /* other finalizers may still use the session */
   s->transport.sock = NULL;
   dqc_session_fail(&s->core, DQC_ECLOSED, "the connection was closed");
   dqc_session_free(&s->core);
@@ -221,7 +221,7 @@ static int session_close(lua_State *L)
 {
   struct dql_session *s = dql_session_of(L);
   dqc_session_fail(&s->core, DQC_ECLOSED, "the connection was closed");
-  s->has_reply = 0;
+  s->has_reply = false;
   s->cursor.open_id = 0;
   if (!s->readers) dqc_session_free(&s->core);
   return 0;

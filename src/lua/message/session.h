@@ -7,6 +7,8 @@
 #ifndef DQL_SESSION_H
 #define DQL_SESSION_H
 
+#include <stdbool.h>
+
 #include "core/session.h"
 #include "core/sock.h"
 #include "lua/compat.h"
@@ -20,8 +22,8 @@ struct dql_transport {
   struct dqc_sock *sock; /* NULL if Lua sends and receives the bytes */
   lua_Number last_activity; /* when the call began or bytes last arrived */
   unsigned reads_since_yield;
-  uint8_t is_blocking; /* reads from the socket may block */
-  uint8_t has_read; /* the statement has already read or waited once */
+  bool is_blocking; /* reads from the socket may block */
+  bool has_read; /* the statement has already read or waited once */
   uint8_t late_reads; /* reads attempted after the deadline */
 };
 
@@ -33,10 +35,10 @@ struct dql_options {
   lua_Number busy_timeout; /* seconds to wait for the write lock */
   lua_Number max_rows;
   size_t max_bytes;
-  uint8_t has_array_mt; /* result lists get the user's array_mt metatable */
-  uint8_t row_types; /* `query` reports the types of every row */
-  uint8_t is_linearizable; /* the option `consistency` */
-  uint8_t no_fast_path; /* Lua code must check and begin every call */
+  bool has_array_mt; /* result lists get the user's array_mt metatable */
+  bool row_types; /* `query` reports the types of every row */
+  bool is_linearizable; /* the option `consistency` */
+  bool no_fast_path; /* Lua code must check and begin every call */
 };
 
 /* Ranges of libdqlite versions that differ in their capabilities
@@ -56,9 +58,9 @@ struct dql_server {
   uint8_t prepare_schema; /* message format of PREPARE requests: 0 or 1 */
   /* Whether each of these one-time workarounds for server bugs has been sent
    * on this connection (call/enqueue.c). */
-  uint8_t has_large_buffer; /* GROW_BUFFER_SQL */
-  uint8_t has_spill_off; /* NO_SPILL_SQL */
-  uint8_t confirms_leadership; /* it sent DQC_CONFIRMS (message/reply.c) */
+  bool has_large_buffer; /* GROW_BUFFER_SQL */
+  bool has_spill_off; /* NO_SPILL_SQL */
+  bool confirms_leadership; /* it sent DQC_CONFIRMS (message/reply.c) */
 };
 
 /* The server does not report whether a transaction is open, so the client
@@ -81,8 +83,8 @@ enum dql_scope { DQL_SCOPE_NONE, DQL_SCOPE_HANDLE, DQL_SCOPE_FUNCTION };
 struct dql_transaction {
   uint8_t state; /* enum dql_transaction_state */
   uint8_t scope; /* enum dql_scope */
-  uint8_t is_read_only;
-  uint8_t is_inspected; /* every statement needs the preflight checks */
+  bool is_read_only;
+  bool is_inspected; /* every statement needs the preflight checks */
   const void *owner; /* for DQL_SCOPE_FUNCTION, the coroutine that runs fn */
   const void *began_in; /* the coroutine that sent BEGIN (call/lock_wait.c) */
   /* The coroutine that took the write lock or last wrote; NULL if none has.
@@ -93,7 +95,7 @@ struct dql_transaction {
 /* The statement cache. Owned by call/statement_cache.c; the statements
  * themselves are in the table DQL_STATEMENTS. */
 struct dql_cache {
-  uint8_t prepares; /* SQL is prepared the second time it is run */
+  bool prepares; /* SQL is prepared the second time it is run */
   /* Current and maximum number of entries: [1] for statements that may be
    * prepared on the server (DQL_CACHEABLE), [0] for all others. */
   unsigned count[2], capacity[2];
@@ -104,33 +106,33 @@ struct dql_cache {
 /* What earlier statements have done to the connection. */
 struct dql_effects {
   /* Set by call/enqueue.c, cleared by the pool. */
-  uint8_t has_written; /* a statement may have written to the database */
-  uint8_t is_altered; /* a statement has changed the connection's settings */
+  bool has_written; /* a statement may have written to the database */
+  bool is_altered; /* a statement has changed the connection's settings */
   /* Owned by call/result.c. */
-  uint8_t is_id_current; /* last_insert_id is known to match the server's */
+  bool is_id_current; /* last_insert_id is known to match the server's */
   int64_t last_insert_id; /* as most recently reported by the server */
 };
 
 /* Durations of calls, kept only for pools. Owned by call/state.c. */
 struct dql_metrics {
   struct dql_latency *histogram; /* NULL if calls are not measured */
-  uint8_t had_slow_call; /* some call took longer than SLOW_CALL_SECONDS */
+  bool had_slow_call; /* some call took longer than SLOW_CALL_SECONDS */
 };
 
 /* The call in progress, which may run several statements under one deadline.
  * Owned by call/state.c and call/call.c. */
 struct dql_call {
-  uint8_t is_active;
+  bool is_active;
   /* The call has had to wait for the socket, so its coroutine is stored in the
    * slot DQL_WAITING. */
-  uint8_t has_waited;
-  uint8_t is_single; /* a one-statement call that C both begins and ends */
-  uint8_t skips_preflight; /* Lua has already run the preflight checks */
-  uint8_t is_pipelined; /* statements do not wait for earlier responses */
-  uint8_t in_doubt; /* losing the response leaves a write's outcome unknown */
-  uint8_t needs_lock; /* it has sent a statement that takes the write lock */
-  uint8_t is_internal; /* running the library's own SQL, not the user's */
-  uint8_t is_abandoned; /* closing: read responses, send no new statements */
+  bool has_waited;
+  bool is_single; /* a one-statement call that C both begins and ends */
+  bool skips_preflight; /* Lua has already run the preflight checks */
+  bool is_pipelined; /* statements do not wait for earlier responses */
+  bool in_doubt; /* losing the response leaves a write's outcome unknown */
+  bool needs_lock; /* it has sent a statement that takes the write lock */
+  bool is_internal; /* running the library's own SQL, not the user's */
+  bool is_abandoned; /* closing: read responses, send no new statements */
   uint8_t list_flags; /* for the next statement (call/enqueue.c) */
   struct dqc_mark list_start; /* valid while list_flags is set */
   lua_Number started_at, deadline;
@@ -154,9 +156,9 @@ enum dql_rejection {
 struct dql_result {
   uint8_t kind; /* enum dql_call_kind */
   uint8_t progress; /* enum dql_progress */
-  uint8_t failed; /* the server has sent a FAILURE */
+  bool failed; /* the server has sent a FAILURE */
   uint8_t rejection; /* enum dql_rejection, or 0 */
-  uint8_t id_in_doubt; /* last_insert_id may be from an earlier INSERT */
+  bool id_in_doubt; /* last_insert_id may be from an earlier INSERT */
   /* The error code of the FAILURE. For DQL_PARAM_COUNT_MISMATCH, the server's
    * parameter count. */
   uint64_t code;
@@ -174,7 +176,7 @@ struct dql_cursor {
 struct dql_session {
   struct dqc_session core;
   struct dqc_reply reply; /* the current response, valid if has_reply is set */
-  uint8_t has_reply;
+  bool has_reply;
   /* The number of C functions now copying from the buffers to Lua; while it is
    * nonzero, the buffers must not change. */
   unsigned readers;

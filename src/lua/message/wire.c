@@ -1,6 +1,7 @@
 /* Encodes and decodes messages of both directions, for lua/dqlite/wire.lua. */
 #include "lua/module.h"
 
+#include <stdbool.h>
 #include <string.h>
 
 #include "core/le.h"
@@ -53,7 +54,7 @@ struct decoder {
   size_t max_frame_bytes;
   unsigned readers; /* number of calls that are reading from `in` */
   enum dqc_direction direction;
-  uint8_t handshake; /* the initial version word has yet to be read */
+  bool handshake; /* the initial version word has yet to be read */
   const char *broken; /* the error that ended decoding, or NULL */
 };
 
@@ -71,7 +72,7 @@ static int new_decoder(lua_State *L)
   dqc_buf_init(&d->in, dql_alloc(L));
   dql_setclass(L, DECODER);
   d->direction = lua_toboolean(L, 1) ? DQC_TO_SERVER : DQC_TO_CLIENT;
-  d->handshake = (uint8_t)lua_toboolean(L, 2);
+  d->handshake = lua_toboolean(L, 2);
   d->max_frame_bytes = (size_t)max_frame_bytes;
   return 1;
 }
@@ -120,7 +121,7 @@ static int next_handshake(lua_State *L, struct decoder *d)
   dql_push_id(L, dqc_load64(input.ptr));
   lua_setfield(L, -2, "version");
   dqc_buf_consume(&d->in, DQC_WORD);
-  d->handshake = 0;
+  d->handshake = false;
   return 1;
 }
 
@@ -153,9 +154,9 @@ static int decoder_next(lua_State *L)
   lua_pushvalue(L, 1);
   struct decoder *d = check_decoder(L);
   d->readers++;
-  int failed = lua_pcall(L, 1, LUA_MULTRET, 0);
+  int rc = lua_pcall(L, 1, LUA_MULTRET, 0);
   d->readers--;
-  return failed ? lua_error(L) : lua_gettop(L) - 1;
+  return rc ? lua_error(L) : lua_gettop(L) - 1;
 }
 
 /* ---- the table of messages ---- */

@@ -5,6 +5,7 @@
 #include "lua/module.h"
 
 #include <errno.h>
+#include <stdbool.h>
 #include <string.h>
 
 #include "core/cause.h"
@@ -56,11 +57,11 @@ static void remember_open(lua_State *L)
 
 /* True if the original io.open is still present. A sandbox that removes it
  * also denies file access through this module. */
-static int has_access(lua_State *L)
+static bool has_access(lua_State *L)
 {
   push_open(L);
   lua_rawgetp(L, LUA_REGISTRYINDEX, &original_open_key);
-  int same = lua_rawequal(L, -1, -2);
+  bool same = lua_rawequal(L, -1, -2);
   lua_pop(L, 2);
   return same;
 }
@@ -111,7 +112,7 @@ static int read_file(lua_State *L)
   const char *path = check_path(L);
   lua_Number max = luaL_checknumber(L, 2);
   luaL_argcheck(L, max >= 0 && max <= MAX_READ_BYTES, 2, "range");
-  int follows = lua_toboolean(L, 3);
+  bool follows = lua_toboolean(L, 3);
   struct dqc_buf *out = dql_new_buf(L);
   int rc = dqc_file_read(path, (size_t)max, follows, out);
   int cause = errno;

@@ -15,9 +15,9 @@ static struct dql_luv_context *to_context(lua_State *L)
   if (!luv || lua_rawlen(L, -1) < sizeof *luv || !luv->loop) return NULL;
 #ifdef LUA_RIDX_MAINTHREAD
   lua_rawgeti(L, LUA_REGISTRYINDEX, LUA_RIDX_MAINTHREAD);
-  int matches = luv->L == lua_tothread(L, -1);
+  bool matches = luv->L == lua_tothread(L, -1);
 #else
-  int matches = !lua_pushthread(L) || luv->L == L;
+  bool matches = !lua_pushthread(L) || luv->L == L;
 #endif
   lua_pop(L, 1);
   return matches ? luv : NULL;
@@ -66,8 +66,8 @@ static int silence_poll_errors(lua_State *L)
 
 /* ---- lua_close ---- */
 
-/* Returns 1 if the handle and its data have the layout in luv.h. */
-static int has_known_layout(lua_State *L, const struct dql_uv_handle *handle)
+/* True if the handle and its data have the layout in luv.h. */
+static bool has_known_layout(lua_State *L, const struct dql_uv_handle *handle)
 {
   const struct dql_luv_handle *data = handle->data;
   lua_getfield(L, LUA_REGISTRYINDEX, "luv_context");
@@ -98,9 +98,10 @@ static int detach_luv_handle(lua_State *L)
 }
 
 /* The registry's "uv_handle" is the set of the metatables of luv's handles. */
-int dql_is_luv_handle(lua_State *L, int index)
+bool dql_is_luv_handle(lua_State *L, int index)
 {
-  int top = lua_gettop(L), is_member = 0;
+  int top = lua_gettop(L);
+  bool is_member = false;
   lua_getfield(L, LUA_REGISTRYINDEX, "uv_handle");
   if (lua_istable(L, -1) && lua_isuserdata(L, index) &&
       lua_getmetatable(L, index)) {
@@ -123,16 +124,16 @@ int dql_skip_luv_callback(lua_State *L, int nargs, int nresults, int flags)
 
 /* Scans the registry, since lua_getfield could run out of memory. luv creates
  * "uv_loop.meta" only along with a loop of its own. */
-int dql_external_luv(lua_State *L, struct dql_luv_context **luv)
+bool dql_external_luv(lua_State *L, struct dql_luv_context **luv)
 {
-  int has_context = 0, has_own_loop = 0;
+  bool has_context = false, has_own_loop = false;
   *luv = NULL;
   for (lua_pushnil(L); lua_next(L, LUA_REGISTRYINDEX); lua_pop(L, 1)) {
     if (lua_type(L, -2) != LUA_TSTRING) continue;
     const char *key = lua_tostring(L, -2);
-    if (strcmp(key, "uv_loop.meta") == 0) has_own_loop = 1;
+    if (strcmp(key, "uv_loop.meta") == 0) has_own_loop = true;
     if (strcmp(key, "luv_context") != 0) continue;
-    has_context = 1;
+    has_context = true;
     *luv = to_context(L);
   }
   return has_context && !has_own_loop;

@@ -5,6 +5,8 @@
 #ifndef DQL_LUV_H
 #define DQL_LUV_H
 
+#include <stdbool.h>
+
 #include "lua/compat.h"
 
 #pragma GCC visibility push(hidden)
@@ -62,13 +64,13 @@ struct dql_luv_request {
   int request_ref, callback_ref;
 };
 
-/* Returns 1 if the program has called luv_set_loop. Stores luv's context, or
+/* True if the program has called luv_set_loop. Stores luv's context, or
  * NULL if there is none or its layout is not the one above. Needs three stack
  * slots, and never raises an error. */
-int dql_external_luv(lua_State *L, struct dql_luv_context **luv);
+bool dql_external_luv(lua_State *L, struct dql_luv_context **luv);
 
-/* Returns 1 if the value at this positive index is a luv handle. */
-int dql_is_luv_handle(lua_State *L, int index);
+/* True if the value at this positive index is a luv handle. */
+bool dql_is_luv_handle(lua_State *L, int index);
 
 /* The `pcall` of a Lua state that is being closed. It calls nothing. */
 dql_luv_pcall dql_skip_luv_callback;

@@ -6,6 +6,7 @@
 #include "lua/os/sock.h"
 
 #include <errno.h>
+#include <stdbool.h>
 #include <string.h>
 
 #include "core/cause.h"
@@ -36,7 +37,7 @@ static struct dqc_sock *check_open(lua_State *L)
   return sock;
 }
 
-static int push_bool(lua_State *L, int value)
+static int push_bool(lua_State *L, bool value)
 {
   lua_pushboolean(L, value);
   return 1;
@@ -98,7 +99,7 @@ static int sock_connect(lua_State *L)
 static int sock_block(lua_State *L)
 {
   int rc = dqc_sock_block(check_open(L));
-  return rc ? dql_push_error(L, rc) : push_bool(L, 1);
+  return rc ? dql_push_error(L, rc) : push_bool(L, true);
 }
 
 /* connected() -> true | nil, kind, reason. Returns the outcome of a
@@ -106,7 +107,7 @@ static int sock_block(lua_State *L)
 static int sock_connected(lua_State *L)
 {
   int rc = dqc_sock_connected(check_open(L));
-  return rc ? dql_push_error(L, rc) : push_bool(L, 1);
+  return rc ? dql_push_error(L, rc) : push_bool(L, true);
 }
 
 /* look_up(host) -> true | nil, kind, reason. Starts an asynchronous DNS
@@ -119,7 +120,7 @@ static int sock_look_up(lua_State *L)
   dqc_sock_close(sock);
   sock->fd = dqc_names_resolve(host);
   sock->resolves = sock->fd >= 0;
-  return sock->fd < 0 ? dql_push_error(L, DQC_EOS) : push_bool(L, 1);
+  return sock->fd < 0 ? dql_push_error(L, DQC_EOS) : push_bool(L, true);
 }
 
 static int push_names(lua_State *L, const struct dqc_names *names)
@@ -140,14 +141,14 @@ static int sock_addresses(lua_State *L)
   const struct dqc_sock *sock = check_open(L);
   if (!sock->resolves) return luaL_error(L, "call look_up first");
   int rc = dqc_names_read(sock->fd, &names);
-  if (rc == DQC_WANT_READ) return push_bool(L, 0);
+  if (rc == DQC_WANT_READ) return push_bool(L, false);
   return rc ? dql_push_failure(L, rc, names.reason) : push_names(L, &names);
 }
 
 /* Receives some bytes into the session. Returns DQC_DONE, DQC_WANT_READ or an
  * error. */
 static int receive_some(struct dqc_sock *sock, struct dqc_session *session,
-                        int wait, int timeout_ms)
+                        bool wait, int timeout_ms)
 {
   uint8_t *room;
   size_t size, n;
@@ -161,7 +162,7 @@ static int receive_some(struct dqc_sock *sock, struct dqc_session *session,
   return rc;
 }
 
-static int receive(lua_State *L, int wait)
+static int receive(lua_State *L, bool wait)
 {
   struct dqc_sock *sock = check_open(L);
   struct dqc_session *session = dql_check_session(L, 2);
@@ -178,14 +179,14 @@ static int receive(lua_State *L, int wait)
  * | nil, kind, reason */
 static int sock_recv(lua_State *L)
 {
-  return receive(L, 0);
+  return receive(L, false);
 }
 
 /* recv_wait(session, seconds): like recv, but blocks for up to `seconds`. It
  * may return false before that time is up. */
 static int sock_recv_wait(lua_State *L)
 {
-  return receive(L, 1);
+  return receive(L, true);
 }
 
 int dql_send_all(struct dqc_sock *sock, struct dqc_session *session)
@@ -251,7 +252,7 @@ static int sock_peer(lua_State *L)
   struct dqc_ip ip;
   uint16_t port;
   if (dqc_ip_of_peer(check_open(L)->fd, &ip, &port)) return 0;
-  int v6 = strchr(ip.text, ':') != NULL;
+  bool v6 = strchr(ip.text, ':') != NULL;
   lua_pushfstring(L, v6 ? "[%s]:%d" : "%s:%d", ip.text, (int)port);
   return 1;
 }

@@ -2,6 +2,8 @@
  * and finds its parameters. */
 #include "lua/module.h"
 
+#include <stdbool.h>
+
 #include "core/sql.h"
 #include "core/status.h"
 #include "lua/alloc.h"
@@ -173,7 +175,7 @@ static int scan(lua_State *L)
   return 1;
 }
 
-static int is_string(struct dqc_token token)
+static bool is_string(struct dqc_token token)
 {
   return token.kind == DQC_TOKEN_QUOTED && *token.bytes.ptr == '\'';
 }
@@ -194,9 +196,9 @@ static const char *token_kind_name(struct dqc_token token)
   }
 }
 
-static int is_skipped(struct dqc_token token, int with_comments)
+static bool is_skipped(struct dqc_token token, bool with_comments)
 {
-  if (token.kind != DQC_TOKEN_SPACE) return 0;
+  if (token.kind != DQC_TOKEN_SPACE) return false;
   uint8_t first = *token.bytes.ptr;
   return !with_comments || (first != '-' && first != '/');
 }
@@ -214,7 +216,7 @@ static int next_token(lua_State *L)
   if (token.kind == DQC_TOKEN_END) return 0;
   lua_pushinteger(L, (lua_Integer)at);
   lua_replace(L, lua_upvalueindex(3));
-  int is_name = dqc_token_is_name(token) && !is_string(token);
+  bool is_name = dqc_token_is_name(token) && !is_string(token);
   lua_pushstring(L, token_kind_name(token));
   push_token(L, token, is_name ? LOWER_CASE : KEEP_CASE);
   lua_pushinteger(L, (lua_Integer)(at - token.bytes.len + 1));
@@ -253,17 +255,17 @@ static int sql_checksum(lua_State *L)
   struct dqc_bytes text = dql_check_bytes(L, 1);
   struct dqc_token token;
   uint64_t hash = 0xcbf29ce484222325u;
-  int in_statement = 0;
+  bool in_statement = false;
   char digits[16];
   while ((token = dqc_token_first(text)).kind != DQC_TOKEN_END) {
     text.ptr += token.bytes.len;
     text.len -= token.bytes.len;
-    if (token.kind == DQC_TOKEN_SEMI) in_statement = 0;
+    if (token.kind == DQC_TOKEN_SEMI) in_statement = false;
     if (token.kind == DQC_TOKEN_SEMI || token.kind == DQC_TOKEN_SPACE)
       continue;
     if (!in_statement) hash = hash_token(hash, SEMICOLON);
     hash = hash_token(hash, token.bytes);
-    in_statement = 1;
+    in_statement = true;
   }
   for (size_t i = sizeof digits; i-- > 0; hash >>= 4)
     digits[i] = "0123456789abcdef"[hash & 15];

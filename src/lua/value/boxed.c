@@ -25,12 +25,12 @@ static struct boxed *new_boxed(lua_State *L, size_t len)
   return boxed;
 }
 
-int dql_boxed_value(lua_State *L, int index, struct dqc_value *value)
+bool dql_boxed_value(lua_State *L, int index, struct dqc_value *value)
 {
   struct boxed *boxed = dql_testclass(L, index, CLASS);
-  if (!boxed) return 0;
+  if (!boxed) return false;
   *value = boxed->value;
-  return 1;
+  return true;
 }
 
 static struct dqc_value *push_copy(lua_State *L, uint8_t type,
@@ -52,7 +52,7 @@ void dql_push_blob(lua_State *L, struct dqc_bytes bytes)
 void dql_push_list(lua_State *L, struct dqc_bytes json, uint8_t short_len)
 {
   struct dqc_value *list = push_copy(L, DQC_TEXT, json);
-  list->is_list = 1;
+  list->is_list = true;
   list->short_len = short_len;
 }
 
@@ -128,9 +128,9 @@ static int length(lua_State *L)
   return 1;
 }
 
-static int same(const struct dqc_value *a, const struct dqc_value *b)
+static bool same(const struct dqc_value *a, const struct dqc_value *b)
 {
-  if (a->type != b->type) return 0;
+  if (a->type != b->type) return false;
   if (a->type == DQC_INTEGER) return a->as.integer == b->as.integer;
   if (a->type == DQC_FLOAT) {
     return memcmp(&a->as.real, &b->as.real, sizeof a->as.real) == 0;
@@ -144,7 +144,7 @@ static int same(const struct dqc_value *a, const struct dqc_value *b)
 static int equal(lua_State *L)
 {
   struct dqc_value a, b;
-  int boxed = dql_boxed_value(L, 1, &a) && dql_boxed_value(L, 2, &b);
+  bool boxed = dql_boxed_value(L, 1, &a) && dql_boxed_value(L, 2, &b);
   lua_pushboolean(L, boxed && same(&a, &b));
   return 1;
 }

@@ -2,14 +2,16 @@
 #ifndef DQL_BOXED_H
 #define DQL_BOXED_H
 
+#include <stdbool.h>
+
 #include "core/value.h"
 #include "lua/compat.h"
 
 #pragma GCC visibility push(hidden)
 
 /* If the value at `index` is a dqlite.blob, real, int64 or list, sets
- * *value and returns 1. Otherwise returns 0. */
-int dql_boxed_value(lua_State *L, int index, struct dqc_value *value);
+ * *value and returns true. */
+bool dql_boxed_value(lua_State *L, int index, struct dqc_value *value);
 
 void dql_push_blob(lua_State *L, struct dqc_bytes bytes);
 void dql_push_list(lua_State *L, struct dqc_bytes json, uint8_t short_len);

@@ -2,6 +2,8 @@
 #ifndef DQL_BYTES_H
 #define DQL_BYTES_H
 
+#include <stdbool.h>
+
 #include "core/buf.h"
 #include "lua/compat.h"
 
@@ -21,7 +23,7 @@ static inline struct dqc_bytes dql_check_bytes(lua_State *L, int index)
 
 /* True if the value at `index` is the string "n", the key under which a list
  * with trailing nils stores its length. */
-static inline int dql_is_n(lua_State *L, int index)
+static inline bool dql_is_n(lua_State *L, int index)
 {
   return lua_type(L, index) == LUA_TSTRING && lua_rawlen(L, index) == 1 &&
          *lua_tostring(L, index) == 'n';

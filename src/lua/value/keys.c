@@ -8,9 +8,9 @@
 
 /* The functions below use the key and the value that lua_next has pushed. */
 
-static int is_position(lua_State *L)
+static bool is_position(lua_State *L)
 {
-  if (lua_type(L, -2) != LUA_TNUMBER) return 0;
+  if (lua_type(L, -2) != LUA_TNUMBER) return false;
   lua_Number key = lua_tonumber(L, -2);
   return key >= 1 && key <= INT32_MAX && key == (lua_Number)(int32_t)key;
 }
@@ -28,11 +28,11 @@ static void add_position(lua_State *L, const struct dql_numbering *numbering,
   }
 }
 
-static int is_name(lua_State *L, int names)
+static bool is_name(lua_State *L, int names)
 {
   lua_pushvalue(L, -2);
   lua_rawget(L, names);
-  int found = !lua_isnil(L, -1);
+  bool found = !lua_isnil(L, -1);
   lua_pop(L, 1);
   return found;
 }
@@ -65,7 +65,7 @@ static const char *add_key(lua_State *L, const struct dql_numbering *numbering,
     return "misuse";
   } else if (numbering) {
     if (!is_name(L, names)) return unknown_key(L);
-    keys->named = 1;
+    keys->named = true;
   } else {
     if (!dql_is_n(L, -2)) return unknown_key(L);
     keys->n = given_count(L);

@@ -2,6 +2,8 @@
 #ifndef DQL_KEYS_H
 #define DQL_KEYS_H
 
+#include <stdbool.h>
+
 #include "lua/compat.h"
 #include "lua/value/numbering.h"
 
@@ -13,7 +15,7 @@ struct dql_keys {
    * a parameter that must be given by name. 0 if there is none. */
   lua_Number surplus;
   lua_Number n; /* the field n; -1 if absent, -2 if not a valid count */
-  int named; /* some keys are names of parameters */
+  bool named; /* some keys are names of parameters */
 };
 
 /* Checks the keys of the parameter table at index `list` and summarizes them

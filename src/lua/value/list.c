@@ -4,6 +4,7 @@
 
 #include <inttypes.h>
 #include <math.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -157,19 +158,19 @@ static void read_element(lua_State *L, int i, struct dqc_value *value)
 /* True if the value is, or may be the text of, an integer that a double cannot
  * hold. To compare it with a REAL column, SQLite rounds it if it comes from a
  * subquery, but not if it is in a list of expressions. */
-static int may_be_rounded(const struct dqc_value *value)
+static bool may_be_rounded(const struct dqc_value *value)
 {
   size_t digits = 0;
   if (value->type == DQC_INTEGER)
     return value->as.integer > MAX_EXACT || value->as.integer < -MAX_EXACT;
-  if (value->type != DQC_TEXT) return 0;
+  if (value->type != DQC_TEXT) return false;
   for (size_t i = 0; i < value->as.bytes.len; i++) {
     uint8_t byte = value->as.bytes.ptr[i];
-    int is_sign = digits == 0 && (byte == '-' || byte == '+');
+    bool is_sign = digits == 0 && (byte == '-' || byte == '+');
     if (byte >= '0' && byte <= '9') {
       digits++;
     } else if (byte > ' ' && !is_sign) {
-      return 0;
+      return false;
     }
   }
   return digits >= MAX_EXACT_DIGITS;
@@ -185,7 +186,8 @@ static int list(lua_State *L)
   lua_settop(L, 1);
   size_t len = list_len(L);
   struct dqc_buf *out = dql_new_buf(L);
-  int rc = append(out, "["), is_short = len <= MAX_SHORT_LEN;
+  int rc = append(out, "[");
+  bool is_short = len <= MAX_SHORT_LEN;
   for (size_t i = 1; !rc && i <= len; i++) {
     lua_rawgeti(L, 1, (int)i);
     read_element(L, (int)i, &value);

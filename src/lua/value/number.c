@@ -95,7 +95,7 @@ static enum dql_problem number_value(lua_State *L, int index,
                                      const char **text)
 {
   double number = lua_tonumber(L, index);
-  int whole = floor(number) == number; /* false for NaN */
+  bool whole = floor(number) == number; /* false for NaN */
   if (whole && fabs(number) <= TWO_TO_53 &&
       !(number == 0 && signbit(number))) {
     value->type = DQC_INTEGER;
@@ -126,60 +126,61 @@ enum dql_problem dql_number_of(lua_State *L, int index,
 }
 
 /* Parses decimal digits with an optional sign, and nothing else. */
-static int parse_digits(lua_State *L, int index, int *negative, uint64_t *word)
+static bool parse_digits(lua_State *L, int index, bool *negative,
+                         uint64_t *word)
 {
   size_t len;
   const char *s = lua_tolstring(L, index, &len);
   const char *end = s + len;
   *negative = *s == '-';
   if (*s == '-' || *s == '+') s++;
-  if (s == end) return 0;
+  if (s == end) return false;
   for (*word = 0; *s >= '0' && *s <= '9'; s++) {
     unsigned digit = (unsigned)(*s - '0');
-    if (*word > (UINT64_MAX - digit) / 10) return 0;
+    if (*word > (UINT64_MAX - digit) / 10) return false;
     *word = *word * 10 + digit;
   }
   return s == end;
 }
 
-static int string_to_signed(lua_State *L, int index, int64_t *word)
+static bool string_to_signed(lua_State *L, int index, int64_t *word)
 {
   uint64_t bits;
-  int negative;
-  if (!parse_digits(L, index, &negative, &bits)) return 0;
-  if (bits > (uint64_t)INT64_MAX + (negative ? 1 : 0)) return 0;
+  bool negative;
+  if (!parse_digits(L, index, &negative, &bits)) return false;
+  if (bits > (uint64_t)INT64_MAX + (negative ? 1 : 0)) return false;
   *word = (int64_t)(negative ? 0 - bits : bits);
-  return 1;
+  return true;
 }
 
-int dql_to_signed(lua_State *L, int index, int64_t *word)
+bool dql_to_signed(lua_State *L, int index, int64_t *word)
 {
   struct dqc_value value;
   const char *text;
   if (lua_type(L, index) == LUA_TSTRING) {
     return string_to_signed(L, index, word);
   }
-  if (dql_number_of(L, index, &value, &text) != DQL_VALUE_OK) return 0;
+  if (dql_number_of(L, index, &value, &text) != DQL_VALUE_OK) return false;
   if (value.type == DQC_INTEGER) {
     *word = value.as.integer;
-    return 1;
+    return true;
   }
   double real = value.as.real;
-  if (floor(real) != real || fabs(real) > TWO_TO_53) return 0;
+  if (floor(real) != real || fabs(real) > TWO_TO_53) return false;
   *word = (int64_t)real;
-  return 1;
+  return true;
 }
 
-int dql_to_unsigned(lua_State *L, int index, uint64_t *word)
+bool dql_to_unsigned(lua_State *L, int index, uint64_t *word)
 {
-  int negative;
+  bool negative;
   if (lua_type(L, index) == LUA_TSTRING) {
     return parse_digits(L, index, &negative, word) && !negative;
   }
   int64_t integer;
-  if (!dql_to_signed(L, index, &integer) || integer < 0) return 0;
+  if (!dql_to_signed(L, index, &integer) || integer < 0) return false;
   *word = (uint64_t)integer;
-  return 1;
+  return true;
 }
 
 /* ---- to Lua ---- */
@@ -217,23 +218,23 @@ static void push_exact(lua_State *L, int64_t integer, uint8_t policy)
 
 #else
 
-static int push_cdata(lua_State *L, int64_t integer)
+static bool push_cdata(lua_State *L, int64_t integer)
 {
   lua_rawgetp(L, LUA_REGISTRYINDEX, &make_cdata);
   if (lua_isnil(L, -1)) {
     lua_pop(L, 1);
-    return 0;
+    return false;
   }
   uint64_t bits = (uint64_t)integer;
   lua_pushnumber(L, (lua_Number)(int32_t)(uint32_t)(bits >> 32));
   lua_pushnumber(L, (lua_Number)(uint32_t)bits);
   lua_call(L, 2, 1);
-  return 1;
+  return true;
 }
 
 static void push_exact(lua_State *L, int64_t integer, uint8_t policy)
 {
-  int exact = integer <= (int64_t)TWO_TO_53 && integer >= -(int64_t)TWO_TO_53;
+  bool exact = integer <= (int64_t)TWO_TO_53 && integer >= -(int64_t)TWO_TO_53;
   if (exact || policy == DQL_INT64_NUMBER) {
     lua_pushnumber(L, (lua_Number)integer);
   } else if (policy != DQL_INT64_CDATA || !push_cdata(L, integer)) {

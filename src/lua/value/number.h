@@ -3,6 +3,8 @@
 #ifndef DQL_NUMBER_H
 #define DQL_NUMBER_H
 
+#include <stdbool.h>
+
 #include "core/value.h"
 #include "lua/compat.h"
 
@@ -28,10 +30,10 @@ enum dql_problem {
 enum dql_problem dql_number_of(lua_State *L, int index,
                                struct dqc_value *value, const char **text);
 
-/* Convert a whole number or a decimal string. Return 0 if the value is
+/* Convert a whole number or a decimal string. Return false if the value is
  * neither, or is out of range. */
-int dql_to_signed(lua_State *L, int index, int64_t *word);
-int dql_to_unsigned(lua_State *L, int index, uint64_t *word);
+bool dql_to_signed(lua_State *L, int index, int64_t *word);
+bool dql_to_unsigned(lua_State *L, int index, uint64_t *word);
 
 #define DQL_EXACT_IN_JSON 100000000000000 /* 10^14: cjson prints 14 digits */
 

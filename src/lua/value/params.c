@@ -23,7 +23,7 @@ struct source {
   const struct dql_numbering *numbering; /* NULL without names */
   int names; /* index of the table of names */
   int first; /* index of the first argument */
-  int by_name; /* the keys of the table at `first` are names */
+  bool by_name; /* the keys of the table at `first` are names */
 };
 
 /* ---- error messages for invalid parameters ---- */
@@ -44,8 +44,8 @@ static const char *check_count(lua_State *L, const struct source *from,
                                lua_Number given)
 {
   if (given != (lua_Number)from->count) {
-    int is_list = lua_istable(L, from->first) && from->count > 0 &&
-                  given > (lua_Number)from->count;
+    bool is_list = lua_istable(L, from->first) && from->count > 0 &&
+                   given > (lua_Number)from->count;
     lua_pushfstring(L, "the statement has %d parameter%s, %d value%s given%s",
                     (int)from->count, from->count == 1 ? "" : "s", (int)given,
                     given == 1 ? " was" : "s were", is_list ? use_list : "");
@@ -143,7 +143,7 @@ static const char *from_arguments(lua_State *L, const struct source *from,
         dql_value_of(L, from->first + (int)i, &values[i], &text);
     if (!problem) continue;
     if (!values[i].is_list) return problem_kind(L, from, problem, i + 1, text);
-    params->has_lists = 1;
+    params->has_lists = true;
   }
   return NULL;
 }
@@ -193,7 +193,7 @@ static const char *check_names(lua_State *L, const struct source *from,
 }
 
 /* True if a bare name is also a key for another parameter, as in ":a, @a". */
-static int is_shared(lua_State *L, const struct source *from, int name)
+static bool is_shared(lua_State *L, const struct source *from, int name)
 {
   int uses = 0;
   lua_rawgeti(L, from->names, 2 * name);
@@ -207,18 +207,18 @@ static int is_shared(lua_State *L, const struct source *from, int name)
 }
 
 /* Pushes the value of a named parameter from the caller's table, where its key
- * is the full name (":id") or the bare name ("id"). Returns 0 if it has both:
+ * is the full name (":id") or the bare name ("id"). Fails if it has both:
  * a key from a request must not override the one that the program has set. */
-static int push_named(lua_State *L, const struct source *from, int name)
+static bool push_named(lua_State *L, const struct source *from, int name)
 {
   lua_rawgeti(L, from->names, 2 * name - 1);
   lua_rawget(L, from->first);
-  int has_full = !lua_isnil(L, -1);
+  bool has_full = !lua_isnil(L, -1);
   if (!has_full) lua_pop(L, 1);
   lua_rawgeti(L, from->names, 2 * name);
   lua_rawget(L, from->first);
-  if (!has_full) return 1;
-  int is_unique = lua_isnil(L, -1) || is_shared(L, from, name);
+  if (!has_full) return true;
+  bool is_unique = lua_isnil(L, -1) || is_shared(L, from, name);
   lua_pop(L, 1);
   return is_unique;
 }
@@ -227,10 +227,10 @@ static const char given_twice[] =
     "it is given both with and without its prefix: remove one of the keys";
 
 /* One pass over the parameter table: converts only LuaJIT cdata values if
- * `cdata` is 1, and all other values if it is 0. */
+ * `cdata` is true, and all other values if it is false. */
 static const char *read_values(lua_State *L, const struct source *from,
                                struct dqc_value *values,
-                               struct dql_params *params, int cdata)
+                               struct dql_params *params, bool cdata)
 {
   const char *text;
   for (size_t number = 1; number <= params->count; number++) {
@@ -247,7 +247,7 @@ static const char *read_values(lua_State *L, const struct source *from,
           dql_value_of(L, lua_gettop(L), &values[number - 1], &text);
       if (problem && !values[number - 1].is_list)
         return problem_kind(L, from, problem, number, text);
-      if (problem) params->has_lists = 1;
+      if (problem) params->has_lists = true;
     }
     lua_pop(L, 1);
   }
@@ -273,9 +273,9 @@ static const char *from_table(lua_State *L, struct source *from,
   struct dqc_value *values = allocate_values(L, params);
   if (HAS_CDATA) {
     memset(values, 0, params->count * sizeof *values);
-    kind = read_values(L, from, values, params, 1);
+    kind = read_values(L, from, values, params, true);
   }
-  return kind ? kind : read_values(L, from, values, params, 0);
+  return kind ? kind : read_values(L, from, values, params, false);
 }
 
 /* ---- lists ---- */
@@ -306,13 +306,13 @@ static const char *expand_lists(lua_State *L, struct source *from, int sql,
 
 /* ---- entry points ---- */
 
-int dql_is_options(lua_State *L, int index)
+bool dql_is_options(lua_State *L, int index)
 {
   if (!lua_istable(L, index) || !luaL_getmetafield(L, index, "__metatable"))
-    return 0;
-  int found = lua_type(L, -1) == LUA_TSTRING &&
-              lua_rawlen(L, -1) == sizeof OPTIONS_CLASS - 1 &&
-              strcmp(lua_tostring(L, -1), OPTIONS_CLASS) == 0;
+    return false;
+  bool found = lua_type(L, -1) == LUA_TSTRING &&
+               lua_rawlen(L, -1) == sizeof OPTIONS_CLASS - 1 &&
+               strcmp(lua_tostring(L, -1), OPTIONS_CLASS) == 0;
   lua_pop(L, 1);
   return found;
 }
@@ -321,9 +321,9 @@ const char *dql_params_of(lua_State *L, int first, int last,
                           struct dql_signature signature,
                           struct dql_params *params)
 {
-  struct source from = {signature.count, NULL, 0, first, 0};
+  struct source from = {signature.count, NULL, 0, first, false};
   dql_checkstack(L, 20);
-  params->has_lists = 0;
+  params->has_lists = false;
   params->rewritten = NULL;
   if (last != first || !lua_istable(L, last)) {
     const char *kind = from_arguments(L, &from, last, params);
@@ -348,7 +348,7 @@ static size_t size_of(const struct dql_params *params)
   size_t size = 0;
   for (size_t i = 0; i < params->count; i++) {
     const struct dqc_value *value = &params->values[i];
-    int has_bytes = value->type == DQC_TEXT || value->type == DQC_BLOB;
+    bool has_bytes = value->type == DQC_TEXT || value->type == DQC_BLOB;
     if (has_bytes) size += value->as.bytes.len;
   }
   return size;

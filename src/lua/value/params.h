@@ -2,6 +2,8 @@
 #ifndef DQL_PARAMS_H
 #define DQL_PARAMS_H
 
+#include <stdbool.h>
+
 #include "core/value.h"
 #include "lua/compat.h"
 
@@ -12,7 +14,7 @@
 struct dql_params {
   const struct dqc_value *values;
   size_t count;
-  int has_lists;
+  bool has_lists;
   /* If not NULL, the SQL to send instead of the statement's own, because it
    * has an IN (?) for a list. A value on the stack owns it. */
   struct dqc_buf *rewritten;
@@ -40,7 +42,7 @@ const char *dql_params_of(lua_State *L, int first, int last,
                           struct dql_params *params);
 
 /* True if the value at `index` was returned by dqlite.options. */
-int dql_is_options(lua_State *L, int index);
+bool dql_is_options(lua_State *L, int index);
 
 /* Adds check_params to the table on the stack. */
 void dql_register_params(lua_State *L);

@@ -16,10 +16,10 @@ void dql_push_columns(lua_State *L, const struct dqc_rows *rows)
   }
 }
 
-int dql_is_text(lua_State *L, int index, struct dqc_bytes text)
+bool dql_is_text(lua_State *L, int index, struct dqc_bytes text)
 {
   size_t len;
-  if (lua_type(L, index) != LUA_TSTRING) return 0;
+  if (lua_type(L, index) != LUA_TSTRING) return false;
   const char *string = lua_tolstring(L, index, &len);
   return len == text.len && memcmp(string, text.ptr, len) == 0;
 }

@@ -2,6 +2,8 @@
 #ifndef DQL_ROWS_H
 #define DQL_ROWS_H
 
+#include <stdbool.h>
+
 #include "core/rows.h"
 #include "lua/value/value.h"
 
@@ -19,7 +21,7 @@ struct dql_row_format {
 };
 
 /* True if the value at `index` is a string equal to `text`. */
-int dql_is_text(lua_State *L, int index, struct dqc_bytes text);
+bool dql_is_text(lua_State *L, int index, struct dqc_bytes text);
 
 void dql_push_columns(lua_State *L, const struct dqc_rows *rows);
 

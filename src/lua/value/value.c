@@ -61,36 +61,36 @@ enum dql_problem dql_value_of(lua_State *L, int index, struct dqc_value *value,
 
 /* ---- from Lua, to an SQL type that the caller specifies ---- */
 
-static int as_word(lua_State *L, int index, struct dqc_value *value)
+static bool as_word(lua_State *L, int index, struct dqc_value *value)
 {
   if (lua_isboolean(L, index)) {
     value->as.integer = lua_toboolean(L, index);
-    return 1;
+    return true;
   }
   return dql_to_signed(L, index, &value->as.integer);
 }
 
-static int as_real(lua_State *L, int index, struct dqc_value *value)
+static bool as_real(lua_State *L, int index, struct dqc_value *value)
 {
-  if (lua_type(L, index) != LUA_TNUMBER) return 0;
+  if (lua_type(L, index) != LUA_TNUMBER) return false;
   value->as.real = lua_tonumber(L, index);
-  return 1;
+  return true;
 }
 
-static int as_bytes(lua_State *L, int index, struct dqc_value *value)
+static bool as_bytes(lua_State *L, int index, struct dqc_value *value)
 {
   if (lua_type(L, index) != LUA_TSTRING) {
     return dql_boxed_value(L, index, value) && value->type == DQC_BLOB;
   }
   value->as.bytes.ptr =
       (const uint8_t *)lua_tolstring(L, index, &value->as.bytes.len);
-  return 1;
+  return true;
 }
 
 enum dql_problem dql_value_as(lua_State *L, int index, uint8_t type,
                               struct dqc_value *value, const char **text)
 {
-  int ok = 0;
+  bool ok = false;
   memset(value, 0, sizeof *value);
   switch (type) {
   case DQC_INTEGER:
@@ -100,7 +100,7 @@ enum dql_problem dql_value_as(lua_State *L, int index, uint8_t type,
   case DQC_TEXT:
   case DQC_ISO8601:
   case DQC_BLOB: ok = as_bytes(L, index, value); break;
-  case DQC_NULL: ok = 1; break;
+  case DQC_NULL: ok = true; break;
   default: break;
   }
   value->type = type;

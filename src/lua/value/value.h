@@ -3,6 +3,8 @@
 #ifndef DQL_VALUE_H
 #define DQL_VALUE_H
 
+#include <stdbool.h>
+
 #include "core/value.h"
 #include "lua/compat.h"
 #include "lua/value/boxed.h"
@@ -14,8 +16,8 @@
 /* Options for converting the values of a result to Lua. */
 struct dql_conversion {
   uint8_t int64;
-  uint8_t wrap_blobs; /* return a BLOB as a dqlite.blob, not as a string */
-  uint8_t raw_dates; /* keep the "" that servers send for a NULL date */
+  bool wrap_blobs; /* return a BLOB as a dqlite.blob, not as a string */
+  bool raw_dates; /* keep the "" that servers send for a NULL date */
 };
 
 /* Converts the Lua value at `index`, inferring its SQL type as for a statement

@@ -1,6 +1,7 @@
 /* Workarounds for libdqlite 1.17 to 1.18.1, which Debian 13 has. They run in
  * whichever thread libdqlite uses. Each names its entry in
  * docs/internals/server-hazards.md. */
+#include <stdbool.h>
 #include <string.h>
 
 #include "core/le.h"
@@ -58,7 +59,7 @@ static __thread struct {
   struct list next; /* a candidate for the list of parts */
   struct list list; /* the confirmed list of parts */
   /* the list's headers are freed, but not yet the list itself */
-  int is_closing;
+  bool is_closing;
 } state;
 
 static void *allocate(sqlite3_uint64 size)
@@ -66,8 +67,9 @@ static void *allocate(sqlite3_uint64 size)
   if (state.next.parts && state.next.parts->bytes == state.next.header)
     state.list = state.next;
   state.next.parts = NULL;
-  int may_be_list = size >= 2 * sizeof(struct part) &&
-                    size != WAL_INDEX_BYTES && size % sizeof(struct part) == 0;
+  bool may_be_list = size >= 2 * sizeof(struct part) &&
+                     size != WAL_INDEX_BYTES &&
+                     size % sizeof(struct part) == 0;
   size_t headroom = !may_be_list || size == PAGE_BYTES ? 0
                     : size < PAGE_BYTES                ? SMALL_HEADROOM_BYTES
                                                        : HEADROOM_BYTES;
@@ -99,13 +101,13 @@ static void release(void *memory)
   if (memory == state.next.parts) state.next.parts = NULL;
   if (state.list.parts && !state.is_closing && memory == state.list.header) {
     free_headers(&state.list);
-    state.is_closing = 1;
+    state.is_closing = true;
   } else if (!state.is_closing) {
     sqlite3_free(memory);
   } else if (memory == state.list.parts) {
     sqlite3_free(memory);
     state.list.parts = NULL;
-    state.is_closing = 0;
+    state.is_closing = false;
   }
 }
 

@@ -1,6 +1,8 @@
 /* Workarounds for libdqlite before 1.12, which Debian 12 has. They run in the
  * node's only thread. Each names its entry in
  * docs/internals/server-hazards.md. */
+#include <stdbool.h>
+
 #include "node/state.h"
 
 #define MALFORMED_REQUEST 1005 /* DQLITE_PARSE */
@@ -55,7 +57,7 @@ static int note_state(void *raft)
   return state;
 }
 
-static int is_catching_up(void)
+static bool is_catching_up(void)
 {
   return election.time &&
          raft_last_applied(election.raft) < election.last_index;
@@ -96,7 +98,7 @@ static int install(const void *library)
 
 const struct dqn_compat dqn_before_1_12 = {
     .install = install,
-    .lacks_ipv6 = 1, /* Hazard: "supports only IPv4" */
+    .lacks_ipv6 = true, /* Hazard: "supports only IPv4" */
     .on_request = refuse_many_parameters,
     .on_failure = hide_stale_error,
 };

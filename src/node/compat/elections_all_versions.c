@@ -1,5 +1,7 @@
 /* Workarounds for the elections of every libdqlite so far. They run in the loop
  * thread. Each names its entry in docs/internals/server-hazards.md. */
+#include <stdbool.h>
+
 #include "node/compat/raft_io.h"
 #include "node/raft/message.h"
 #include "node/storage/disk.h"
@@ -11,7 +13,7 @@ static io_callback *raft_tick;
 static receive_callback *raft_receive;
 static size_t members_offset, status_offset; /* in struct raft; 0 if unknown */
 
-static int is_in_state(const struct raft *raft, int state)
+static bool is_in_state(const struct raft *raft, int state)
 {
   const struct raft_status *status =
       (const void *)((const char *)raft + status_offset);
@@ -21,24 +23,24 @@ static int is_in_state(const struct raft *raft, int state)
 /* ---- messages that are dropped ---- */
 
 /* Hazard: "votes twice in one term" */
-static int is_second_vote(const struct raft_start *raft, uint64_t sender,
-                          const struct dqn_raft_message *request)
+static bool is_second_vote(const struct raft_start *raft, uint64_t sender,
+                           const struct dqn_raft_message *request)
 {
   return !request->is_pre_vote && request->term == raft->term && raft->vote &&
          raft->vote != sender;
 }
 
 /* Hazard: "stands for election while it installs a snapshot" */
-static int can_take_over(const struct dqn_node *node)
+static bool can_take_over(const struct dqn_node *node)
 {
   return !node->installation.finish &&
          !dqn_is_unfit(dqn_disk_status(node->disk));
 }
 
-static int must_drop(const struct dqn_node *node, uint64_t sender,
-                     const struct dqn_raft_message *message)
+static bool must_drop(const struct dqn_node *node, uint64_t sender,
+                      const struct dqn_raft_message *message)
 {
-  if (!node->raft_io) return 0;
+  if (!node->raft_io) return false;
   if (message->type == DQN_TIMEOUT_NOW) return !can_take_over(node);
   return message->type == DQN_REQUEST_VOTE &&
          is_second_vote(&node->raft_io->raft->start, sender, message);
@@ -68,7 +70,7 @@ static struct server *find_non_voter(struct raft *raft)
 
 /* A voter forgets a silent leader when it stands for election. Other nodes
  * never do, and would refuse all candidates on its behalf. */
-static int has_stale_leader(const struct dqn_node *node)
+static bool has_stale_leader(const struct dqn_node *node)
 {
   return node->raft_io && find_non_voter(node->raft_io->raft) &&
          dqn_now() - node->leader_heard_at >= node->limits.election_timeout_ms;

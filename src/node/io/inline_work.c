@@ -54,14 +54,15 @@ static unsigned long release_loop(struct dqn_inline_work *self)
 
 /* Both the statement's thread and the watchdog may try this, and one of them
  * wins. Returns true if the caller is now the loop thread. */
-static int acquire_loop(struct dqn_inline_work *self, unsigned long generation)
+static bool acquire_loop(struct dqn_inline_work *self,
+                         unsigned long generation)
 {
   if (!__atomic_compare_exchange_n(&self->generation, &generation,
                                    generation + 1, 0, __ATOMIC_SEQ_CST,
                                    __ATOMIC_SEQ_CST))
-    return 0;
+    return false;
   dqn_loop_node = self->node;
-  return 1;
+  return true;
 }
 
 /* ---- the watchdog ---- */
@@ -92,7 +93,7 @@ static void await_slow_statement(struct dqn_inline_work *self)
   uv_mutex_lock(&self->lock);
   while (!self->has_ended && !dqn_loop_node) {
     unsigned long generation = generation_of(self);
-    int is_new = generation != last, is_running = generation % 2 == 1;
+    bool is_new = generation != last, is_running = generation % 2 == 1;
     if (is_new) {
       last = generation;
       started_ns = loop_cpu_ns(self);
@@ -116,7 +117,7 @@ static void *run_watchdog(void *data)
   struct dqn_workers *workers = self->node->workers;
   await_slow_statement(self);
   if (dqn_loop_node) {
-    self->has_watchdog = 0;
+    self->has_watchdog = false;
     dqn_work_expect(workers); /* for the slow statement's result */
     dqn_run_loop(self);
   }
@@ -149,7 +150,7 @@ static void run_statement(struct dqn_inline_work *self, struct dqn_work *work)
 static void run_statements(struct dqn_inline_work *self)
 {
   const struct dqn_work *last = self->last;
-  int is_done = !self->first;
+  bool is_done = !self->first;
   while (!is_done && dqn_loop_node) {
     struct dqn_work *work = self->first;
     self->first = work->next;
@@ -161,19 +162,19 @@ static void run_statements(struct dqn_inline_work *self)
 
 void dqn_run_loop(struct dqn_inline_work *self)
 {
-  int is_alive = 1;
+  bool is_alive = true;
   dqn_thread_node = dqn_loop_node = self->node;
   pthread_getcpuclockid(pthread_self(), &self->clock);
   while (is_alive || self->first) {
-    self->is_polling = 1;
+    self->is_polling = true;
     is_alive = uv_run(self->uv, self->first ? UV_RUN_NOWAIT : UV_RUN_DEFAULT);
-    self->is_polling = 0;
+    self->is_polling = false;
     run_statements(self);
     if (!dqn_loop_node) return;
     is_alive |= uv_loop_alive(self->uv);
   }
   uv_mutex_lock(&self->lock);
-  self->has_ended = 1;
+  self->has_ended = true;
   uv_cond_signal(&self->changed);
   uv_mutex_unlock(&self->lock);
 }

@@ -4,6 +4,8 @@
 #ifndef DQN_INLINE_WORK_H
 #define DQN_INLINE_WORK_H
 
+#include <stdbool.h>
+
 #include "node/io/work.h"
 
 #pragma GCC visibility push(hidden)
@@ -14,8 +16,8 @@ struct dqn_inline_work {
 
   /* These belong to the loop thread. */
   struct dqn_work *first, *last; /* the queue of statements */
-  int is_polling; /* inside uv_run */
-  int has_watchdog;
+  bool is_polling; /* inside uv_run */
+  bool has_watchdog;
   clockid_t clock; /* its CPU time; constant while there is a watchdog */
 
   /* These are atomic. */
@@ -26,7 +28,7 @@ struct dqn_inline_work {
   uv_mutex_t lock;
   /* the generation whose statement is known to be slow */
   unsigned long slow_generation;
-  int has_ended; /* the loop has ended */
+  bool has_ended; /* the loop has ended */
   uv_cond_t changed; /* wakes the watchdog */
 };
 

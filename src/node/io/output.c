@@ -32,7 +32,7 @@ static uv_buf_t try_write(struct dqn_output *output, uv_buf_t bytes)
   return bytes;
 }
 
-static int is_blocked(const struct dqn_output *output)
+static bool is_blocked(const struct dqn_output *output)
 {
   return uv_stream_get_write_queue_size(output->handle) > 0;
 }
@@ -57,16 +57,17 @@ static struct dqn_batch *new_batch(struct dqn_output *output)
 }
 
 /* Returns false if the bytes have to be sent on their own. */
-static int add_to_batch(struct dqn_output *output, uv_buf_t bytes)
+static bool add_to_batch(struct dqn_output *output, uv_buf_t bytes)
 {
   size_t room = MAX_BATCH_BYTES - (output->batch ? output->batch->size : 0);
-  if (bytes.len > room || is_blocked(output) || output->has_failed) return 0;
-  if (!output->batch && !(output->batch = new_batch(output))) return 0;
+  if (bytes.len > room || is_blocked(output) || output->has_failed)
+    return false;
+  if (!output->batch && !(output->batch = new_batch(output))) return false;
   struct dqn_batch *batch = output->batch;
   if (bytes.len > 0) memcpy(batch->bytes + batch->size, bytes.base, bytes.len);
   batch->size += bytes.len;
   batch->n_responses++;
-  return 1;
+  return true;
 }
 
 /* Nothing may follow a gap, so an error makes the next write fail as well. */
@@ -76,7 +77,7 @@ static void on_batch_written(uv_write_t *request, int status)
   uv_os_fd_t fd;
   free(request);
   if (status == 0) return;
-  output->has_failed = 1;
+  output->has_failed = true;
   if (uv_fileno((uv_handle_t *)output->handle, &fd) == 0)
     shutdown(fd, SHUT_RDWR);
 }
@@ -115,12 +116,12 @@ static void on_idle(uv_idle_t *idle)
 }
 
 int dqn_output_write(struct dqn_output *output, uv_write_t *request,
-                     uv_buf_t bytes, int may_wait, uv_write_cb written)
+                     uv_buf_t bytes, bool may_wait, uv_write_cb written)
 {
   DQN_ASSERT(!output->request);
   if (uv_is_closing((uv_handle_t *)&output->idle))
     return uv_write(request, output->handle, &bytes, 1, written);
-  int is_batched = (may_wait || output->batch) && add_to_batch(output, bytes);
+  bool is_batched = (may_wait || output->batch) && add_to_batch(output, bytes);
   if (is_batched) bytes.len = 0;
   if (!is_batched || !may_wait ||
       output->batch->n_responses == MAX_BATCH_RESPONSES)

@@ -7,6 +7,7 @@
 #ifndef DQN_OUTPUT_H
 #define DQN_OUTPUT_H
 
+#include <stdbool.h>
 #include <uv.h>
 
 #include "node/state.h"
@@ -17,7 +18,7 @@ struct dqn_output {
   uv_idle_t idle; /* comes first */
   uv_stream_t *handle;
   struct dqn_batch *batch; /* the responses that wait, or NULL */
-  int has_failed; /* a batch could not be sent */
+  bool has_failed; /* a batch could not be sent */
   uv_write_t *request; /* whose callback is due in the next turn, or NULL */
   uv_write_cb written;
 };
@@ -27,7 +28,7 @@ void dqn_output_init(struct dqn_output *output, uv_stream_t *handle);
 /* Like uv_write, for one request at a time. If `may_wait` is true, the callback
  * can come before the bytes have been sent. */
 int dqn_output_write(struct dqn_output *output, uv_write_t *request,
-                     uv_buf_t bytes, int may_wait, uv_write_cb written);
+                     uv_buf_t bytes, bool may_wait, uv_write_cb written);
 
 /* Sends the responses that wait. */
 void dqn_output_flush(struct dqn_output *output);

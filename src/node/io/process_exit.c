@@ -49,22 +49,22 @@ static void pause_loops(void)
     restart_thread_pool();
     return;
   }
-  dqn_set_flag(&dqn_is_exiting, 1);
+  dqn_set_flag(&dqn_is_exiting, true);
   pthread_mutex_lock(&lock);
   for (struct dqn_exit_handle *each = handles; each; each = each->next, n++)
     uv_async_send(&each->async);
   pthread_mutex_unlock(&lock);
-  for (int ms = 0; ms < PAUSE_TIMEOUT_MS && dqn_is_set(&n_paused) < n; ms++)
+  for (int ms = 0; ms < PAUSE_TIMEOUT_MS && dqn_load(&n_paused) < n; ms++)
     poll(NULL, 0, 1);
 }
 
 /* This runs before the destructor of libuv, on which the module depends. */
 __attribute__((destructor)) static void note_unloading(void)
 {
-  dqn_set_flag(&is_unloading, 1);
+  dqn_set_flag(&is_unloading, true);
 }
 
-int dqn_is_unloading(void)
+bool dqn_is_unloading(void)
 {
   return dqn_is_set(&is_unloading);
 }

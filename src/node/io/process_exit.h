@@ -4,6 +4,7 @@
 #ifndef DQN_PROCESS_EXIT_H
 #define DQN_PROCESS_EXIT_H
 
+#include <stdbool.h>
 #include <uv.h>
 
 #include "node/state.h"
@@ -21,7 +22,7 @@ void dqn_exit_handle_close(struct dqn_exit_handle *handle);
 
 /* True once the process unloads its libraries. A node cannot be stopped
  * then. */
-int dqn_is_unloading(void);
+bool dqn_is_unloading(void);
 
 #pragma GCC visibility pop
 

@@ -87,9 +87,9 @@ static void run_work(struct dqn_work *work)
 void dqn_work_finish(struct dqn_work *work)
 {
   if (work->may_use_disk) work->node->workers->n_disk_work--;
-  if (work->surround) work->surround(work->node, 1);
+  if (work->surround) work->surround(work->node, true);
   work->after(work->request, 0);
-  if (work->surround) work->surround(work->node, 0);
+  if (work->surround) work->surround(work->node, false);
   free(work);
 }
 

@@ -4,13 +4,14 @@
 #ifndef DQN_WORK_H
 #define DQN_WORK_H
 
+#include <stdbool.h>
 #include <uv.h>
 
 #include "node/state.h"
 
 #pragma GCC visibility push(hidden)
 
-typedef void dqn_surround_cb(struct dqn_node *node, int is_before);
+typedef void dqn_surround_cb(struct dqn_node *node, bool is_before);
 
 struct dqn_work {
   struct dqn_work *next;
@@ -19,7 +20,7 @@ struct dqn_work {
   uv_work_cb run;
   uv_after_work_cb after;
   dqn_surround_cb *surround; /* or NULL */
-  int may_use_disk;
+  bool may_use_disk;
   uv_work_t pooled;
 };
 

@@ -5,6 +5,7 @@
 
 #include <errno.h>
 #include <netdb.h>
+#include <stdbool.h>
 #include <string.h>
 #include <sys/un.h>
 #include <unistd.h>
@@ -93,17 +94,17 @@ static void on_readable(void *data)
   struct connection *conn = data;
   uint8_t bytes[4096];
   ssize_t n = recv(conn->socket.fd, bytes, sizeof bytes, 0);
-  int must_close = n == 0 || (n < 0 && errno != EAGAIN);
+  bool must_close = n == 0 || (n < 0 && errno != EAGAIN);
   for (ssize_t i = 0; i < n && !must_close; i++) {
     conn->word[conn->word_length++] = bytes[i];
     if (conn->word_length < DQC_WORD) continue;
     conn->word_length = 0;
-    must_close = handle_word(conn);
+    must_close = handle_word(conn) != 0;
   }
   if (must_close) close_connection(conn);
 }
 
-static int is_from_this_process(int fd)
+static bool is_from_this_process(int fd)
 {
   struct ucred peer;
   socklen_t size = sizeof peer;

@@ -4,6 +4,7 @@
 
 #include "node/lua/handle.h"
 
+#include <stdbool.h>
 #include <stdio.h>
 #include <sys/file.h>
 #include <unistd.h>
@@ -20,7 +21,7 @@
 static void drain(struct dqn_node *node)
 {
   if (!dqn_is_guarded || dqn_is_set(&dqn_is_exiting)) return;
-  dqn_set_flag(&node->is_shutting_down, 1);
+  dqn_set_flag(&node->is_shutting_down, true);
   dqn_request_transfer(node, node->id);
 }
 
@@ -101,7 +102,7 @@ int dqn_handle_create(struct dqn_handle *handle, const char *address,
 {
   struct dqn_node *node = &handle->node;
   pthread_mutex_lock(&creating);
-  dqn_install(DQN_LIBRARY, dqlite_version_number(), 0);
+  dqn_install(DQN_LIBRARY, dqlite_version_number(), false);
   sqlite3_vfs *first = sqlite3_vfs_find(NULL);
   sqlite3_vfs *second = first ? first->pNext : NULL;
   int code = dqlite_node_create(node->id, address, dir, &handle->engine);

@@ -7,6 +7,7 @@
 
 #include <dlfcn.h>
 #include <netdb.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -32,7 +33,7 @@ static const char SERVER_TYPE[] = "dqlite.node_core.http";
 
 #define LOAD(name) (*(void **)&mhd->name = dlsym(library, "MHD_" #name))
 
-static int load_library(struct library *mhd)
+static bool load_library(struct library *mhd)
 {
   void *library = dlopen(LIBRARY, RTLD_NOW);
   return library && LOAD(start_daemon) && LOAD(stop_daemon) &&
@@ -87,21 +88,20 @@ static struct document *find(struct server *server, const char *path)
   return NULL;
 }
 
-static unsigned send_error(const struct library *mhd,
-                           struct MHD_Connection *connection, unsigned status,
-                           const char *text)
+static bool send_error(const struct library *mhd,
+                       struct MHD_Connection *connection, unsigned status,
+                       const char *text)
 {
   struct MHD_Response *response =
       new_response(mhd, "text/plain", text, strlen(text));
-  unsigned is_queued =
+  bool is_queued =
       response && mhd->queue_response(connection, status, response);
   if (response) mhd->destroy_response(response);
   return is_queued;
 }
 
-static unsigned send_document(struct server *server,
-                              struct MHD_Connection *connection,
-                              const char *path)
+static bool send_document(struct server *server,
+                          struct MHD_Connection *connection, const char *path)
 {
   const struct document *document = find(server, path);
   if (!document || !document->response)
@@ -114,7 +114,7 @@ static unsigned send_document(struct server *server,
 }
 
 /* The library closes a connection that is answered at the first call, before
- * the request has ended. Returns false to close it at once. */
+ * the request has ended. Returns 0 to close it at once. */
 static unsigned on_request(void *data, struct MHD_Connection *connection,
                            const char *path, const char *method,
                            const char *version, const char *upload,
@@ -131,7 +131,7 @@ static unsigned on_request(void *data, struct MHD_Connection *connection,
   }
   if (*upload_size > 0) return 0;
   pthread_mutex_lock(&server->lock);
-  unsigned is_queued = send_document(server, connection, path);
+  bool is_queued = send_document(server, connection, path);
   pthread_mutex_unlock(&server->lock);
   return is_queued;
 }
@@ -163,7 +163,7 @@ static int start(void *data)
       OPTION_CONNECTION_TIMEOUT, IDLE_TIMEOUT_S,
       OPTION_CONNECTION_MEMORY_LIMIT, (size_t)CONNECTION_BYTES,
       OPTION_NOTIFY_CONNECTION, notify, server, OPTION_END);
-  return server->daemon != NULL;
+  return server->daemon ? 0 : -1;
 }
 
 /* ---- Lua ---- */
@@ -232,7 +232,7 @@ static int core_http_server(lua_State *L)
     dqn_close(&server->listener);
     return dqn_push_os_error(L, address, error);
   }
-  if (dqn_without_signals(start, server)) return 1;
+  if (dqn_without_signals(start, server) == 0) return 1;
   return fail(L, "libmicrohttpd cannot start");
 }
 

@@ -6,7 +6,6 @@
 
 #include <errno.h>
 #include <limits.h>
-#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -137,7 +136,7 @@ int dqn_option_apply(lua_State *L, const void *library, struct dqn_node *node)
   return call(L, setting->shape, setter, node->engine);
 }
 
-void dqn_option_features(lua_State *L, const void *library, int is_guarded)
+void dqn_option_features(lua_State *L, const void *library, bool is_guarded)
 {
   for (size_t i = 0; i < N_SETTINGS; i++)
     dql_setflag(L, settings[i].name,

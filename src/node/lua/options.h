@@ -4,6 +4,7 @@
 #ifndef DQN_SETTING_H
 #define DQN_SETTING_H
 
+#include <stdbool.h>
 #include <stdint.h>
 
 #include "lua/compat.h"
@@ -26,7 +27,7 @@ int dqn_option_apply(lua_State *L, const void *library, struct dqn_node *node);
 
 /* For each option, sets a field in the table on the top of the stack that says
  * whether it is available. */
-void dqn_option_features(lua_State *L, const void *library, int is_guarded);
+void dqn_option_features(lua_State *L, const void *library, bool is_guarded);
 
 #pragma GCC visibility pop
 

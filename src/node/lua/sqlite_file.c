@@ -4,6 +4,7 @@
 
 #include <errno.h>
 #include <sqlite3.h>
+#include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -90,8 +91,8 @@ static void push_integer(lua_State *L, sqlite3_stmt *query, int i)
 /* A whole number would be taken for an integer by Lua 5.1. */
 static void push_real(lua_State *L, double value)
 {
-  int is_whole = value <= -MAX_EXACT_DOUBLE || value >= MAX_EXACT_DOUBLE ||
-                 value == (double)(sqlite3_int64)value;
+  bool is_whole = value <= -MAX_EXACT_DOUBLE || value >= MAX_EXACT_DOUBLE ||
+                  value == (double)(sqlite3_int64)value;
   lua_pushnumber(L, value);
   if (is_whole) wrap(L, "real");
 }
@@ -105,11 +106,11 @@ static void append(lua_State *L, int list)
  * position is added to the list at index 6. */
 static size_t push_bytes(lua_State *L, sqlite3_stmt *query, int i)
 {
-  int is_text = sqlite3_column_type(query, i) == SQLITE_TEXT;
+  bool is_text = sqlite3_column_type(query, i) == SQLITE_TEXT;
   const void *bytes = is_text ? (const void *)sqlite3_column_text(query, i)
                               : sqlite3_column_blob(query, i);
   size_t len = (size_t)sqlite3_column_bytes(query, i);
-  int has_nul = is_text && len && memchr(bytes, 0, len);
+  bool has_nul = is_text && len && memchr(bytes, 0, len);
   if (!bytes && (len || is_text)) luaL_error(L, "not enough memory");
   lua_pushlstring(L, len ? bytes : "", len);
   if (!is_text || has_nul) wrap(L, "blob");
@@ -279,7 +280,7 @@ static void choose_temp_store(sqlite3 *db)
  * than "unix" may belong to a node in this process. */
 static int core_sqlite_file(lua_State *L)
 {
-  int is_descriptor = lua_type(L, 1) == LUA_TNUMBER;
+  bool is_descriptor = lua_type(L, 1) == LUA_TNUMBER;
   const char *path = is_descriptor ? ":memory:" : luaL_checkstring(L, 1);
   struct file *file = dql_newuserdata(L, sizeof *file, 0);
   memset(file, 0, sizeof *file);

@@ -9,6 +9,7 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -97,8 +98,8 @@ static int load(struct resources *file, uint64_t offset, size_t size)
   return error;
 }
 
-static int move_window(struct dqn_segment *segment, uint64_t offset,
-                       size_t size)
+static bool move_window(struct dqn_segment *segment, uint64_t offset,
+                        size_t size)
 {
   struct resources *file = (struct resources *)segment;
   uint64_t left = segment->size - offset;
@@ -186,7 +187,7 @@ static int storage_open(lua_State *L)
 static int storage_is_locked(lua_State *L)
 {
   struct resources *file = open_file(L);
-  int is_locked = !file->error && flock(file->fd, LOCK_SH | LOCK_NB) != 0;
+  bool is_locked = !file->error && flock(file->fd, LOCK_SH | LOCK_NB) != 0;
   if (is_locked && errno != EWOULDBLOCK) file->error = errno;
   lua_pushboolean(L, is_locked);
   return close_file(L, file);
@@ -216,7 +217,7 @@ static void push_run(lua_State *L, struct dqn_segment *segment,
  * only zeros follow the runs. */
 static int storage_scan_segment(lua_State *L)
 {
-  int verifies_data = lua_toboolean(L, 2);
+  bool verifies_data = lua_toboolean(L, 2);
   struct resources *file = open_file(L);
   struct dqn_segment *segment = &file->segment;
   struct dqn_run run;
@@ -268,7 +269,7 @@ static int call_consumer(lua_State *L)
 }
 
 /* No error may jump out of the decompressor, so one is left on the stack. */
-static int consume(void *L, const char *bytes, size_t size)
+static bool consume(void *L, const char *bytes, size_t size)
 {
   struct dqc_bytes part = {(const uint8_t *)bytes, size};
   lua_pushvalue(L, 3);
@@ -281,7 +282,7 @@ static int consume(void *L, const char *bytes, size_t size)
  * frame. The consumer is called with each part of the data. */
 static int storage_read_frame(lua_State *L)
 {
-  int is_intact = 0;
+  bool is_intact = false;
   lua_settop(L, 2);
   lua_pushcfunction(L, call_consumer);
   struct resources *file = open_file(L);
@@ -300,7 +301,7 @@ static int storage_read_frame(lua_State *L)
 
 /* Syncs and closes a descriptor, unless it or an earlier step has failed.
  * Returns 0 or an errno. */
-static int finish(int fd, int has_failed)
+static int finish(int fd, bool has_failed)
 {
   int error = fd < 0 || has_failed || fsync(fd) != 0 ? errno : 0;
   dqn_close(&fd);
@@ -314,7 +315,7 @@ static int sync_parent(lua_State *L, const char *path, int error)
   lua_pushlstring(L, slash ? path : ".",
                   slash ? (size_t)(slash - path) + 1 : 1);
   if (!error)
-    error = finish(open(lua_tostring(L, -1), O_RDONLY | O_CLOEXEC), 0);
+    error = finish(open(lua_tostring(L, -1), O_RDONLY | O_CLOEXEC), false);
   if (error) return failed(L, path, error);
   lua_pushboolean(L, 1);
   return 1;
@@ -329,7 +330,7 @@ static int storage_overwrite(lua_State *L)
   const char *bytes = luaL_checklstring(L, 2, &size);
   errno = ENOSPC; /* for a short write */
   int fd = open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
-  int has_failed = fd >= 0 && write(fd, bytes, size) != (ssize_t)size;
+  bool has_failed = fd >= 0 && write(fd, bytes, size) != (ssize_t)size;
   return sync_parent(L, path, finish(fd, has_failed));
 }
 

@@ -5,6 +5,7 @@
 #include <errno.h>
 #include <poll.h>
 #include <signal.h>
+#include <stdbool.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -20,7 +21,7 @@
 static void begin_grace_period(int signal)
 {
   static volatile sig_atomic_t has_begun;
-  int is_running = alarm(DQN_GRACE_PERIOD_S) > 0;
+  bool is_running = alarm(DQN_GRACE_PERIOD_S) > 0;
   if (has_begun && !is_running) _exit(128 + signal);
   has_begun = 1;
   shutdown(STDIN_FILENO, SHUT_RD);

@@ -12,6 +12,7 @@
 #include <pthread.h>
 #include <semaphore.h>
 #include <signal.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -50,7 +51,7 @@ struct line {
 /* The child's status, as reported by the Lua methods. */
 struct status {
   int restarts;
-  int has_output; /* `last` is set */
+  bool has_output; /* `last` is set */
   struct line last;
 };
 
@@ -66,7 +67,7 @@ struct child {
   size_t first_event, n_events;
   struct status status;
   struct dqn_process process; /* between two starts there is none */
-  int was_killed; /* by kill() */
+  bool was_killed; /* by kill() */
   struct line next; /* the incomplete line; only the thread uses it */
   struct dqn_program program;
   char *command[]; /* the program's argv; the strings follow it in memory */
@@ -120,7 +121,7 @@ static int finish(struct child *child)
   dqn_close(&child->process.socket);
   child->process.pid = 0;
   if (child->was_killed) signal = 0;
-  child->was_killed = 0;
+  child->was_killed = false;
   pthread_mutex_unlock(&child->lock);
   return signal;
 }
@@ -150,7 +151,7 @@ static void add_line(struct child *child, const struct line *line)
   pthread_mutex_lock(&child->lock);
   child->status.last.length = line->length;
   memcpy(child->status.last.text, line->text, line->length);
-  child->status.has_output = 1;
+  child->status.has_output = true;
   pthread_mutex_unlock(&child->lock);
 }
 
@@ -215,7 +216,7 @@ static void await_exit(struct child *child)
 }
 
 /* Waits for so many milliseconds. Returns early with true after stop(). */
-static int await_stop(struct child *child, int pause)
+static bool await_stop(struct child *child, int pause)
 {
   struct pollfd stop = {child->stop, POLLIN, 0};
   return poll(&stop, 1, pause) > 0;

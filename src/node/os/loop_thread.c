@@ -9,6 +9,7 @@
 #include "node/os/loop_thread.h"
 
 #include <errno.h>
+#include <stdbool.h>
 #include <stdlib.h>
 #include <sys/eventfd.h>
 
@@ -28,7 +29,7 @@ struct dqn_watcher_handles {
   uv_timer_t timer;
 };
 
-static int is_loop_user(const uv_loop_t *loop)
+static bool is_loop_user(const uv_loop_t *loop)
 {
   const struct dqn_loop_thread *thread = loop->data;
   return pthread_equal(thread->user, pthread_self());
@@ -123,7 +124,7 @@ static void accept_connection(void *data)
   struct dqn_loop_thread *thread = data;
   struct dqn_watcher *listener = &thread->listener;
   int fd = accept4(listener->fd, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK);
-  int has_failed = fd < 0 && errno != EAGAIN;
+  bool has_failed = fd < 0 && errno != EAGAIN;
   dqn_watcher_set_events(listener, has_failed ? 0 : UV_READABLE);
   if (has_failed) dqn_watcher_set_timeout(listener, ACCEPT_RETRY_MS);
   if (fd >= 0) thread->on_accept(thread->data, fd);

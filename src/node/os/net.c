@@ -9,6 +9,7 @@
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <poll.h>
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -33,7 +34,7 @@
 #define CACHED_LOOKUP_MS 200 /* for a name whose last addresses are known */
 #define DIAL_TIMEOUT_MS 2000
 
-static int parse(const char *text, struct dqc_addr *address)
+static bool parse(const char *text, struct dqc_addr *address)
 {
   struct dqc_bytes bytes = {(const uint8_t *)text, strlen(text)};
   return !dqc_addr_parse(bytes, address) && address->kind == DQC_ADDR_TCP;
@@ -122,7 +123,7 @@ int dqn_check_descriptor(int fd)
           "the node is running out of file descriptors: raise its limit of "
           "%llu (ulimit -n, or LimitNOFILE in systemd)",
           (unsigned long long)files.rlim_cur);
-  return 1;
+  return -1;
 }
 
 void dqn_set_ack_timeout(int fd, int timeout_ms)
@@ -169,7 +170,7 @@ static int connect_to(const struct dqc_addr *address, int timeout_ms, int *fd)
 static int look_up(const char *host, int timeout_ms, struct dqc_names *names)
 {
   struct pollfd answer = {.fd = dqc_names_resolve(host), .events = POLLIN};
-  int is_known = !dqc_names_cached(host, names);
+  bool is_known = !dqc_names_cached(host, names);
   int rc = DQC_EOS;
   if (answer.fd >= 0) {
     poll(&answer, 1,
@@ -222,7 +223,7 @@ int dqn_next_descriptor(int any)
 }
 
 /* True if the descriptor is a socket with this port. */
-static int has_port(int fd, unsigned long port)
+static bool has_port(int fd, unsigned long port)
 {
   struct sockaddr_in6 name; /* the port is at the same offset for IPv4 */
   socklen_t size = sizeof name;

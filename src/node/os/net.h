@@ -48,7 +48,7 @@ int dqn_connect_abstract(const struct sockaddr_un *name, socklen_t size,
 void dqn_peer_address(int fd, char address[DQN_ADDRESS_SIZE]);
 
 /* The last descriptors are reserved for the node's files. If a new connection
- * has got one, this logs that and returns nonzero; it must then be closed. */
+ * has got one, this logs that and returns -1; it must then be closed. */
 int dqn_check_descriptor(int fd);
 
 /* Turns Nagle's algorithm off and keepalive on, so that a client that has lost

@@ -10,6 +10,7 @@
 #include <elf.h>
 #include <errno.h>
 #include <link.h>
+#include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -97,10 +98,10 @@ static void read_tables(struct library *library)
   }
 }
 
-static int open_library(const void *address, struct library *library)
+static bool open_library(const void *address, struct library *library)
 {
   struct search search = {.address = (uintptr_t)address};
-  if (!dl_iterate_phdr(visit, &search) || !search.found.dynamic) return 0;
+  if (!dl_iterate_phdr(visit, &search) || !search.found.dynamic) return false;
   *library = search.found;
   read_tables(library);
   return library->item > 0 && library->symbols && library->names;
@@ -133,7 +134,7 @@ void *dqn_resolve(const void *library, const char *name)
 struct cursor {
   int list;
   size_t at;
-  int is_for_exports; /* finds the library's calls of its own functions */
+  bool is_for_exports; /* finds the library's calls of its own functions */
 };
 
 /* Returns the next entry for a function and sets its name, or
@@ -148,10 +149,10 @@ static void **next_entry(const struct library *library, struct cursor *cursor,
           (const void *)(library->relocations[cursor->list] + cursor->at);
       const ElfW(Sym) *symbol = &library->symbols[SYMBOL_OF(item->r_info)];
       cursor->at += library->item;
-      int is_import = symbol->st_shndx == SHN_UNDEF;
-      int is_wanted = cursor->is_for_exports
-                          ? !is_import && cursor->list == CALLS
-                          : is_import;
+      bool is_import = symbol->st_shndx == SHN_UNDEF;
+      bool is_wanted = cursor->is_for_exports
+                           ? !is_import && cursor->list == CALLS
+                           : is_import;
       if (!is_wanted || symbol->st_name == 0) continue;
       *name = library->names + symbol->st_name;
       return (void **)(library->base + item->r_offset);
@@ -240,5 +241,5 @@ int dqn_install_hooks(const void *library, const struct dqn_hook *hooks)
 
 int dqn_replace_exports(const void *library, const struct dqn_hook *hooks)
 {
-  return install(library, hooks, (struct cursor){.is_for_exports = 1});
+  return install(library, hooks, (struct cursor){.is_for_exports = true});
 }

@@ -4,6 +4,7 @@
 #define DQN_THREAD_H
 
 #include <pthread.h>
+#include <stdbool.h>
 #include <stdint.h>
 
 #pragma GCC visibility push(hidden)
@@ -40,27 +41,21 @@ int64_t dqn_wall_clock(void);
 /* Closes the descriptor, if there is one, and sets it to -1. */
 void dqn_close(int *fd);
 
-/* A flag is an int that threads share without a lock. It orders no other
- * access. */
-static inline int dqn_is_set(const int *flag)
+/* Read and write an integer that threads share without a lock. They order no
+ * other access. */
+#define dqn_load(number) __atomic_load_n(number, __ATOMIC_RELAXED)
+#define dqn_store(number, value)                                              \
+  __atomic_store_n(number, value, __ATOMIC_RELAXED)
+
+/* A flag is such an int that holds only 0 or 1. */
+static inline bool dqn_is_set(const int *flag)
 {
-  return __atomic_load_n(flag, __ATOMIC_RELAXED);
+  return dqn_load(flag);
 }
 
-static inline void dqn_set_flag(int *flag, int value)
+static inline void dqn_set_flag(int *flag, bool value)
 {
-  __atomic_store_n(flag, value, __ATOMIC_RELAXED);
-}
-
-/* The same for a number */
-static inline int64_t dqn_load(const int64_t *number)
-{
-  return __atomic_load_n(number, __ATOMIC_RELAXED);
-}
-
-static inline void dqn_store(int64_t *number, int64_t value)
-{
-  __atomic_store_n(number, value, __ATOMIC_RELAXED);
+  dqn_store(flag, value);
 }
 
 #pragma GCC visibility pop

@@ -33,7 +33,7 @@ static void sleep_ms(int ms)
   poll(NULL, 0, ms);
 }
 
-static int is_over(const struct dqn_campaign *campaign)
+static bool is_over(const struct dqn_campaign *campaign)
 {
   return dqn_is_set(&campaign->is_cancelled) ||
          dqn_is_set(&campaign->node->is_stopping);
@@ -57,8 +57,8 @@ static enum verdict check_leader(const struct dqn_campaign *campaign,
   close(fd);
   if (!dqn_query_status(campaign->node, leader->address, &status))
     return UNKNOWN;
-  int is_up = dqn_may_be_member(campaign->node, leader->id, &status) &&
-              status.leader == leader->id;
+  bool is_up = dqn_may_be_member(campaign->node, leader->id, &status) &&
+               status.leader == leader->id;
   return is_up ? LEADER_IS_UP : LEADER_IS_DOWN;
 }
 
@@ -76,8 +76,8 @@ static enum verdict await_verdict(const struct dqn_campaign *campaign,
 /* ---- the election ---- */
 
 /* True for the voters besides this node and the leader. */
-static int is_other_voter(const struct dqn_campaign *campaign,
-                          const struct dqc_server *member)
+static bool is_other_voter(const struct dqn_campaign *campaign,
+                           const struct dqc_server *member)
 {
   return member->role == DQN_VOTER && member->id != campaign->leader.id &&
          member->id != campaign->node->id;
@@ -85,8 +85,8 @@ static int is_other_voter(const struct dqn_campaign *campaign,
 
 /* Voters stand for election in the order of their ids. If two did so at the
  * same time, neither would win. */
-static int goes_first(const struct dqn_campaign *campaign,
-                      const struct dqc_server *member)
+static bool goes_first(const struct dqn_campaign *campaign,
+                       const struct dqc_server *member)
 {
   return is_other_voter(campaign, member) && member->id < campaign->node->id;
 }
@@ -108,7 +108,7 @@ static void await_earlier_candidates(const struct dqn_campaign *campaign,
   struct dqn_node_status status;
   char address[DQN_ADDRESS_SIZE];
   for (size_t i = 0; i < members->n; i++) {
-    int is_slow = goes_first(campaign, &members->list[i]);
+    bool is_slow = goes_first(campaign, &members->list[i]);
     dqn_copy_address(&members->list[i], address);
     for (int tries = 0; is_slow && tries < 3 && !is_over(campaign); tries++) {
       int64_t started = dqn_now();
@@ -133,9 +133,9 @@ static void send_timeout_now(const struct dqn_campaign *campaign)
   close(fd);
 }
 
-/* Refreshes this node's status. Returns 0 if it no longer needs a leader. */
-static int check_own_status(const struct dqn_campaign *campaign,
-                            struct dqn_node_status *own)
+/* Refreshes this node's status. False if it no longer needs a leader. */
+static bool check_own_status(const struct dqn_campaign *campaign,
+                             struct dqn_node_status *own)
 {
   return !is_over(campaign) && dqn_query_own_status(campaign->node, own) &&
          (own->leader == 0 || own->leader == campaign->leader.id);

@@ -3,6 +3,7 @@
 #ifndef DQN_CAMPAIGN_H
 #define DQN_CAMPAIGN_H
 
+#include <stdbool.h>
 #include <uv.h>
 
 #include "node/raft/message.h"
@@ -26,7 +27,7 @@ struct dqn_campaign {
   struct dqn_leader leader;
   /* the leader's machine stopped responding, rather than closing the
    * connection */
-  int is_silent;
+  bool is_silent;
   /* The loop thread may change these at any time. */
   uint64_t term; /* of this node; atomic */
   int is_cancelled; /* a flag */

@@ -4,6 +4,8 @@
 #ifndef DQN_COPIES_H
 #define DQN_COPIES_H
 
+#include <stdbool.h>
+
 #include "node/io/stream.h"
 
 #pragma GCC visibility push(hidden)

@@ -24,48 +24,48 @@ static struct dqc_bytes bytes_of(const char *text)
   return (struct dqc_bytes){(const uint8_t *)text, strlen(text)};
 }
 
-static int is_same(const struct dqc_server *member, uint64_t id,
-                   struct dqc_bytes address)
+static bool is_same(const struct dqc_server *member, uint64_t id,
+                    struct dqc_bytes address)
 {
   return member->id == id && member->address.len == address.len &&
          memcmp(member->address.ptr, address.ptr, address.len) == 0;
 }
 
-static int lists(const struct dqn_members *members, uint64_t id,
-                 struct dqc_bytes address)
+static bool lists(const struct dqn_members *members, uint64_t id,
+                  struct dqc_bytes address)
 {
   for (size_t i = 0; i < members->n; i++) {
-    if (is_same(&members->list[i], id, address)) return 1;
+    if (is_same(&members->list[i], id, address)) return true;
   }
-  return 0;
+  return false;
 }
 
-static int has_address(const struct dqn_members *members, const char *address)
+static bool has_address(const struct dqn_members *members, const char *address)
 {
   for (size_t i = 0; i < members->n; i++) {
     const struct dqc_server *member = &members->list[i];
-    if (is_same(member, member->id, bytes_of(address))) return 1;
+    if (is_same(member, member->id, bytes_of(address))) return true;
   }
-  return 0;
+  return false;
 }
 
 /* True if the other node lists a member that only this cluster can have. */
-static int shares_member(const struct dqn_node *node,
-                         const struct dqn_members *other,
-                         const struct dqn_members *own)
+static bool shares_member(const struct dqn_node *node,
+                          const struct dqn_members *other,
+                          const struct dqn_members *own)
 {
   for (size_t i = 0; i < other->n; i++) {
     const struct dqc_server *member = &other->list[i];
     if (!dqn_is_bootstrap_id(member->id) &&
         (is_same(member, node->id, bytes_of(node->address)) ||
          lists(own, member->id, member->address)))
-      return 1;
+      return true;
   }
-  return 0;
+  return false;
 }
 
 /* While a machine joins, it may know nobody but the first member. */
-static int is_joining(const struct dqn_node_status *other)
+static bool is_joining(const struct dqn_node_status *other)
 {
   size_t i = 0;
   while (i < other->members.n &&
@@ -77,19 +77,19 @@ static int is_joining(const struct dqn_node_status *other)
 /* The rule in dial.h. A shared member stands in for a cluster id that either
  * node lacks. A follower's list may be out of date, so between two followers
  * either list will do. */
-static int belongs(const struct dqn_node *node, const char *address,
-                   const struct dqn_node_status *own,
-                   const struct dqn_node_status *other)
+static bool belongs(const struct dqn_node *node, const char *address,
+                    const struct dqn_node_status *own,
+                    const struct dqn_node_status *other)
 {
-  int is_related = shares_member(node, &other->members, &own->members);
-  int lists_us = lists(&other->members, node->id, bytes_of(node->address));
+  bool is_related = shares_member(node, &other->members, &own->members);
+  bool lists_us = lists(&other->members, node->id, bytes_of(node->address));
   if (is_related && lists_us)
     dqn_identity_adopt(node->identity, other->cluster);
-  int has_ids = other->cluster && dqn_identity_get(node->identity);
+  bool has_ids = other->cluster && dqn_identity_get(node->identity);
   if (!dqn_may_be_member(node, other->id, other) ||
       !(has_ids || is_related || is_joining(other)))
-    return 0;
-  if (!other->id) return 1;
+    return false;
+  if (!other->id) return true;
   if (other->leader == other->id) return lists_us;
   return lists(&own->members, other->id, bytes_of(address)) ||
          (own->leader != node->id && lists_us &&
@@ -104,19 +104,19 @@ static void log_refusal(const char *address)
 }
 
 /* A listed sender is not asked: campaign.c connects in a dead leader's name. */
-int dqn_may_accept(const struct dqn_node *node, uint64_t id,
-                   const char *address)
+bool dqn_may_accept(const struct dqn_node *node, uint64_t id,
+                    const char *address)
 {
   struct dqn_node_status other, own;
   dqn_note_work(DQN_WORK_DIALS);
-  if (!dqn_query_own_status(node, &own)) return 0;
+  if (!dqn_query_own_status(node, &own)) return false;
   if (lists(&own.members, id, bytes_of(address))) return id != node->id;
-  if (!dqn_query_status(node, address, &other)) return 0;
+  if (!dqn_query_status(node, address, &other)) return false;
   if (!other.id) other.id = id;
   if (other.id == id && id != node->id && belongs(node, address, &own, &other))
-    return 1;
+    return true;
   log_refusal(address);
-  return 0;
+  return false;
 }
 
 /* ---- where descriptors lead ---- */
@@ -151,7 +151,7 @@ static void record_address(int fd, const char *address)
   pthread_mutex_unlock(&dialed_lock);
 }
 
-int dqn_dialed_address(int fd, char address[DQN_ADDRESS_SIZE])
+bool dqn_dialed_address(int fd, char address[DQN_ADDRESS_SIZE])
 {
   pthread_mutex_lock(&dialed_lock);
   const struct dialed *dialed = find_dialed(fd);
@@ -172,7 +172,7 @@ int dqn_dial_member(void *data, const char *address, int *fd)
     return 1;
   /* A host name may lead to another member. libdqlite would keep that
    * connection, and the intended node would never hear from this one again. */
-  int is_member =
+  bool is_member =
       (!other.hash || other.hash == dqn_node_hash(bytes_of(address))) &&
       belongs(node, address, &own, &other);
   /* Raft keeps dialing members that were removed. */
@@ -189,13 +189,13 @@ int dqn_dial_member(void *data, const char *address, int *fd)
   return 0;
 }
 
-int dqn_send_connect(int fd, uint64_t id, const char *address)
+bool dqn_send_connect(int fd, uint64_t id, const char *address)
 {
   uint8_t bytes[512] = {1}; /* the version of the protocol */
   uint8_t *request = bytes + DQC_WORD;
   size_t length = dqc_pad8(strlen(address) + 1);
   size_t size = 2 * DQC_WORD + DQC_HEADER + length;
-  if (size > sizeof bytes) return 0;
+  if (size > sizeof bytes) return false;
   dqc_store32(request, (uint32_t)(1 + length / DQC_WORD));
   request[4] = DQC_REQUEST_CONNECT;
   dqc_store64(request + DQC_HEADER, id);

@@ -9,6 +9,8 @@
 #ifndef DQN_DIAL_H
 #define DQN_DIAL_H
 
+#include <stdbool.h>
+
 #include "node/state.h"
 
 #pragma GCC visibility push(hidden)
@@ -18,16 +20,15 @@ dqn_dial dqn_dial_member;
 
 /* True if raft may get the messages of a node that has connected to this one,
  * and has named that id and address. */
-int dqn_may_accept(const struct dqn_node *node, uint64_t id,
-                   const char *address);
+bool dqn_may_accept(const struct dqn_node *node, uint64_t id,
+                    const char *address);
 
 /* Finds the address for which dqn_dial_member last returned a descriptor.
- * Returns 0 if there is none. For any thread. */
-int dqn_dialed_address(int fd, char address[DQN_ADDRESS_SIZE]);
+ * Returns false if there is none. For any thread. */
+bool dqn_dialed_address(int fd, char address[DQN_ADDRESS_SIZE]);
 
-/* Turns a new connection into one for raft messages from the given node.
- * Returns 0 if that fails. */
-int dqn_send_connect(int fd, uint64_t id, const char *address);
+/* Turns a new connection into one for raft messages from the given node. */
+bool dqn_send_connect(int fd, uint64_t id, const char *address);
 
 #pragma GCC visibility pop
 

@@ -72,7 +72,8 @@ static void after_campaign(uv_work_t *work, int status)
 
 static void cancel_campaign(struct dqn_failover *failover)
 {
-  if (failover->campaign) dqn_set_flag(&failover->campaign->is_cancelled, 1);
+  if (failover->campaign)
+    dqn_set_flag(&failover->campaign->is_cancelled, true);
   failover->campaign = NULL;
   failover->postponed = NULL;
 }
@@ -111,7 +112,7 @@ static int round_trip_ms(int fd)
   return (int)(info.tcpi_rtt / 1000);
 }
 
-static int has_unacknowledged_bytes(int fd)
+static bool has_unacknowledged_bytes(int fd)
 {
   int bytes = 0;
   ioctl(fd, SIOCOUTQ, &bytes);
@@ -152,8 +153,8 @@ static void follow(struct dqn_failover *failover, struct dqn_stream *stream,
   if (append->changes_members)
     failover->warm_up_at = dqn_now() + CONFIG_SETTLE_MS;
   if (append->term < failover->leader_term) return;
-  int is_due = failover->warm_up_at && dqn_now() >= failover->warm_up_at;
-  int needs_warm_up = is_due || failover->state == NO_LEADER;
+  bool is_due = failover->warm_up_at && dqn_now() >= failover->warm_up_at;
+  bool needs_warm_up = is_due || failover->state == NO_LEADER;
   if (is_due) failover->warm_up_at = 0;
   if (failover->stream != stream) strcpy(failover->leader.address, address);
   failover->state = FOLLOWING;
@@ -166,7 +167,7 @@ static void follow(struct dqn_failover *failover, struct dqn_stream *stream,
   uv_timer_start(&failover->timer, on_silence, SILENCE_MS, 0);
 }
 
-static int is_behind(struct dqn_log_position a, struct dqn_log_position b)
+static bool is_behind(struct dqn_log_position a, struct dqn_log_position b)
 {
   return a.term == b.term ? a.index < b.index : a.term < b.term;
 }
@@ -239,7 +240,7 @@ void dqn_failover_on_close(struct dqn_node *node,
   start_campaign(failover, dqn_run_campaign);
 }
 
-int dqn_leader_is_down(const struct dqn_node *node, uint64_t id)
+bool dqn_leader_is_down(const struct dqn_node *node, uint64_t id)
 {
   const struct dqn_failover *failover = node->failover;
   DQN_ASSERT_LOOP_THREAD(node);

@@ -6,6 +6,8 @@
 #ifndef DQN_FAILOVER_H
 #define DQN_FAILOVER_H
 
+#include <stdbool.h>
+
 #include "node/io/stream.h"
 #include "node/raft/message.h"
 
@@ -22,7 +24,7 @@ void dqn_failover_on_close(struct dqn_node *node,
                            const struct dqn_stream *stream);
 
 /* True if this id is the leader's, and the leader seems to be down. */
-int dqn_leader_is_down(const struct dqn_node *node, uint64_t id);
+bool dqn_leader_is_down(const struct dqn_node *node, uint64_t id);
 
 #pragma GCC visibility pop
 

@@ -17,15 +17,15 @@
 
 #define SEARCH_INTERVAL_MS 5000
 
-int dqn_admit_generation(struct dqn_node *node,
-                         const struct dqn_raft_message *message)
+bool dqn_admit_generation(struct dqn_node *node,
+                          const struct dqn_raft_message *message)
 {
   uint64_t generation = message->term / DQN_TERMS_PER_GENERATION;
-  if (message->term == 0) return 1; /* a ping, or from an empty node */
+  if (message->term == 0) return true; /* a ping, or from an empty node */
   if (node->generation != DQN_NO_GENERATION)
     return generation == (uint64_t)node->generation;
-  if (!message->is_pre_vote) dqn_set_flag(&node->generation, (int)generation);
-  return 1;
+  if (!message->is_pre_vote) dqn_store(&node->generation, (int)generation);
+  return true;
 }
 
 /* If this fails, the node finds the other one again after its next start. */
@@ -44,7 +44,7 @@ static void record_successor(const struct dqn_node *node, const char *address,
 void dqn_check_superseded(struct dqn_node *node, const char *address,
                           const struct dqn_node_status *other)
 {
-  int own = __atomic_load_n(&node->generation, __ATOMIC_RELAXED);
+  int own = dqn_load(&node->generation);
   struct dqc_bytes dialed = {(const uint8_t *)address, strlen(address)};
   if (own == DQN_NO_GENERATION || other->generation <= (uint64_t)own ||
       other->hash != dqn_node_hash(dialed) ||

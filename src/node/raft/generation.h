@@ -5,6 +5,8 @@
 #ifndef DQN_GENERATION_H
 #define DQN_GENERATION_H
 
+#include <stdbool.h>
+
 #include "node/raft/message.h"
 #include "node/raft/status.h"
 
@@ -19,8 +21,8 @@
 
 /* Returns false if a message comes from another generation. An empty node
  * adopts that of the first sender. */
-int dqn_admit_generation(struct dqn_node *node,
-                         const struct dqn_raft_message *message);
+bool dqn_admit_generation(struct dqn_node *node,
+                          const struct dqn_raft_message *message);
 
 /* Stops this node for good if the node at a member's address has been recovered
  * from their cluster. Blocks, so it is for worker threads. */

@@ -20,12 +20,12 @@ static pthread_mutex_t storing = PTHREAD_MUTEX_INITIALIZER;
 
 /* 1 is the bootstrap id of dqlite.node; the other is that of go-dqlite and
  * dqlite.app. */
-int dqn_is_bootstrap_id(uint64_t id)
+bool dqn_is_bootstrap_id(uint64_t id)
 {
   return id == 1 || id == UINT64_C(3297041220608546238);
 }
 
-int dqn_is_identity(uint64_t value)
+bool dqn_is_identity(uint64_t value)
 {
   return (value & MARK) != 0;
 }
@@ -66,7 +66,7 @@ static uint64_t load(const char *path, ssize_t *size)
   int fd = open(path, O_RDONLY | O_CLOEXEC);
   *size = fd < 0 ? 0 : read(fd, bytes, sizeof bytes);
   if (fd >= 0) close(fd);
-  int is_intact =
+  bool is_intact =
       *size == DQC_WORD || (*size == FILE_BYTES &&
                             dqc_load64(bytes) == dqc_load64(bytes + DQC_WORD));
   return is_intact && dqn_is_identity(dqc_load64(bytes)) ? dqc_load64(bytes)

@@ -4,6 +4,7 @@
 #ifndef DQN_IDENTITY_H
 #define DQN_IDENTITY_H
 
+#include <stdbool.h>
 #include <stdint.h>
 
 #pragma GCC visibility push(hidden)
@@ -16,10 +17,10 @@ struct dqn_identity {
 };
 
 /* True if this is the id of the first node of a cluster. */
-int dqn_is_bootstrap_id(uint64_t id);
+bool dqn_is_bootstrap_id(uint64_t id);
 
 /* False for 0, and for the answer of a node that does not know the question. */
-int dqn_is_identity(uint64_t value);
+bool dqn_is_identity(uint64_t value);
 
 /* Returns the identity in a directory, or 0 if it is missing or damaged. */
 uint64_t dqn_identity_read(const char *dir);

@@ -4,6 +4,7 @@
 
 #include "node/raft/large_messages.h"
 
+#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -27,9 +28,9 @@ struct dqn_large_write {
   uv_buf_t shortened[]; /* the buffers, if some were left out */
 };
 
-/* Returns 0 unless the buffers are one large message. */
-static int parse_large(const uv_buf_t bufs[], unsigned n,
-                       struct dqn_raft_message *message)
+/* True if the buffers are one large message. */
+static bool parse_large(const uv_buf_t bufs[], unsigned n,
+                        struct dqn_raft_message *message)
 {
   uint64_t payload_size = 0;
   for (unsigned i = 1; i < n; i++) payload_size += bufs[i].len;
@@ -42,17 +43,17 @@ static int parse_large(const uv_buf_t bufs[], unsigned n,
 
 /* A copy may have more entries, or be of a later snapshot. Raft sends what is
  * then missing once the peer has responded. */
-static int is_duplicate(const struct dqn_large_write *pending,
-                        const uv_stream_t *handle,
-                        const struct dqn_raft_message *message)
+static bool is_duplicate(const struct dqn_large_write *pending,
+                         const uv_stream_t *handle,
+                         const struct dqn_raft_message *message)
 {
   for (; pending; pending = pending->next) {
     if (pending->handle == handle && pending->message.type == message->type &&
         pending->message.term == message->term &&
         pending->message.previous_index == message->previous_index)
-      return 1;
+      return true;
   }
-  return 0;
+  return false;
 }
 
 static void on_written(uv_write_t *request, int status)

@@ -29,7 +29,7 @@ struct dqn_link {
   uint64_t id; /* of the follower; 0 until it has answered */
   uint64_t used_at_ms; /* of uv_now; when raft last sent AppendEntries */
   int64_t last_ping;
-  int is_answered;
+  bool is_answered;
 };
 
 struct ping_write {
@@ -79,13 +79,13 @@ static void on_ping_written(uv_write_t *request, int status)
   free(request);
 }
 
-static int is_transferring(const struct dqn_lease *lease)
+static bool is_transferring(const struct dqn_lease *lease)
 {
   return dqn_now() < lease->transfer_ends_at;
 }
 
 /* Raft keeps its connections to former members. */
-static int may_lead_to_voter(const struct dqn_link *link)
+static bool may_lead_to_voter(const struct dqn_link *link)
 {
   struct dqn_node *node = link->node;
   uint64_t idle_ms = uv_now(link->timer.loop) - link->used_at_ms;
@@ -101,7 +101,7 @@ static void write_ping(struct dqn_link *link)
   int64_t now = dqn_boot_time_us();
   lease->last_ping = now > lease->last_ping ? now : lease->last_ping + 1;
   link->last_ping = lease->last_ping;
-  link->is_answered = 0;
+  link->is_answered = false;
   dqn_raft_encode_ping(write->bytes, link->last_ping, !is_transferring(lease));
   write->buf = uv_buf_init((char *)write->bytes, sizeof write->bytes);
   if (dqn_outgoing_write(&write->request, link->handle, &write->buf, 1,
@@ -116,7 +116,7 @@ static void send_ping(struct dqn_link *link)
 }
 
 /* Pings must not pile up for a follower that reads nothing. */
-static int is_congested(const struct dqn_link *link)
+static bool is_congested(const struct dqn_link *link)
 {
   return !link->is_answered &&
          uv_stream_get_write_queue_size(link->handle) > 0;
@@ -137,15 +137,15 @@ static void ping_for_waiters(struct dqn_lease *lease)
   int64_t now = dqn_boot_time_us();
   for (struct dqn_link *link = lease->links; link; link = link->next) {
     int64_t age_ms = (now - link->last_ping) / US_PER_MS;
-    int is_due = link->last_ping > lease->wanted_after
-                     ? age_ms >= RENEW_MS
-                     : link->is_answered || age_ms >= OVERLAP_MS;
+    bool is_due = link->last_ping > lease->wanted_after
+                      ? age_ms >= RENEW_MS
+                      : link->is_answered || age_ms >= OVERLAP_MS;
     if (is_due && !is_congested(link)) send_ping(link);
   }
 }
 
-int dqn_lease_on_answer(struct dqn_node *node, uint64_t id,
-                        const struct dqn_raft_message *answer)
+bool dqn_lease_on_answer(struct dqn_node *node, uint64_t id,
+                         const struct dqn_raft_message *answer)
 {
   struct dqn_lease *lease = node->lease;
   struct dqn_voter *voter = find_voter(lease, id);
@@ -156,7 +156,7 @@ int dqn_lease_on_answer(struct dqn_node *node, uint64_t id,
   for (struct dqn_link *link = lease->links; link; link = link->next) {
     if (link->last_ping != answer->ping) continue;
     link->id = id;
-    link->is_answered = 1;
+    link->is_answered = true;
   }
   if (voter && answer->ping > voter->answered) {
     voter->answered = answer->ping;
@@ -164,16 +164,16 @@ int dqn_lease_on_answer(struct dqn_node *node, uint64_t id,
     count_answers(lease);
   }
   ping_for_waiters(lease);
-  return 0;
+  return false;
 }
 
 /* ---- statements ---- */
 
-int dqn_lease_is_valid(struct dqn_node *node)
+bool dqn_lease_is_valid(struct dqn_node *node)
 {
   struct dqn_lease *lease = node->lease;
   DQN_ASSERT_LOOP_THREAD(node);
-  if (!lease || lease->granted == ALWAYS) return 1;
+  if (!lease || lease->granted == ALWAYS) return true;
   lease->used_at_us = dqn_boot_time_us();
   return lease->granted > lease->revoked &&
          lease->used_at_us - lease->granted < DQN_LEASE_MS * US_PER_MS;
@@ -184,7 +184,7 @@ int64_t dqn_lease_last_ping(const struct dqn_node *node)
   return node->lease ? node->lease->last_ping : 0;
 }
 
-int dqn_lease_is_confirmed(const struct dqn_node *node, int64_t after)
+bool dqn_lease_is_confirmed(const struct dqn_node *node, int64_t after)
 {
   return !node->lease || node->lease->answered > after;
 }
@@ -242,7 +242,7 @@ void dqn_lease_on_send(struct dqn_node *node, uv_stream_t *handle,
   if (message->type == DQN_TIMEOUT_NOW) dqn_lease_release(node);
   if (message->type != DQN_APPEND_ENTRIES) return;
   note_link(node, handle);
-  lease->is_following = 0;
+  lease->is_following = false;
   if (message->term > lease->term) {
     lease->term = message->term;
     lease->transfer_ends_at = 0;
@@ -252,7 +252,7 @@ void dqn_lease_on_send(struct dqn_node *node, uv_stream_t *handle,
   }
   for (struct dqn_link *link = lease->links; link; link = link->next)
     link->id = 0;
-  lease->knows_voters = 0;
+  lease->knows_voters = false;
   count_answers(lease);
   dqn_lease_refresh(node);
 }
@@ -318,27 +318,27 @@ void dqn_lease_note_voters(struct dqn_node *node, const uint64_t *ids,
   }
   memcpy(lease->voters, voters, n * sizeof *voters);
   lease->n_voters = n;
-  lease->knows_voters = 1;
+  lease->knows_voters = true;
   count_answers(lease);
 }
 
-int dqn_lease_needs_members(const struct dqn_node *node)
+bool dqn_lease_needs_members(const struct dqn_node *node)
 {
   return node->lease && !node->lease->knows_voters;
 }
 
-int dqn_lease_is_other_voter(const struct dqn_node *node, uint64_t id)
+bool dqn_lease_is_other_voter(const struct dqn_node *node, uint64_t id)
 {
-  if (!node->lease || id == node->id) return 0;
+  if (!node->lease || id == node->id) return false;
   return id ? find_voter(node->lease, id) != NULL : node->lease->n_voters > 1;
 }
 
 void dqn_lease_refresh(struct dqn_node *node)
 {
-  if (node->lease) dqn_set_flag(&node->lease->needs_refresh, 1);
+  if (node->lease) dqn_set_flag(&node->lease->needs_refresh, true);
 }
 
-int dqn_lease_has_stepped_down(const struct dqn_node *node)
+bool dqn_lease_has_stepped_down(const struct dqn_node *node)
 {
   return node->lease && node->lease->is_following;
 }

@@ -8,6 +8,7 @@
 #ifndef DQN_LEASE_H
 #define DQN_LEASE_H
 
+#include <stdbool.h>
 #include <uv.h>
 
 #include "node/raft/message.h"
@@ -37,7 +38,7 @@ struct dqn_waiter {
 
 struct dqn_lease {
   uint64_t term; /* in which this node has last sent AppendEntries */
-  int is_following; /* the node is known not to be the leader */
+  bool is_following; /* the node is known not to be the leader */
   int64_t transfer_ends_at; /* of dqn_now; until then, one may be pending */
   /* A flag that asks the disk watchdog to query this node's status. The
    * responses then pass through dqn_lease_note_leader and
@@ -52,7 +53,7 @@ struct dqn_lease {
   struct dqn_link *links;
   struct dqn_waiter *waiters;
 
-  int knows_voters; /* the list is that of the current configuration */
+  bool knows_voters; /* the list is that of the current configuration */
   size_t n_voters;
   struct dqn_voter voters[DQN_MAX_MEMBERS];
 };
@@ -60,12 +61,12 @@ struct dqn_lease {
 /* ---- statements ---- */
 
 /* True if no other node can have been elected yet. */
-int dqn_lease_is_valid(struct dqn_node *node);
+bool dqn_lease_is_valid(struct dqn_node *node);
 
 int64_t dqn_lease_last_ping(const struct dqn_node *node);
 
 /* True if a majority of the voters have answered a later ping. */
-int dqn_lease_is_confirmed(const struct dqn_node *node, int64_t after);
+bool dqn_lease_is_confirmed(const struct dqn_node *node, int64_t after);
 
 /* Sends the pings that a waiter needs, and wakes it when it is confirmed. Call
  * this again every few milliseconds, since pings can be lost. */
@@ -82,8 +83,8 @@ void dqn_lease_on_close(struct dqn_node *node, const uv_handle_t *handle);
 
 /* A member has answered a ping. Returns true if it is in a later term, which
  * raft needs to know. */
-int dqn_lease_on_answer(struct dqn_node *node, uint64_t id,
-                        const struct dqn_raft_message *answer);
+bool dqn_lease_on_answer(struct dqn_node *node, uint64_t id,
+                         const struct dqn_raft_message *answer);
 
 /* Ends the lease until another ping has been answered. */
 void dqn_lease_revoke(struct dqn_node *node);
@@ -104,16 +105,16 @@ void dqn_lease_note_voters(struct dqn_node *node, const uint64_t *ids,
                            size_t n);
 
 /* True if nothing can be confirmed before dqn_lease_note_voters. */
-int dqn_lease_needs_members(const struct dqn_node *node);
+bool dqn_lease_needs_members(const struct dqn_node *node);
 
 /* True if this id, or with 0 any id, is that of another voter. */
-int dqn_lease_is_other_voter(const struct dqn_node *node, uint64_t id);
+bool dqn_lease_is_other_voter(const struct dqn_node *node, uint64_t id);
 
 /* The leader or the members may have changed. */
 void dqn_lease_refresh(struct dqn_node *node);
 
 /* True if the node is known not to be the leader. */
-int dqn_lease_has_stepped_down(const struct dqn_node *node);
+bool dqn_lease_has_stepped_down(const struct dqn_node *node);
 
 #pragma GCC visibility pop
 

@@ -121,7 +121,7 @@ static void publish(const struct dqn_node *node)
 static void set_binding(struct dqn_member_memory *memory)
 {
   memory->is_unsaved |= !dqn_is_set(&memory->is_binding);
-  dqn_set_flag(&memory->is_binding, 1);
+  dqn_set_flag(&memory->is_binding, true);
 }
 
 /* A member that has yet to be upgraded may turn out to be the smallest. */

@@ -26,26 +26,26 @@ enum { ENTRY_CONFIGURATION = 3 };
 
 /* ---- parsing ---- */
 
-static int read_u64(struct dqc_bytes *cursor, uint64_t *value)
+static bool read_u64(struct dqc_bytes *cursor, uint64_t *value)
 {
   return dqc_take_u64(cursor, value) == DQC_DONE;
 }
 
-static int read_u32(struct dqc_bytes *cursor, uint32_t *value)
+static bool read_u32(struct dqc_bytes *cursor, uint32_t *value)
 {
   return dqc_take_u32(cursor, value) == DQC_DONE;
 }
 
-static int skip(struct dqc_bytes *cursor, uint64_t size)
+static bool skip(struct dqc_bytes *cursor, uint64_t size)
 {
-  if (size > cursor->len) return 0;
+  if (size > cursor->len) return false;
   cursor->ptr += size;
   cursor->len -= (size_t)size;
-  return 1;
+  return true;
 }
 
-static int read_position(struct dqc_bytes *cursor,
-                         struct dqn_log_position *position)
+static bool read_position(struct dqc_bytes *cursor,
+                          struct dqn_log_position *position)
 {
   return read_u64(cursor, &position->index) &&
          read_u64(cursor, &position->term);
@@ -60,87 +60,87 @@ static void read_ping(uint64_t index, struct dqn_raft_message *message)
 
 /* The header of an entry: term (8 bytes), type (1), unused (3), data size
  * (4) */
-static int read_entry(struct dqc_bytes *cursor,
-                      struct dqn_raft_message *message)
+static bool read_entry(struct dqc_bytes *cursor,
+                       struct dqn_raft_message *message)
 {
   uint32_t type, data_size;
   if (!read_u64(cursor, &message->last.term) || !read_u32(cursor, &type) ||
       !read_u32(cursor, &data_size))
-    return 0;
-  if ((uint8_t)type == ENTRY_CONFIGURATION) message->changes_members = 1;
+    return false;
+  if ((uint8_t)type == ENTRY_CONFIGURATION) message->changes_members = true;
   message->last.index++;
   message->payload_size += data_size;
-  return 1;
+  return true;
 }
 
 /* AppendEntries: term, previous index, previous term, commit index, number of
  * entries, a header for each entry */
-static int read_append_entries(struct dqc_bytes *cursor,
-                               struct dqn_raft_message *message)
+static bool read_append_entries(struct dqc_bytes *cursor,
+                                struct dqn_raft_message *message)
 {
   uint64_t commit_index, count;
   if (!read_u64(cursor, &message->term) ||
       !read_position(cursor, &message->last) ||
       !read_u64(cursor, &commit_index) || !read_u64(cursor, &count))
-    return 0;
+    return false;
   message->previous_index = message->last.index;
   if (message->header_size == DQN_PING_SIZE)
     read_ping(message->previous_index, message);
   for (; count > 0; count--)
-    if (!read_entry(cursor, message)) return 0;
-  return 1;
+    if (!read_entry(cursor, message)) return false;
+  return true;
 }
 
 /* AppendEntriesResult: term, rejected index, last index; newer versions:
  * features */
-static int read_append_entries_result(struct dqc_bytes *cursor,
-                                      struct dqn_raft_message *message)
+static bool read_append_entries_result(struct dqc_bytes *cursor,
+                                       struct dqn_raft_message *message)
 {
   uint64_t rejected_index, features;
   if (!read_u64(cursor, &message->term) ||
       !read_u64(cursor, &rejected_index) ||
       !read_u64(cursor, &message->stored_index))
-    return 0;
+    return false;
   message->is_storing_snapshot =
       read_u64(cursor, &features) && (features & STORING_SNAPSHOT);
   read_ping(rejected_index, message);
   if (rejected_index > 0 && rejected_index <= message->stored_index)
     message->stored_index = rejected_index - 1;
-  return 1;
+  return true;
 }
 
 /* RequestVote: term, candidate's id, last index, last term; newer versions:
  * flags */
-static int read_request_vote(struct dqc_bytes *cursor,
-                             struct dqn_raft_message *message)
+static bool read_request_vote(struct dqc_bytes *cursor,
+                              struct dqn_raft_message *message)
 {
   uint64_t candidate, flags;
   if (!read_u64(cursor, &message->term) || !read_u64(cursor, &candidate) ||
       !read_position(cursor, &message->last))
-    return 0;
-  if (!read_u64(cursor, &flags)) return 1;
+    return false;
+  if (!read_u64(cursor, &flags)) return true;
   message->is_pre_vote = (flags & FLAG_PRE_VOTE) != 0;
   message->is_transfer =
       (flags & FLAG_DISRUPT_LEADER) && !message->is_pre_vote;
-  return 1;
+  return true;
 }
 
 /* RequestVoteResult: term, whether the vote is granted; newer versions:
  * flags */
-static int read_request_vote_result(struct dqc_bytes *cursor,
-                                    struct dqn_raft_message *message)
+static bool read_request_vote_result(struct dqc_bytes *cursor,
+                                     struct dqn_raft_message *message)
 {
   uint64_t is_granted;
   if (!read_u64(cursor, &message->term) || !read_u64(cursor, &is_granted))
-    return 0;
+    return false;
   message->is_granted = is_granted != 0;
-  return 1;
+  return true;
 }
 
 /* InstallSnapshot: term, last index, last term, configuration index,
  * configuration size, configuration, data size */
-static int read_install_snapshot(struct dqc_bytes *cursor,
-                                 struct dqn_raft_message *message)
+static bool read_install_snapshot(struct dqc_bytes *cursor,
+                                  struct dqn_raft_message *message)
 {
   uint64_t configuration_index, configuration_size;
   if (!read_u64(cursor, &message->term) ||
@@ -148,21 +148,21 @@ static int read_install_snapshot(struct dqc_bytes *cursor,
       !read_u64(cursor, &configuration_index) ||
       !read_u64(cursor, &configuration_size) ||
       !skip(cursor, configuration_size))
-    return 0;
+    return false;
   message->payload_size_offset = message->header_size - cursor->len;
   return read_u64(cursor, &message->payload_size);
 }
 
 /* TimeoutNow: term, last index, last term */
-static int read_timeout_now(struct dqc_bytes *cursor,
-                            struct dqn_raft_message *message)
+static bool read_timeout_now(struct dqc_bytes *cursor,
+                             struct dqn_raft_message *message)
 {
   return read_u64(cursor, &message->term) &&
          read_position(cursor, &message->last);
 }
 
-static int read_header(struct dqc_bytes *cursor,
-                       struct dqn_raft_message *message)
+static bool read_header(struct dqc_bytes *cursor,
+                        struct dqn_raft_message *message)
 {
   switch (message->type) {
   case DQN_APPEND_ENTRIES: return read_append_entries(cursor, message);
@@ -173,7 +173,7 @@ static int read_header(struct dqc_bytes *cursor,
     return read_request_vote_result(cursor, message);
   case DQN_INSTALL_SNAPSHOT: return read_install_snapshot(cursor, message);
   case DQN_TIMEOUT_NOW: return read_timeout_now(cursor, message);
-  default: return 1;
+  default: return true;
   }
 }
 
@@ -255,7 +255,7 @@ void dqn_raft_encode_pre_vote(uint8_t bytes[DQN_PRE_VOTE_SIZE])
 }
 
 void dqn_raft_encode_ping(uint8_t bytes[DQN_PING_SIZE], int64_t id,
-                          int is_for_lease)
+                          bool is_for_lease)
 {
   const uint64_t term = 0, previous_term = 0, commit_index = 0, count = 0;
   uint64_t index = PING | (is_for_lease ? PING_FOR_LEASE : 0) | (uint64_t)id;

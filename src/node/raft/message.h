@@ -46,15 +46,15 @@ struct dqn_raft_message {
   struct dqn_log_position last;
   /* AppendEntries: of the entry before the new ones */
   uint64_t previous_index;
-  int changes_members; /* AppendEntries that contains a configuration */
+  bool changes_members; /* AppendEntries that contains a configuration */
   /* AppendEntriesResult: the follower has no more entries of the leader */
   uint64_t stored_index;
   bool is_storing_snapshot; /* AppendEntriesResult of a guarded follower */
   int64_t ping; /* a ping or its answer: the id, which is positive */
-  int is_for_lease; /* the ping asks for the lease, or the answer grants it */
-  int is_granted; /* RequestVoteResult */
-  int is_pre_vote; /* RequestVote */
-  int is_transfer; /* RequestVote that disrupts the leader and is no pre-vote */
+  bool is_for_lease; /* the ping asks for the lease, or the answer grants it */
+  bool is_granted; /* RequestVoteResult */
+  bool is_pre_vote; /* RequestVote */
+  bool is_transfer; /* RequestVote that disrupts the leader; no pre-vote */
 };
 
 enum dqn_parse_result { DQN_PARSED, DQN_INCOMPLETE, DQN_MALFORMED };
@@ -93,7 +93,7 @@ void dqn_raft_encode_pre_vote(uint8_t bytes[DQN_PRE_VOTE_SIZE]);
  * place of the previous index. Raft rejects it without changing any state. Its
  * answer has the node's current term, and the id as the rejected index. */
 void dqn_raft_encode_ping(uint8_t bytes[DQN_PING_SIZE], int64_t id,
-                          int is_for_lease);
+                          bool is_for_lease);
 
 #pragma GCC visibility pop
 

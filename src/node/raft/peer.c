@@ -31,11 +31,11 @@ struct dqn_peer {
   struct dqn_stream *stream; /* NULL if it has closed during the check */
   enum peer_state state;
   uv_work_t check; /* owns the peer while that is PEER_CHECKING */
-  int has_passed_check; /* written by the worker thread */
+  bool has_passed_check; /* written by the worker thread */
   uint64_t id;
   char address[DQN_ADDRESS_SIZE];
   /* parsing failed, so the rest goes to libdqlite uninspected */
-  int is_garbled;
+  bool is_garbled;
   struct dqn_raft_message message; /* the current one */
   /* bytes left of its payload; 0 if a header comes next */
   uint64_t payload_left;
@@ -43,8 +43,8 @@ struct dqn_peer {
   size_t size_placeholder;
   struct dqn_copy snapshot; /* while that is the payload */
   int64_t granted_until; /* of dqn_now; the peer may have a lease until then */
-  int is_held;
-  int has_shown_term; /* and thus its generation */
+  bool is_held;
+  bool has_shown_term; /* and thus its generation */
 };
 
 static void check(uv_work_t *work)
@@ -94,12 +94,12 @@ bool dqn_has_peer(const struct dqn_node *node, uint64_t id)
 
 /* A node that has granted a lease neither votes nor wins an election until the
  * lease has ended, or the leader's connection has closed. */
-static int must_hold(const struct dqn_peer *peer)
+static bool must_hold(const struct dqn_peer *peer)
 {
   const struct dqn_raft_message *message = &peer->message;
   if (!message->is_granted &&
       (message->type != DQN_REQUEST_VOTE || message->is_pre_vote))
-    return 0;
+    return false;
   const struct dqn_peer *leader = peer->node->peers;
   while (leader && leader->granted_until <= dqn_now()) leader = leader->next;
   return leader != NULL;
@@ -111,7 +111,7 @@ static bool is_replication(const struct dqn_raft_message *message)
          message->type == DQN_INSTALL_SNAPSHOT;
 }
 
-static int is_election_waiting(const struct dqn_node *node)
+static bool is_election_waiting(const struct dqn_node *node)
 {
   const struct dqn_peer *peer = node->peers;
   while (peer && (!peer->is_held || is_replication(&peer->message)))
@@ -125,12 +125,12 @@ static void on_ping(struct dqn_peer *peer, uint8_t *bytes)
   if (!peer->message.is_for_lease)
     peer->granted_until = 0;
   else if (is_election_waiting(peer->node))
-    dqn_raft_encode_ping(bytes, peer->message.ping, 0);
+    dqn_raft_encode_ping(bytes, peer->message.ping, false);
   else
     peer->granted_until = dqn_now() + GRANT_MS;
 }
 
-int dqn_peer_is_held(const struct dqn_peer *peer)
+bool dqn_peer_is_held(const struct dqn_peer *peer)
 {
   return peer->is_held || peer->state == PEER_CHECKING;
 }
@@ -139,8 +139,8 @@ int dqn_peer_is_held(const struct dqn_peer *peer)
 
 /* Raft cannot truncate its log while it writes a snapshot. A log that has an
  * entry of the leader's term has none that conflict. */
-static int must_wait_for_snapshot(const struct dqn_node *node,
-                                  const struct dqn_raft_message *message)
+static bool must_wait_for_snapshot(const struct dqn_node *node,
+                                   const struct dqn_raft_message *message)
 {
   return node->log.snapshot_stored && message->type == DQN_APPEND_ENTRIES &&
          message->term > node->log.min_term &&
@@ -190,10 +190,9 @@ static bool begin_snapshot(struct dqn_peer *peer, uint8_t *header)
   return true;
 }
 
-/* Returns 0 if that has failed. */
-static int restore_snapshot_size(struct dqn_peer *peer)
+static bool restore_snapshot_size(struct dqn_peer *peer)
 {
-  int is_restored = 0;
+  bool is_restored = false;
   DQN_FOR_EACH_COMPAT (compat, restore_snapshot_size)
     is_restored = compat->restore_snapshot_size(peer->stream->handle->data,
                                                 peer->size_placeholder,
@@ -205,7 +204,7 @@ static int restore_snapshot_size(struct dqn_peer *peer)
 /* Returns false for a message without a payload that raft must not get. It would
  * take the answer to a ping for a sign that the follower's log differs, so it
  * gets one only if that makes it step down. */
-static int admit(struct dqn_peer *peer)
+static bool admit(struct dqn_peer *peer)
 {
   const struct dqn_raft_message *message = &peer->message;
   if (message->ping && message->type == DQN_APPEND_ENTRIES_RESULT) {
@@ -214,11 +213,11 @@ static int admit(struct dqn_peer *peer)
   }
   /* The answer would raise the term of an older generation to this one. */
   if (message->ping && peer->node->generation > 0 && !peer->has_shown_term)
-    return 0;
+    return false;
   DQN_FOR_EACH_COMPAT (compat, must_drop) {
-    if (compat->must_drop(peer->node, peer->id, message)) return 0;
+    if (compat->must_drop(peer->node, peer->id, message)) return false;
   }
-  return 1;
+  return true;
 }
 
 static void refuse_generation(const struct dqn_peer *peer)
@@ -252,7 +251,7 @@ static size_t feed_header(struct dqn_peer *peer)
   const struct dqn_raft_message *message = &peer->message;
   switch (parse_next(peer)) {
   case DQN_INCOMPLETE: return 0;
-  case DQN_MALFORMED: peer->is_garbled = 1; return input->size;
+  case DQN_MALFORMED: peer->is_garbled = true; return input->size;
   case DQN_PARSED: break;
   }
   peer->is_held = message->type == DQN_INSTALL_SNAPSHOT

@@ -3,6 +3,8 @@
 #ifndef DQN_PEER_H
 #define DQN_PEER_H
 
+#include <stdbool.h>
+
 #include "node/io/stream.h"
 
 #pragma GCC visibility push(hidden)
@@ -23,7 +25,7 @@ size_t dqn_peer_feed(struct dqn_peer *peer);
 
 /* True if its next message waits for the check of the sender (dial.h), for a
  * leader's lease to end, or for a snapshot. The stream must then be resumed every few milliseconds. */
-int dqn_peer_is_held(const struct dqn_peer *peer);
+bool dqn_peer_is_held(const struct dqn_peer *peer);
 
 /* The peer may be NULL. */
 void dqn_peer_close(struct dqn_peer *peer);

@@ -8,6 +8,7 @@
 #ifndef DQN_PROGRESS_H
 #define DQN_PROGRESS_H
 
+#include <stdbool.h>
 #include <uv.h>
 
 #include "node/raft/message.h"

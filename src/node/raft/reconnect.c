@@ -6,6 +6,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <stdbool.h>
 #include <stdlib.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -82,9 +83,9 @@ static void after_dial(uv_work_t *work, int status)
   struct dqn_reconnect *reconnect = work->data;
   (void)status;
   DQN_ASSERT_LOOP_THREAD(reconnect->node);
-  int is_replaced = reconnect->handle && reconnect->new_fd >= 0 &&
-                    fcntl(reconnect->new_fd, F_SETFL, O_NONBLOCK) == 0 &&
-                    dup3(reconnect->new_fd, reconnect->fd, O_CLOEXEC) >= 0;
+  bool is_replaced = reconnect->handle && reconnect->new_fd >= 0 &&
+                     fcntl(reconnect->new_fd, F_SETFL, O_NONBLOCK) == 0 &&
+                     dup3(reconnect->new_fd, reconnect->fd, O_CLOEXEC) >= 0;
   struct dqn_reconnect **link = &reconnect->node->reconnects;
   while (*link != reconnect) link = &(*link)->next;
   *link = reconnect->next;
@@ -94,8 +95,8 @@ static void after_dial(uv_work_t *work, int status)
 }
 
 /* Discards the bytes with which the peer has probed this machine (failover.c).
- * Returns 0 if the connection has ended. */
-static int drain(int fd)
+ * Returns false if the connection has ended. */
+static bool drain(int fd)
 {
   char bytes[256];
   ssize_t n;

@@ -25,13 +25,14 @@ uint64_t dqn_node_hash(struct dqc_bytes address)
   return sum;
 }
 
-int dqn_parse_members(struct dqc_bytes body, struct dqn_members *members)
+bool dqn_parse_members(struct dqc_bytes body, struct dqn_members *members)
 {
   size_t n;
   members->n = 0;
-  if (dqc_take_count(&body, 2 * DQC_WORD, &n) || n > DQN_MAX_MEMBERS) return 0;
+  if (dqc_take_count(&body, 2 * DQC_WORD, &n) || n > DQN_MAX_MEMBERS)
+    return false;
   while (members->n < n &&
-         !dqc_take_server(&body, 1, &members->list[members->n]))
+         !dqc_take_server(&body, true, &members->list[members->n]))
     members->n++;
   return members->n == n;
 }
@@ -82,16 +83,16 @@ static struct dqc_bytes read_response(int fd, uint8_t type, uint8_t *body)
   return (struct dqc_bytes){body, size};
 }
 
-/* Reads the first word of the next response. Returns 0 after an error. */
-static int read_word(int fd, uint8_t type, uint8_t *body, uint64_t *word)
+/* Reads the first word of the next response. */
+static bool read_word(int fd, uint8_t type, uint8_t *body, uint64_t *word)
 {
-  if (read_response(fd, type, body).len == 0) return 0;
+  if (read_response(fd, type, body).len == 0) return false;
   *word = dqc_load64(body);
-  return 1;
+  return true;
 }
 
-static int query(dqn_dial *dial, void *data, const char *address,
-                 struct dqn_node_status *status)
+static bool query(dqn_dial *dial, void *data, const char *address,
+                  struct dqn_node_status *status)
 {
   uint8_t requests[DQC_WORD + 8 * REQUEST_BYTES] = {PROTOCOL_VERSION};
   uint8_t *next = requests + DQC_WORD, *body = status->response;
@@ -105,7 +106,7 @@ static int query(dqn_dial *dial, void *data, const char *address,
   encode_request(next, DQC_REQUEST_CLUSTER, WITH_ROLES);
   int fd = send_requests(dial, data, address, requests, sizeof requests);
   uint64_t heartbeat = 0;
-  int has_responded =
+  bool has_responded =
       fd >= 0 && read_word(fd, DQC_RESPONSE_WELCOME, body, &status->hash) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->id) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->disk) &&
@@ -116,29 +117,29 @@ static int query(dqn_dial *dial, void *data, const char *address,
       dqn_parse_members(read_response(fd, DQC_RESPONSE_SERVERS, body),
                         &status->members);
   dqn_close(&fd);
-  if (!has_responded) return 0;
+  if (!has_responded) return false;
   if (status->hash == heartbeat) status->hash = 0;
   if (status->id == heartbeat) status->id = 0;
   if (!dqn_is_identity(status->cluster)) status->cluster = 0;
   status->generation =
       heartbeat > DQN_HEARTBEAT_MS ? heartbeat - DQN_HEARTBEAT_MS : 0;
-  return 1;
+  return true;
 }
 
-int dqn_query_status(const struct dqn_node *node, const char *address,
-                     struct dqn_node_status *status)
+bool dqn_query_status(const struct dqn_node *node, const char *address,
+                      struct dqn_node_status *status)
 {
   return query(node->dial, node->dial_data, address, status);
 }
 
-int dqn_query_own_status(const struct dqn_node *node,
-                         struct dqn_node_status *status)
+bool dqn_query_own_status(const struct dqn_node *node,
+                          struct dqn_node_status *status)
 {
   return query(dqn_dial_plain, NULL, node->local_address, status);
 }
 
-int dqn_may_be_member(const struct dqn_node *node, uint64_t id,
-                      const struct dqn_node_status *status)
+bool dqn_may_be_member(const struct dqn_node *node, uint64_t id,
+                       const struct dqn_node_status *status)
 {
   uint64_t cluster = dqn_identity_get(node->identity);
   return (!cluster || !status->cluster || status->cluster == cluster) &&

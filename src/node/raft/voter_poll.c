@@ -67,14 +67,14 @@ struct dqn_poll *dqn_poll_start(const struct dqn_node *node,
   return poll;
 }
 
-int dqn_poll_has_majority(const struct dqn_poll *poll)
+bool dqn_poll_has_majority(const struct dqn_poll *poll)
 {
-  return dqn_is_set(&poll->n_agreeing) > poll->n_voters / 2;
+  return dqn_load(&poll->n_agreeing) > poll->n_voters / 2;
 }
 
 void dqn_poll_end(struct dqn_poll *poll)
 {
-  dqn_set_flag(&poll->is_over, 1);
+  dqn_set_flag(&poll->is_over, true);
   for (size_t i = 0; i < poll->n_asked; i++)
     pthread_join(poll->asked[i].thread, NULL);
   free(poll);

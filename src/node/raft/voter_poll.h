@@ -4,6 +4,8 @@
 #ifndef DQN_VOTER_POLL_H
 #define DQN_VOTER_POLL_H
 
+#include <stdbool.h>
+
 #include "node/raft/status.h"
 
 #pragma GCC visibility push(hidden)
@@ -17,7 +19,7 @@ struct dqn_poll *dqn_poll_start(const struct dqn_node *node,
 
 /* True if a majority of the voters, including this node, report that they have
  * no leader. */
-int dqn_poll_has_majority(const struct dqn_poll *poll);
+bool dqn_poll_has_majority(const struct dqn_poll *poll);
 
 /* Waits for the questions that are under way, and frees the poll. */
 void dqn_poll_end(struct dqn_poll *poll);

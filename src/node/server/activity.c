@@ -134,7 +134,7 @@ void dqn_activity_continue(struct dqn_activity *activity)
 }
 
 void dqn_activity_respond(struct dqn_activity *activity, int response_type,
-                          int has_more_rows)
+                          bool has_more_rows)
 {
   struct dqn_client *client = activity->client;
   if (client->request.refusal) log_if_denied(activity);

@@ -4,6 +4,8 @@
 #ifndef DQN_ACTIVITY_H
 #define DQN_ACTIVITY_H
 
+#include <stdbool.h>
+
 #include "node/os/log.h"
 #include "node/server/write_queue.h"
 
@@ -26,7 +28,7 @@ struct dqn_activity {
   struct dqn_reader *reader; /* while it holds a snapshot (reader.h) */
   uint64_t id;
   char address[DQN_ADDRESS_SIZE];
-  int is_internal; /* it speaks raft, or has sent a command of admin.h */
+  bool is_internal; /* it speaks raft, or has sent a command of admin.h */
   enum dqn_activity_state state;
   /* changed_at is the last change of state */
   int64_t connected_at, changed_at;
@@ -48,7 +50,7 @@ void dqn_activity_begin(struct dqn_activity *activity,
 /* Call the first with each frame of a response, and the second when libdqlite
  * continues with more rows. */
 void dqn_activity_respond(struct dqn_activity *activity, int response_type,
-                          int has_more_rows);
+                          bool has_more_rows);
 void dqn_activity_continue(struct dqn_activity *activity);
 
 /* Logs a warning with the client's address, database and statement. */

@@ -13,16 +13,16 @@ enum need { NOTHING, LEASE, QUORUM };
 
 /* An error such as a constraint violation or "no such table" is a statement
  * about the data, like a result. */
-static int depends_on_data(const struct dqc_frame *response)
+static bool depends_on_data(const struct dqc_frame *response)
 {
-  if (response->type != DQC_RESPONSE_FAILURE) return 1;
+  if (response->type != DQC_RESPONSE_FAILURE) return true;
   uint8_t code = (uint8_t)dqc_load64(response->body.ptr);
   return code == SQLITE_ERROR || code == SQLITE_CONSTRAINT ||
          code == SQLITE_MISMATCH;
 }
 
 /* A write inside a write transaction is confirmed by its COMMIT. */
-static int has_finished_write(const struct dqn_client *client)
+static bool has_finished_write(const struct dqn_client *client)
 {
   return client->request.commit_began_ns ||
          (client->is_write &&
@@ -45,29 +45,30 @@ static enum need need_of(const struct dqn_client *client,
                                                                       : QUORUM;
   if (!(position & DQN_FIRST_FRAME) || response->type == DQC_RESPONSE_RESULT)
     return NOTHING;
-  int is_linearizable =
+  bool is_linearizable =
       dqn_is_query(request->type) && request->extra && !client->is_write;
   return is_linearizable ? QUORUM : LEASE;
 }
 
 /* Requests that arrived in one read share a round. The writes of a group may
  * have arrived later than their carrier's. */
-int dqn_confirmation_begin(struct dqn_confirmation *confirmation,
-                           const struct dqn_client *client,
-                           const struct dqc_frame *request,
-                           const struct dqc_frame *response, int position)
+bool dqn_confirmation_begin(struct dqn_confirmation *confirmation,
+                            const struct dqn_client *client,
+                            const struct dqc_frame *request,
+                            const struct dqc_frame *response, int position)
 {
   struct dqn_node *node = client->node;
   enum need need = need_of(client, request, response, position);
-  if (need == NOTHING || (need == LEASE && dqn_lease_is_valid(node))) return 0;
+  if (need == NOTHING || (need == LEASE && dqn_lease_is_valid(node)))
+    return false;
   if (confirmation->n_reads != client->stream->n_reads || client->group) {
     confirmation->n_reads = client->stream->n_reads;
     confirmation->waiter.after = dqn_lease_last_ping(node);
   }
-  if (dqn_lease_is_confirmed(node, confirmation->waiter.after)) return 0;
+  if (dqn_lease_is_confirmed(node, confirmation->waiter.after)) return false;
   confirmation->failure_code =
       dqn_has_written_pages(client) ? DQN_LEADERSHIP_LOST : DQN_NOT_LEADER;
-  return 1;
+  return true;
 }
 
 /* When a leader steps down, libdqlite closes the databases of its clients, or

@@ -5,6 +5,8 @@
 #ifndef DQN_CONFIRMATION_H
 #define DQN_CONFIRMATION_H
 
+#include <stdbool.h>
+
 #include "node/raft/lease.h"
 
 #pragma GCC visibility push(hidden)
@@ -21,10 +23,10 @@ enum dqn_frame_position { DQN_FIRST_FRAME = 1, DQN_LAST_FRAME = 2 };
 
 /* Returns true if a frame of libdqlite must be held, and then sets up the
  * confirmation. */
-int dqn_confirmation_begin(struct dqn_confirmation *confirmation,
-                           const struct dqn_client *client,
-                           const struct dqc_frame *request,
-                           const struct dqc_frame *response, int position);
+bool dqn_confirmation_begin(struct dqn_confirmation *confirmation,
+                            const struct dqn_client *client,
+                            const struct dqc_frame *request,
+                            const struct dqc_frame *response, int position);
 
 enum dqn_confirmation_state { DQN_UNCONFIRMED, DQN_CONFIRMED, DQN_DEPOSED };
 

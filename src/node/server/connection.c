@@ -15,8 +15,8 @@ void dqn_start_timer(struct dqn_connection *connection, uv_timer_cb callback,
   uv_timer_start(&connection->timer, callback, (uint64_t)ms, 0);
 }
 
-int dqn_inject(struct dqn_connection *connection, const char *request,
-               size_t size)
+bool dqn_inject(struct dqn_connection *connection, const char *request,
+                size_t size)
 {
   connection->injected = request;
   return dqn_stream_prepend(&connection->stream, request, size);
@@ -29,7 +29,7 @@ static const char IDLE_TOO_LONG[] =
     "than the node's idle_in_transaction_timeout";
 
 /* An aborted transaction holds nothing that a timeout could release. */
-static int is_in_transaction(const struct dqn_client *client)
+static bool is_in_transaction(const struct dqn_client *client)
 {
   return client->db && !sqlite3_get_autocommit(client->db) &&
          !client->transaction.is_aborted;
@@ -39,7 +39,7 @@ static void on_idle(uv_timer_t *timer)
 {
   struct dqn_connection *connection = timer->data;
   if (!connection->is_idle || !is_in_transaction(connection->client)) return;
-  connection->is_idle = 0;
+  connection->is_idle = false;
   dqn_activity_warn(&connection->activity, "limit_exceeded", IDLE_TOO_LONG);
   /* Nothing can be injected in the middle of a result or a request. */
   if (connection->has_more_rows || connection->expects != DQN_HEADER ||
@@ -54,7 +54,7 @@ static void on_idle(uv_timer_t *timer)
 void dqn_await_client(struct dqn_connection *connection)
 {
   int64_t timeout_ms = connection->client->node->limits.idle_timeout_ms;
-  connection->is_idle = 1;
+  connection->is_idle = true;
   if (timeout_ms && is_in_transaction(connection->client))
     dqn_start_timer(connection, on_idle, timeout_ms);
 }
@@ -81,7 +81,7 @@ void dqn_interrupt_client(const sqlite3 *db)
        stream; stream = dqn_next_stream(node, stream)) {
     const struct dqn_connection *connection = (struct dqn_connection *)stream;
     if (connection->client->db != db) continue;
-    dqn_set_flag(&connection->client->is_interrupted, 1);
+    dqn_set_flag(&connection->client->is_interrupted, true);
     if (connection->has_more_rows && (dqn_is_set(&node->is_stopping) ||
                                       dqn_lock_ms(&connection->writer) >= 0))
       dqn_stream_shut_down(stream);

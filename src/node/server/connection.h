@@ -4,6 +4,8 @@
 #ifndef DQN_CONNECTION_H
 #define DQN_CONNECTION_H
 
+#include <stdbool.h>
+
 #include "node/io/stream.h"
 #include "node/raft/copies.h"
 #include "node/server/activity.h"
@@ -45,18 +47,19 @@ struct dqn_connection {
     int64_t after; /* from dqn_lease_last_ping */
   } promotion; /* receive.c */
   uv_timer_t timer; /* for an idle transaction, or for whatever is held */
-  int is_idle; /* the node waits for the client to send or to read something */
+  bool
+      is_idle; /* the node waits for the client to send or to read something */
 
   /* For its certificate (expiry.c) */
   uv_timer_t *expiry_timer; /* NULL without TLS */
   int64_t expires_ms; /* of dqn_wall_clock */
-  int has_expired, is_expiry_logged;
+  bool has_expired, is_expiry_logged;
 
   struct dqc_frame frame; /* the last request; its body is in request_buffer */
   struct dqn_request request; /* what is still needed of it for the response */
   const char *injected; /* that request, if the client gets no response */
   uv_buf_t response; /* the current frame, as the client gets it */
-  int has_more_rows; /* more ROWS frames follow the last response */
+  bool has_more_rows; /* more ROWS frames follow the last response */
   dqn_failure failure;
   struct dqc_buf admin_response;
 
@@ -76,7 +79,7 @@ static inline struct dqn_connection *dqn_connection_of(const void *handle)
 }
 
 /* True if every request that has begun to run has its whole response. */
-static inline int
+static inline bool
 dqn_is_between_requests(const struct dqn_connection *connection)
 {
   return connection->stream.is_reading && !connection->has_more_rows &&
@@ -90,8 +93,8 @@ void dqn_start_timer(struct dqn_connection *connection, uv_timer_cb callback,
 
 /* Puts a request of the node's own before the client's next one. Returns false
  * if there is no memory. */
-int dqn_inject(struct dqn_connection *connection, const char *request,
-               size_t size);
+bool dqn_inject(struct dqn_connection *connection, const char *request,
+                size_t size);
 
 /* Discards the response to that request. */
 void dqn_finish_injected(struct dqn_connection *connection);

@@ -15,29 +15,29 @@
 /* A node that stops waits this long for requests that are on their way. */
 #define LINGER_MS 50
 
-static int has_lock(const struct dqn_activity *activity)
+static bool has_lock(const struct dqn_activity *activity)
 {
   return dqn_lock_ms(activity->writer) >= 0;
 }
 
-static int uses_database(const struct dqn_activity *activity)
+static bool uses_database(const struct dqn_activity *activity)
 {
   return activity->client->database != NULL;
 }
 
 /* Reads continue during a transfer, so it does not wait for them. */
-static int awaits_response(const struct dqn_activity *activity)
+static bool awaits_response(const struct dqn_activity *activity)
 {
   const struct dqn_client *client = activity->client;
-  if (activity->writer->state != DQN_WRITER_IDLE) return 1;
-  if (client->stream->is_reading || client->stream->is_paused) return 0;
+  if (activity->writer->state != DQN_WRITER_IDLE) return true;
+  if (client->stream->is_reading || client->stream->is_paused) return false;
   return has_lock(activity) || dqn_is_set(&client->is_write) ||
          (dqn_is_set(&client->node->is_shutting_down) &&
           uses_database(activity));
 }
 
-static int any_client(const struct dqn_node *node,
-                      int (*predicate)(const struct dqn_activity *))
+static bool any_client(const struct dqn_node *node,
+                       bool (*predicate)(const struct dqn_activity *))
 {
   const struct dqn_activity *activity = node->activities;
   while (activity && !predicate(activity)) activity = activity->next;
@@ -45,8 +45,8 @@ static int any_client(const struct dqn_node *node,
 }
 
 /* No commit finishes on a disk that has failed or is hung. */
-static int is_overdue(const struct dqn_drain *drain, struct dqn_node *node,
-                      int limit_ms)
+static bool is_overdue(const struct dqn_drain *drain, struct dqn_node *node,
+                       int limit_ms)
 {
   struct dqn_disk_status disk = dqn_disk_status(node->disk);
   return dqn_now() - drain->began_at >= limit_ms || disk.error ||
@@ -69,36 +69,36 @@ static void begin(struct dqn_drain *drain, const struct dqn_client *client,
   node->n_draining++;
 }
 
-static int is_lingering(const struct dqn_drain *drain,
-                        const struct dqn_node *node)
+static bool is_lingering(const struct dqn_drain *drain,
+                         const struct dqn_node *node)
 {
   return dqn_is_set(&node->is_shutting_down) &&
          dqn_now() - drain->refusing_since < LINGER_MS &&
          any_client(node, uses_database);
 }
 
-int dqn_drain_advance(struct dqn_drain *drain, const struct dqn_client *client,
-                      uint64_t id)
+bool dqn_drain_advance(struct dqn_drain *drain,
+                       const struct dqn_client *client, uint64_t id)
 {
   struct dqn_node *node = client->node;
   DQN_ASSERT_LOOP_THREAD(node);
   if (drain->state == DQN_NOT_DRAINING) begin(drain, client, id);
-  if (drain->state == DQN_NOT_DRAINING) return 1;
+  if (drain->state == DQN_NOT_DRAINING) return true;
   if (drain->state == DQN_AWAITING_HOLDERS) {
     if (any_client(node, has_lock) && !is_overdue(drain, node, TRANSACTION_MS))
-      return 0;
+      return false;
     drain->state = DQN_REFUSING;
     drain->refusing_since = dqn_now();
-    dqn_set_flag(&node->n_refusing, node->n_refusing + 1);
+    dqn_store(&node->n_refusing, node->n_refusing + 1);
   }
   if (!is_overdue(drain, node, MAX_DRAIN_MS) &&
       (any_client(node, awaits_response) || is_lingering(drain, node)))
-    return 0;
+    return false;
   node->is_drained = dqn_is_set(&node->is_shutting_down);
-  return 1;
+  return true;
 }
 
-int dqn_drain_holds(const struct dqn_node *node, int request_type)
+bool dqn_drain_holds(const struct dqn_node *node, int request_type)
 {
   return node->is_drained && request_type != DQC_REQUEST_TRANSFER;
 }
@@ -109,7 +109,7 @@ void dqn_drain_end(struct dqn_drain *drain, struct dqn_node *node)
     return;
   node->n_draining--;
   if (drain->state == DQN_REFUSING)
-    dqn_set_flag(&node->n_refusing, node->n_refusing - 1);
+    dqn_store(&node->n_refusing, node->n_refusing - 1);
   drain->state = DQN_NOT_DRAINING;
 }
 

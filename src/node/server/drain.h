@@ -5,6 +5,8 @@
 #ifndef DQN_DRAIN_H
 #define DQN_DRAIN_H
 
+#include <stdbool.h>
+
 #include "node/state.h"
 
 #pragma GCC visibility push(hidden)
@@ -21,12 +23,12 @@ struct dqn_drain {
 
 /* Starts or continues the drain for a TRANSFER to the node with this id.
  * Returns true once libdqlite may have the request. */
-int dqn_drain_advance(struct dqn_drain *drain, const struct dqn_client *client,
-                      uint64_t id);
+bool dqn_drain_advance(struct dqn_drain *drain,
+                       const struct dqn_client *client, uint64_t id);
 
 /* True if a request must not begin, because the node might stop before it has
  * responded. dqn_announce_shutdown refuses it instead. */
-int dqn_drain_holds(const struct dqn_node *node, int request_type);
+bool dqn_drain_holds(const struct dqn_node *node, int request_type);
 
 /* Call this when the request has its response, or its connection closes. */
 void dqn_drain_end(struct dqn_drain *drain, struct dqn_node *node);

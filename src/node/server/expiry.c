@@ -23,7 +23,7 @@ static bool is_client(const struct dqn_connection *connection)
   return connection->client->rights || connection->client->database;
 }
 
-int dqn_expiry_applies(const struct dqn_connection *connection)
+bool dqn_expiry_applies(const struct dqn_connection *connection)
 {
   return connection->has_expired && is_client(connection);
 }
@@ -46,7 +46,7 @@ static void warn_if_expiring(const struct dqn_connection *connection)
 }
 
 /* No other thread uses the database while libdqlite is reading. */
-static int is_between_transactions(const struct dqn_connection *connection)
+static bool is_between_transactions(const struct dqn_connection *connection)
 {
   sqlite3 *db = connection->client->db;
   return dqn_is_between_requests(connection) &&
@@ -65,7 +65,7 @@ static void on_timer(uv_timer_t *timer)
   if (left_ms > 0 && is_client(connection)) warn_if_expiring(connection);
   if (!dqn_expiry_applies(connection)) return;
   if (!connection->is_expiry_logged) {
-    connection->is_expiry_logged = 1;
+    connection->is_expiry_logged = true;
     dqn_activity_warn(
         &connection->activity, "refused",
         DQN_EXPIRED ", so its connection ends after the current transaction");

@@ -3,6 +3,8 @@
 #ifndef DQN_EXPIRY_H
 #define DQN_EXPIRY_H
 
+#include <stdbool.h>
+
 #include "node/server/connection.h"
 
 #pragma GCC visibility push(hidden)
@@ -13,10 +15,10 @@ void dqn_expiry_start(struct dqn_connection *connection, int64_t expires);
 void dqn_expiry_stop(struct dqn_connection *connection);
 
 /* True if the certificate has expired, and the peer is known to be a client. */
-int dqn_expiry_applies(const struct dqn_connection *connection);
+bool dqn_expiry_applies(const struct dqn_connection *connection);
 
 /* True if the client's next request must be refused. */
-static inline int dqn_expiry_refuses(const struct dqn_client *client)
+static inline bool dqn_expiry_refuses(const struct dqn_client *client)
 {
   return client->is_expired &&
          (!client->db || sqlite3_get_autocommit(client->db));

@@ -21,14 +21,14 @@
 #define MAX_LIST_STATEMENTS 100
 #define MAX_LIST_BYTES (4 * DQN_SMALL_REQUEST_BYTES)
 
-int dqn_group_begin(struct dqn_client *carrier)
+bool dqn_group_begin(struct dqn_client *carrier)
 {
   struct dqn_group *group = calloc(1, sizeof *group);
-  if (!group) return 0;
+  if (!group) return false;
   group->end = &group->first;
   carrier->group = group;
   carrier->run_group = dqn_run_group;
-  return 1;
+  return true;
 }
 
 static void free_writes(struct dqn_write *first)
@@ -50,22 +50,22 @@ void dqn_group_end(struct dqn_client *carrier)
 
 /* ---- collecting ---- */
 
-static int enforces_foreign_keys(const struct dqn_client *client)
+static bool enforces_foreign_keys(const struct dqn_client *client)
 {
   int is_on = 0;
   sqlite3_db_config(client->db, SQLITE_DBCONFIG_ENABLE_FKEY, -1, &is_on);
   return is_on;
 }
 
-static int can_ever_join(const struct dqn_client *client)
+static bool can_ever_join(const struct dqn_client *client)
 {
   return client->access != DQN_READ_ACCESS && !client->has_own_settings &&
          !client->has_temp_objects;
 }
 
 /* True if its writes have the same effect on the carrier's connection. */
-static int can_join(const struct dqn_client *client,
-                    const struct dqn_client *carrier)
+static bool can_join(const struct dqn_client *client,
+                     const struct dqn_client *carrier)
 {
   return client->db && !dqn_is_set(&client->is_killed) &&
          client->access == carrier->access && can_ever_join(client) &&
@@ -77,7 +77,7 @@ static int can_join(const struct dqn_client *client,
 
 /* Requests that are malformed, or use the format for more than 255 parameters,
  * are left to libdqlite. */
-static int decode(struct dqc_frame request, struct dqc_message *message)
+static bool decode(struct dqc_frame request, struct dqc_message *message)
 {
   request.schema &= (uint8_t)~DQC_LIST_FLAGS;
   return dqn_runs_statement(request.type) && request.schema == 0 &&
@@ -91,8 +91,8 @@ static const char *groupable_sql(const struct dqn_group *group,
                                  const struct dqc_frame *request,
                                  const struct dqn_prepared *prepared)
 {
-  int has_text = request->type == DQC_REQUEST_EXEC_SQL ||
-                 request->type == DQC_REQUEST_QUERY_SQL;
+  bool has_text = request->type == DQC_REQUEST_EXEC_SQL ||
+                  request->type == DQC_REQUEST_QUERY_SQL;
   const struct dqn_write *known =
       has_text && dqn_list_flags(request) ? group->first : NULL;
   for (int i = 0; known && i < MAX_COMPARED_TEXTS; i++, known = known->next) {
@@ -143,7 +143,7 @@ static struct dqn_write *copy_transaction(const struct dqn_group *group,
     if (!(*end = write = copy_write(group, *input, prepared))) break;
     input->ptr += write->request_bytes;
     input->len -= write->request_bytes;
-    int continues = (write->list_flags & DQC_LIST_CONTINUES) != 0;
+    bool continues = (write->list_flags & DQC_LIST_CONTINUES) != 0;
     if (continues != (n > 0) || input->ptr - start > MAX_LIST_BYTES) break;
     if (!(write->list_flags & DQC_LIST_HAS_MORE)) return first;
   }
@@ -151,7 +151,7 @@ static struct dqn_write *copy_transaction(const struct dqn_group *group,
   return NULL;
 }
 
-static int has_room(const struct dqn_group *group)
+static bool has_room(const struct dqn_group *group)
 {
   return group->n < MAX_WRITES && group->bytes < MAX_COPIED_BYTES;
 }
@@ -180,21 +180,21 @@ struct dqn_write *dqn_group_add(struct dqn_client *carrier,
 
 /* ---- lists that are not in a group ---- */
 
-int dqn_is_partial_list(struct dqc_bytes input)
+bool dqn_is_partial_list(struct dqc_bytes input)
 {
   struct dqc_frame request;
   size_t size;
-  if (input.len >= MAX_LIST_BYTES) return 0;
+  if (input.len >= MAX_LIST_BYTES) return false;
   for (int n = 0; n < MAX_LIST_STATEMENTS; n++) {
     int rc = dqc_frame_next(input, DQN_SMALL_REQUEST_BYTES, &request, &size);
     if (rc) return rc == DQC_WANT_READ;
     int flags = dqn_list_flags(&request);
-    int continues = (flags & DQC_LIST_CONTINUES) != 0;
+    bool continues = (flags & DQC_LIST_CONTINUES) != 0;
     if (continues != (n > 0) || !(flags & DQC_LIST_HAS_MORE)) break;
     input.ptr += size;
     input.len -= size;
   }
-  return 0;
+  return false;
 }
 
 /* A draining node has already chosen "not leader". */
@@ -223,7 +223,7 @@ static void note_counts(const struct dqn_write *write,
 int dqn_group_answer(const struct dqn_write *first, struct dqn_client *client,
                      uv_buf_t commit, struct dqc_buf *responses)
 {
-  int has_committed = dqn_frame_of(commit).type == DQC_RESPONSE_RESULT;
+  bool has_committed = dqn_frame_of(commit).type == DQC_RESPONSE_RESULT;
   const struct dqn_write *write = first;
   do {
     struct dqc_bytes response = {(const uint8_t *)commit.base, commit.len};

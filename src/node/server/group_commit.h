@@ -5,6 +5,7 @@
 #ifndef DQN_GROUP_COMMIT_H
 #define DQN_GROUP_COMMIT_H
 
+#include <stdbool.h>
 #include <uv.h>
 
 #include "node/server/statement_info.h"
@@ -14,7 +15,7 @@
 
 /* Gives the client an empty group, which takes the place of the next statement
  * on its connection. Returns false if there is no memory. */
-int dqn_group_begin(struct dqn_client *carrier);
+bool dqn_group_begin(struct dqn_client *carrier);
 
 /* Adds the groupable requests at the start of a client's input. Returns the
  * first, or NULL if there is none or the client cannot join this group. */
@@ -39,7 +40,7 @@ void dqn_group_end(struct dqn_client *carrier);
 
 /* True if the input begins with an atomic list whose end has yet to arrive, and
  * which may still be small enough for a group. */
-int dqn_is_partial_list(struct dqc_bytes input);
+bool dqn_is_partial_list(struct dqc_bytes input);
 
 /* Makes the current request fail. It belongs to a list that no group took. */
 void dqn_refuse_list(struct dqn_client *client);

@@ -24,7 +24,7 @@ struct dqn_listener {
   struct dqn_client *client;
 };
 
-static int can_answer(const struct dqn_client *client, uint64_t id)
+static bool can_answer(const struct dqn_client *client, uint64_t id)
 {
   return id >> TAG_SHIFT == DQN_AWAIT_COMMIT && client->db &&
          client->database && !dqn_lease_has_stepped_down(client->node);
@@ -54,7 +54,7 @@ static void on_timer(uv_timer_t *timer)
   dqn_stream_unpause(client->stream);
 }
 
-int dqn_hold_until_commit(struct dqn_client *client, uint64_t id)
+bool dqn_hold_until_commit(struct dqn_client *client, uint64_t id)
 {
   struct dqn_stream *stream = client->stream;
   uint64_t now = uv_now(stream->handle->loop);
@@ -62,10 +62,10 @@ int dqn_hold_until_commit(struct dqn_client *client, uint64_t id)
   dqn_stop_listening(client);
   if (!can_answer(client, id) || now >= end ||
       ((client->database->commits ^ id) & COUNT_MASK) != 0)
-    return 0;
+    return false;
   struct dqn_listener **list = &client->database->listeners;
   struct dqn_listener *listener = malloc(sizeof *listener);
-  if (!listener) return 0;
+  if (!listener) return false;
   *listener =
       (struct dqn_listener){.next = *list, .link = list, .client = client};
   if (*list) (*list)->link = &listener->next;
@@ -73,7 +73,7 @@ int dqn_hold_until_commit(struct dqn_client *client, uint64_t id)
   uv_timer_init(stream->handle->loop, &listener->timer);
   uv_timer_start(&listener->timer, on_timer, end - now, 0);
   dqn_stream_pause(stream);
-  return 1;
+  return true;
 }
 
 /* The requests resume in their own callbacks, outside libdqlite's. */

@@ -12,13 +12,15 @@
 #ifndef DQN_NOTIFY_H
 #define DQN_NOTIFY_H
 
+#include <stdbool.h>
+
 #include "node/state.h"
 
 #pragma GCC visibility push(hidden)
 
 /* Takes the id of a CLIENT request that libdqlite has not seen yet. Returns
  * true if it has to wait; the stream is then paused until the wait ends. */
-int dqn_hold_until_commit(struct dqn_client *client, uint64_t id);
+bool dqn_hold_until_commit(struct dqn_client *client, uint64_t id);
 
 /* Returns the answer to such an id, or 0 if the node cannot tell. */
 uint64_t dqn_answer_await(const struct dqn_client *client, uint64_t id);

@@ -4,6 +4,7 @@
 #include "node/server/reader.h"
 
 #include <inttypes.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/ioctl.h>
@@ -49,13 +50,13 @@ struct dqn_reader {
   int64_t idle_ms; /* since its last progress */
   int64_t first_wal_bytes, last_wal_bytes; /* at its first and last progress */
   size_t unsent_bytes; /* at the last tick */
-  int is_reading_rows; /* the latest frame was not the last of its result */
-  int holds_large_wal;
+  bool is_reading_rows; /* the latest frame was not the last of its result */
+  bool holds_large_wal;
 };
 
 /* ---- the client's state ---- */
 
-static int has_snapshot(const struct dqn_client *client)
+static bool has_snapshot(const struct dqn_client *client)
 {
   return client->db &&
          sqlite3_txn_state(client->db, "main") == SQLITE_TXN_READ;
@@ -72,7 +73,7 @@ static void measure_wal(const struct dqn_client *client)
 
 /* True if libdqlite waits for the client to send or to read something. No other
  * thread is then using the client's database. */
-static int is_awaited(const struct dqn_activity *activity)
+static bool is_awaited(const struct dqn_activity *activity)
 {
   const struct dqn_stream *stream = activity->client->stream;
   return activity->state != DQN_RUNNING &&
@@ -87,7 +88,7 @@ static void note_progress(struct dqn_reader *reader)
 }
 
 /* True if SQLite has read a page for the client since the previous call. */
-static int has_read_pages(const struct dqn_client *client)
+static bool has_read_pages(const struct dqn_client *client)
 {
   int hits = 0, misses = 0, unused;
   sqlite3_db_status(client->db, SQLITE_DBSTATUS_CACHE_HIT, &hits, &unused, 1);
@@ -118,7 +119,7 @@ static void poll_progress(struct dqn_reader *reader)
   reader->unsent_bytes = unsent;
 }
 
-static void set_large_wal(struct dqn_reader *reader, int is_large)
+static void set_large_wal(struct dqn_reader *reader, bool is_large)
 {
   dqn_postpone_snapshots(reader->activity->client->node,
                          is_large - reader->holds_large_wal);
@@ -127,19 +128,19 @@ static void set_large_wal(struct dqn_reader *reader, int is_large)
 
 /* ---- ending a snapshot ---- */
 
-static int is_stalled(const struct dqn_reader *reader,
-                      const struct dqn_client *client)
+static bool is_stalled(const struct dqn_reader *reader,
+                       const struct dqn_client *client)
 {
   int64_t growth = client->database->wal_bytes - reader->last_wal_bytes;
-  int is_fast = growth > dqn_wal_limit(client->node);
+  bool is_fast = growth > dqn_wal_limit(client->node);
   return reader->idle_ms >= (is_fast ? FAST_GROWTH_IDLE_MS : MAX_IDLE_MS);
 }
 
 /* If forgotten readers were ended one by one, a younger one might always
  * prevent the checkpoint. So those that have done nothing since the first
  * commit after their snapshot are ended together with a stalled one. */
-static int overlaps_stalled_reader(const struct dqn_reader *reader,
-                                   const struct dqn_database *database)
+static bool overlaps_stalled_reader(const struct dqn_reader *reader,
+                                    const struct dqn_database *database)
 {
   return dqn_coarse_now() < database->reader_stalled_at + OVERLAP_WINDOW_MS &&
          reader->last_wal_bytes == reader->first_wal_bytes &&
@@ -165,7 +166,7 @@ static void log_abort(const struct dqn_activity *activity)
 static void end_snapshot(struct dqn_activity *activity)
 {
   struct dqn_client *client = activity->client;
-  int is_in_transaction = !sqlite3_get_autocommit(client->db);
+  bool is_in_transaction = !sqlite3_get_autocommit(client->db);
   const char *reason = is_in_transaction ? TRANSACTION_ABORTED : QUERY_ABORTED;
   log_abort(activity);
   if (activity->state == DQN_SENDING_ROWS) {
@@ -239,7 +240,7 @@ void dqn_reader_update(struct dqn_activity *activity)
 void dqn_reader_close(struct dqn_activity *activity)
 {
   if (!activity->reader) return;
-  set_large_wal(activity->reader, 0);
+  set_large_wal(activity->reader, false);
   uv_close((uv_handle_t *)&activity->reader->timer, (uv_close_cb)free);
   activity->reader = NULL;
 }
@@ -248,9 +249,9 @@ void dqn_reader_close(struct dqn_activity *activity)
 int64_t dqn_reader_ms(const struct dqn_activity *activity)
 {
   if (activity->reader) return dqn_coarse_now() - activity->reader->began_at;
-  int is_reading = activity->state == DQN_RUNNING && activity->client->db &&
-                   !dqn_is_set(&activity->client->is_write) &&
-                   dqn_lock_ms(activity->writer) < 0;
+  bool is_reading = activity->state == DQN_RUNNING && activity->client->db &&
+                    !dqn_is_set(&activity->client->is_write) &&
+                    dqn_lock_ms(activity->writer) < 0;
   return is_reading ? dqn_coarse_now() - activity->changed_at : -1;
 }
 

@@ -4,6 +4,7 @@
 
 #include "node/server/receive.h"
 
+#include <stdbool.h>
 #include <string.h>
 
 #include "core/le.h"
@@ -38,16 +39,17 @@ static void hold_input(struct dqn_connection *connection)
   dqn_stream_pause(&connection->stream);
 }
 
-static int admit_transfer(struct dqn_connection *connection, uint64_t id)
+static bool admit_transfer(struct dqn_connection *connection, uint64_t id)
 {
-  if (dqn_drain_advance(&connection->drain, connection->client, id)) return 1;
+  if (dqn_drain_advance(&connection->drain, connection->client, id))
+    return true;
   hold_input(connection);
-  return 0;
+  return false;
 }
 
 /* Raft waits for a node that lacks entries, but promotes any other at once, even
  * if it can no longer be reached. So that one must first answer a ping. */
-static int admit_promotion(struct dqn_connection *connection, uint64_t id)
+static bool admit_promotion(struct dqn_connection *connection, uint64_t id)
 {
   struct dqn_node *node = connection->client->node;
   const struct dqn_follower *follower = dqn_find_follower(node->progress, id);
@@ -59,22 +61,22 @@ static int admit_promotion(struct dqn_connection *connection, uint64_t id)
       follower->answered_ping > connection->promotion.after ||
       dqn_lease_is_other_voter(node, id) || dqn_lease_has_stepped_down(node))
     connection->promotion.deadline = 0;
-  if (dqn_now() >= connection->promotion.deadline) return 1;
+  if (dqn_now() >= connection->promotion.deadline) return true;
   dqn_lease_ping_member(node, id, connection->promotion.after);
   hold_input(connection);
-  return 0;
+  return false;
 }
 
 /* An ASSIGN without a role promotes to voter. */
-static int is_promotion(const struct dqc_frame *request)
+static bool is_promotion(const struct dqc_frame *request)
 {
   return request->type == DQC_REQUEST_ASSIGN &&
          (request->body.len == DQC_WORD ||
           dqc_load64(request->body.ptr + DQC_WORD) == DQN_VOTER);
 }
 
-static int needs_members(const struct dqn_connection *connection,
-                         int request_type)
+static bool needs_members(const struct dqn_connection *connection,
+                          int request_type)
 {
   return dqn_lease_needs_members(connection->client->node) &&
          !connection->injected &&
@@ -128,7 +130,7 @@ static void enqueue(struct dqn_connection *connection,
 
 /* Returns false if the next request has to wait. The write queue, the drain,
  * dumps and the check of rights need all of a small one. */
-static int admit(struct dqn_connection *connection, struct dqc_bytes input)
+static bool admit(struct dqn_connection *connection, struct dqc_bytes input)
 {
   struct dqc_frame request;
   size_t size;
@@ -143,15 +145,15 @@ static int admit(struct dqn_connection *connection, struct dqc_bytes input)
         input.ptr[4] == DQC_REQUEST_TRANSFER || connection->client->rights))) {
     if (connection->is_idle)
       dqn_await_client(connection); /* restarts the timer */
-    return 0;
+    return false;
   }
-  if (dqn_drain_holds(connection->client->node, input.ptr[4])) return 0;
-  connection->is_idle = 0;
-  dqn_set_flag(&connection->client->is_write, 0);
+  if (dqn_drain_holds(connection->client->node, input.ptr[4])) return false;
+  connection->is_idle = false;
+  dqn_set_flag(&connection->client->is_write, false);
   if (needs_members(connection, input.ptr[4]))
     return dqn_inject(connection, LIST_MEMBERS, sizeof LIST_MEMBERS);
   connection->client->is_expired = dqn_expiry_applies(connection);
-  if (rc != DQC_DONE || dqn_expiry_refuses(connection->client)) return 1;
+  if (rc != DQC_DONE || dqn_expiry_refuses(connection->client)) return true;
   if (request.type == DQC_REQUEST_TRANSFER)
     return admit_transfer(connection, dqc_load64(request.body.ptr));
   if (is_promotion(&request) && dqn_is_admin(connection->client))
@@ -209,7 +211,7 @@ static size_t on_body_bytes(struct dqn_connection *connection, size_t size)
   if (size < missing) return size;
   if (request.body.len <= DQN_SMALL_REQUEST_BYTES) return missing;
   if (missing > 1) return missing - 1;
-  connection->is_idle = 0;
+  connection->is_idle = false;
   request.body.ptr = (uint8_t *)connection->request_buffer.base;
   if (connection->writer.state == DQN_WRITER_IDLE &&
       connection->request_buffer.len == request.body.len - 1)
@@ -281,7 +283,7 @@ static int finish_request(struct dqn_connection *connection)
   if (client->transaction.rollback_reason) dqn_set_authorizer(client);
   if (frame->type == DQC_REQUEST_CONNECT) {
     connection->expects = DQN_RAFT;
-    connection->activity.is_internal = 1;
+    connection->activity.is_internal = true;
     connection->peer = dqn_peer_open(client->node, &connection->stream, body);
   }
   return 0;
@@ -323,7 +325,7 @@ static void on_read(uv_stream_t *handle, ssize_t n, const uv_buf_t *buf)
 {
   struct dqn_connection *connection = dqn_connection_of(handle);
   struct dqn_disk *disk = connection->client->node->disk;
-  connection->is_idle = 0;
+  connection->is_idle = false;
   if (n > 0 && connection->expects == DQN_RAFT) {
     if (disk && !dqn_disk_admit(disk, (size_t)n)) n = UV_ENOBUFS;
   } else if (n > 0 && advance(connection, buf->base, (size_t)n) != 0) {

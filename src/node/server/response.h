@@ -3,6 +3,7 @@
 #ifndef DQN_RESPONSE_H
 #define DQN_RESPONSE_H
 
+#include <stdbool.h>
 #include <uv.h>
 
 #include "core/le.h"
@@ -29,7 +30,7 @@ void dqn_sign_response(uint8_t *header);
 /* Tells a client that has asked for it whether a statement has inserted a
  * rowid. `response` is the statement's last frame, and has been signed. */
 void dqn_report_rowid(const struct dqn_client *client, uv_buf_t response,
-                      int is_new, int64_t rowid);
+                      bool is_new, int64_t rowid);
 
 /* Returns what the client gets instead, which is in the same buffer or in
  * `failure`. */

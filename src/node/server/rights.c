@@ -16,19 +16,19 @@
 static const char UNRESERVED[] =
     "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_.-";
 
-static int has_word(const char *words, const char *word)
+static bool has_word(const char *words, const char *word)
 {
   size_t length = strlen(word);
   while (*words) {
     size_t n = strcspn(words, " ");
-    if (n == length && memcmp(words, word, n) == 0) return 1;
+    if (n == length && memcmp(words, word, n) == 0) return true;
     words += n + (words[n] == ' ');
   }
-  return 0;
+  return false;
 }
 
-static int has_right(const struct dqn_client *client, const char *verb,
-                     const char *database)
+static bool has_right(const struct dqn_client *client, const char *verb,
+                      const char *database)
 {
   char word[sizeof "write:" + 3 * MAX_NAME_BYTES];
   char *end = word + sprintf(word, "%s:", verb);
@@ -38,7 +38,7 @@ static int has_right(const struct dqn_client *client, const char *verb,
   return has_word(client->rights, word);
 }
 
-int dqn_is_admin(const struct dqn_client *client)
+bool dqn_is_admin(const struct dqn_client *client)
 {
   return !client->rights || has_word(client->rights, "admin");
 }
@@ -76,7 +76,7 @@ static int check_database(struct dqn_client *client,
   if (client->stream->input.size < DQC_HEADER + size ||
       strnlen(name, size) == size || strlen(name) > MAX_NAME_BYTES)
     return refuse(client, "the database name is malformed");
-  int may_write = has_right(client, "write", name);
+  bool may_write = has_right(client, "write", name);
   client->requested_access = may_write ? DQN_WRITE_ACCESS : DQN_READ_ACCESS;
   if (may_write || has_right(client, "read", name)) return 0;
   if (strcmp(name, DQN_STATUS_DATABASE) == 0)

@@ -5,12 +5,14 @@
 #ifndef DQN_RIGHTS_H
 #define DQN_RIGHTS_H
 
+#include <stdbool.h>
+
 #include "node/state.h"
 
 #pragma GCC visibility push(hidden)
 
 /* True for a client with the right "admin", and for one without restrictions. */
-int dqn_is_admin(const struct dqn_client *client);
+bool dqn_is_admin(const struct dqn_client *client);
 
 /* Returns 0, or forces an error and returns its code. This is only for a client
  * with `rights`. The body of a request must be present if it is small. */

@@ -3,6 +3,8 @@
 #ifndef DQN_SEND_H
 #define DQN_SEND_H
 
+#include <stdbool.h>
+
 #include "node/server/connection.h"
 
 #pragma GCC visibility push(hidden)
@@ -24,7 +26,7 @@ void dqn_disconnect(struct dqn_connection *connection, const char *reason);
 
 /* Disconnects all clients that have a database open. Returns false if some of
  * those databases have yet to be closed. */
-int dqn_close_sessions(struct dqn_node *node, const char *reason);
+bool dqn_close_sessions(struct dqn_node *node, const char *reason);
 
 /* Tells an idle client that the node is shutting down, if it is. */
 void dqn_announce_shutdown(struct dqn_connection *connection);

@@ -18,15 +18,15 @@ struct dqn_prepared_statement {
 
 /* ---- texts ---- */
 
-static int has_word(struct dqc_bytes text, const char *one, const char *other)
+static bool has_word(struct dqc_bytes text, const char *one, const char *other)
 {
   while (text.len > 0) {
     struct dqc_token token = dqc_token_first(text);
-    if (dqc_token_is(token, one) || dqc_token_is(token, other)) return 1;
+    if (dqc_token_is(token, one) || dqc_token_is(token, other)) return true;
     text.ptr += token.bytes.len;
     text.len -= token.bytes.len;
   }
-  return 0;
+  return false;
 }
 
 static enum dqn_lock_need need_of(const struct dqc_sql *sql,
@@ -50,7 +50,7 @@ static enum dqn_lock_need need_of(const struct dqc_sql *sql,
 
 /* The text follows the id of the database. */
 static struct dqn_statement_info examine_text(struct dqc_bytes body,
-                                              int is_in_list)
+                                              bool is_in_list)
 {
   struct dqn_statement_info info = {.need = DQN_NO_LOCK};
   const char *start = (const char *)body.ptr + DQC_WORD;
@@ -63,7 +63,7 @@ static struct dqn_statement_info examine_text(struct dqc_bytes body,
   struct dqc_sql sql;
   dqc_sql_init(&sql, dqc_alloc_default);
   dqc_sql_scan(&sql, text);
-  int is_list_read =
+  bool is_list_read =
       is_in_list && sql.kind == DQC_SQL_READ && !sql.more && !sql.explain;
   info.need = is_list_read ? DQN_GROUPABLE : need_of(&sql, text);
   info.yields_rows = is_list_read || sql.returning;
@@ -75,7 +75,7 @@ static struct dqn_statement_info examine_text(struct dqc_bytes body,
 
 /* ---- prepared statements ---- */
 
-int dqn_is_prepared(const struct dqn_prepared *prepared, uint32_t id)
+bool dqn_is_prepared(const struct dqn_prepared *prepared, uint32_t id)
 {
   return id < prepared->n && prepared->list[id].text;
 }
@@ -97,7 +97,7 @@ void dqn_forget_statements(struct dqn_prepared *prepared)
 static int add_statement(struct dqn_prepared *prepared, uint32_t id,
                          struct dqc_bytes body)
 {
-  struct dqn_statement_info info = examine_text(body, 0);
+  struct dqn_statement_info info = examine_text(body, false);
   if (id >= prepared->n) {
     size_t n = 2 * ((size_t)id + 1);
     struct dqn_prepared_statement *list =
@@ -134,7 +134,7 @@ struct dqn_statement_info dqn_examine(const struct dqc_frame *request,
   struct dqn_statement_info info = {.need = DQN_NO_LOCK};
   int type = request->type;
   if (type == DQC_REQUEST_EXEC_SQL || type == DQC_REQUEST_QUERY_SQL) {
-    info = examine_text(request->body, dqn_list_flags(request));
+    info = examine_text(request->body, dqn_list_flags(request) != 0);
   } else if (dqn_runs_statement(type)) {
     uint32_t id = dqc_load32(request->body.ptr + DQN_STATEMENT_ID_OFFSET);
     if (dqn_is_prepared(prepared, id)) info = prepared->list[id].info;

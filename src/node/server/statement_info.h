@@ -3,6 +3,8 @@
 #ifndef DQN_STATEMENT_INFO_H
 #define DQN_STATEMENT_INFO_H
 
+#include <stdbool.h>
+
 #include "node/state.h"
 
 #pragma GCC visibility push(hidden)
@@ -22,7 +24,7 @@ enum dqn_lock_need {
 
 struct dqn_statement_info {
   enum dqn_lock_need need;
-  int yields_rows;
+  bool yields_rows;
   const char *sql; /* only if it is groupable */
 };
 
@@ -38,8 +40,7 @@ int dqn_note_prepared(struct dqn_prepared *prepared,
                       const struct dqc_frame *request,
                       const struct dqc_frame *response);
 
-/* Returns false if there is no such statement. */
-int dqn_is_prepared(const struct dqn_prepared *prepared, uint32_t id);
+bool dqn_is_prepared(const struct dqn_prepared *prepared, uint32_t id);
 
 void dqn_forget_statement(struct dqn_prepared *prepared, uint32_t id);
 void dqn_forget_statements(struct dqn_prepared *prepared);
@@ -57,7 +58,7 @@ struct dqn_statement_info dqn_examine(const struct dqc_frame *request,
 void dqn_copy_sql(const struct dqc_frame *request,
                   const struct dqn_prepared *prepared, char sql[DQN_SQL_SIZE]);
 
-static inline int dqn_runs_statement(int request_type)
+static inline bool dqn_runs_statement(int request_type)
 {
   return dqn_is_query(request_type) || request_type == DQC_REQUEST_EXEC ||
          request_type == DQC_REQUEST_EXEC_SQL;

@@ -22,9 +22,9 @@ static void check_statement(struct dqn_prepared *prepared, int type,
 }
 
 /* Most requests run a statement, so those skip the search for the layout. */
-static int is_known(const struct dqc_frame *request)
+static bool is_known(const struct dqc_frame *request)
 {
-  if (dqn_runs_statement(request->type) && request->schema == 0) return 1;
+  if (dqn_runs_statement(request->type) && request->schema == 0) return true;
   return request->type != DQC_REQUEST_HEARTBEAT &&
          dqc_layout_of(DQC_TO_SERVER, request->type, request->schema);
 }
@@ -48,7 +48,7 @@ static int check_type(struct dqn_client *client,
 }
 
 int dqn_validate_header(struct dqn_client *client, uint8_t *header,
-                        int is_first, struct dqc_frame *request)
+                        bool is_first, struct dqc_frame *request)
 {
   uint32_t words = dqc_load32(header);
   if (words == 0 || words > DQC_FRAME_MAX / DQC_WORD)

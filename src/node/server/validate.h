@@ -4,6 +4,8 @@
 #ifndef DQN_VALIDATE_H
 #define DQN_VALIDATE_H
 
+#include <stdbool.h>
+
 #include "node/server/statement_info.h"
 
 #pragma GCC visibility push(hidden)
@@ -14,7 +16,7 @@
  * closed. They may also rewrite it in place, into a harmless one that fails.
  * The first fills in the request, except for the pointer to its body. */
 int dqn_validate_header(struct dqn_client *client, uint8_t *header,
-                        int is_first, struct dqc_frame *request);
+                        bool is_first, struct dqc_frame *request);
 int dqn_validate_body(struct dqn_client *client,
                       const struct dqc_frame *request,
                       struct dqn_prepared *prepared);

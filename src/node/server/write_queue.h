@@ -9,6 +9,7 @@
 #ifndef DQN_WRITE_QUEUE_H
 #define DQN_WRITE_QUEUE_H
 
+#include <stdbool.h>
 #include <uv.h>
 
 #include "node/server/statement_info.h"
@@ -33,10 +34,10 @@ struct dqn_writer {
 
   /* The writer's first request, unless it is idle */
   enum dqn_lock_need need;
-  int must_be_grouped; /* it would be refused alone */
+  bool must_be_grouped; /* it would be refused alone */
   /* The client has not said how long it can wait, or the request may not need
    * the lock. */
-  int is_impatient;
+  bool is_impatient;
   uint64_t arrived_ms, deadline_ms; /* these times are those of uv_now */
   uint64_t arrival_rank; /* its position in the order of arrival */
   uint64_t keeps_rank_until_ms; /* for a retry after SQLITE_BUSY */
@@ -58,7 +59,7 @@ void dqn_writer_enqueue(struct dqn_writer *writer,
 /* Returns true if libdqlite may read now. Otherwise the stream is resumed when
  * that changes. If the client then has a group, libdqlite must get BEGIN
  * IMMEDIATE before the input. */
-int dqn_writer_proceed(struct dqn_writer *writer);
+bool dqn_writer_proceed(struct dqn_writer *writer);
 
 /* Notes whether the writer has the lock, after libdqlite has run its request. */
 void dqn_writer_update_lock(struct dqn_writer *writer);

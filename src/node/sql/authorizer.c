@@ -5,6 +5,7 @@
 
 #include "node/sql/authorizer.h"
 
+#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
@@ -48,7 +49,7 @@ int64_t dqn_run_pragma(struct dqn_client *client, const char *sql)
 void dqn_note_rollback(struct dqn_client *client, const char *reason)
 {
   client->transaction.rollback_reason = reason;
-  client->transaction.knows_of_rollback = 0;
+  client->transaction.knows_of_rollback = false;
   dqn_set_authorizer(client);
 }
 
@@ -57,13 +58,13 @@ int dqn_abort_transaction(struct dqn_client *client, const char *reason)
 {
   int rc = exec_trusted(client->db, "ROLLBACK; BEGIN");
   dqn_note_rollback(client, reason);
-  client->transaction.is_aborted = 1;
+  client->transaction.is_aborted = true;
   return rc;
 }
 
 /* The transaction ends only when a ROLLBACK has run. One that is authorized may
  * never run, as in EXPLAIN ROLLBACK. */
-static int check_after_abort(struct dqn_client *client, int is_rollback)
+static int check_after_abort(struct dqn_client *client, bool is_rollback)
 {
   if (sqlite3_get_autocommit(client->db))
     dqn_reset_transaction(client);
@@ -73,7 +74,7 @@ static int check_after_abort(struct dqn_client *client, int is_rollback)
   return SQLITE_OK;
 }
 
-static int is_read(int action)
+static bool is_read(int action)
 {
   return action == SQLITE_SELECT || action == SQLITE_READ ||
          action == SQLITE_FUNCTION || action == SQLITE_RECURSIVE;
@@ -83,8 +84,8 @@ static int check_after_rollback(struct dqn_client *client, int action,
                                 const char *a)
 {
   const char *reason = client->transaction.rollback_reason;
-  int is_control = action == SQLITE_TRANSACTION;
-  int is_allowed = is_control && strcmp(a, "ROLLBACK") == 0;
+  bool is_control = action == SQLITE_TRANSACTION;
+  bool is_allowed = is_control && strcmp(a, "ROLLBACK") == 0;
   if (client->transaction.is_aborted)
     return check_after_abort(client, is_allowed);
   if (client->transaction.knows_of_rollback) {
@@ -96,7 +97,7 @@ static int check_after_rollback(struct dqn_client *client, int action,
       (is_allowed || strcmp(a, "COMMIT") == 0))
     dqn_reset_transaction(client);
   else
-    client->transaction.knows_of_rollback = 1;
+    client->transaction.knows_of_rollback = true;
   return is_allowed ? SQLITE_OK
                     : dqn_refuse(client, SQLITE_ABORT_ROLLBACK, reason);
 }
@@ -105,7 +106,7 @@ static int check_after_rollback(struct dqn_client *client, int action,
 
 /* True if the PRAGMA's argument does not change what later writes do on this
  * connection. Groups compare foreign_keys themselves. */
-static int is_neutral(const char *pragma)
+static bool is_neutral(const char *pragma)
 {
   static const char *const names[] = {
       "application_id",   "cache_size",   "foreign_key_check",
@@ -114,9 +115,9 @@ static int is_neutral(const char *pragma)
       "quick_check",      "table_info",   "table_list",
       "table_xinfo",      "temp_store",   "user_version"};
   for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
-    if (strcasecmp(pragma, names[i]) == 0) return 1;
+    if (strcasecmp(pragma, names[i]) == 0) return true;
   }
-  return 0;
+  return false;
 }
 
 /* data_version tells a connection's own commits from those of others, so a
@@ -127,10 +128,10 @@ static void note_differences(struct dqn_client *client, int action,
                              const char *database)
 {
   if (action == SQLITE_INSERT && database && strcmp(database, "temp") == 0)
-    client->has_temp_objects = 1;
+    client->has_temp_objects = true;
   if (action == SQLITE_PRAGMA &&
       (b ? !is_neutral(a) : !database && strcasecmp(a, "data_version") == 0))
-    client->has_own_settings = 1;
+    client->has_own_settings = true;
   if (action != SQLITE_PRAGMA || !b ||
       (database && strcasecmp(database, "main") != 0))
     return;
@@ -142,7 +143,7 @@ static void note_differences(struct dqn_client *client, int action,
 void dqn_note_text(struct dqn_client *client, const char *sql)
 {
   if (dqn_begins_with(sql, "PRAGMA") && strcasestr(sql, "data_version"))
-    client->has_own_settings = 1;
+    client->has_own_settings = true;
 }
 
 /* ---- harmful statements ---- */
@@ -155,7 +156,7 @@ static struct dqc_token token_of(const char *name)
 
 static const char *find_refusal(int action, const char *a, const char *b)
 {
-  int only_reads;
+  bool only_reads;
   switch (action) {
   case SQLITE_PRAGMA:
     return dqc_pragma_refusal(token_of(a), strlen("pragma_"), b != NULL);
@@ -172,8 +173,8 @@ static const char *find_refusal(int action, const char *a, const char *b)
 }
 
 /* open.c has set cache_spill, writable_schema is left to schema.c, and a reader must not undo query_only. */
-static int is_ignored(const struct dqn_client *client, const char *pragma,
-                      const char *value)
+static bool is_ignored(const struct dqn_client *client, const char *pragma,
+                       const char *value)
 {
   if (strcasecmp(pragma, "query_only") == 0) return client->is_query_only;
   if (strcasecmp(pragma, "writable_schema") == 0)
@@ -241,7 +242,8 @@ static int exec(sqlite3 *db, const char *sql,
                 int (*callback)(void *, int, char **, char **), void *data,
                 char **error)
 {
-  int rc = SQLITE_OK, is_replaced = 0;
+  int rc = SQLITE_OK;
+  bool is_replaced = false;
   is_trusted++;
   DQN_FOR_EACH_COMPAT (compat, replace_exec)
     is_replaced = is_replaced || compat->replace_exec(db, sql, &rc);

@@ -5,6 +5,8 @@
 #ifndef DQN_CATALOG_H
 #define DQN_CATALOG_H
 
+#include <stdbool.h>
+
 #include "node/state.h"
 #include "node/storage/snapshot.h"
 

@@ -2,6 +2,8 @@
  * (changes.h). Runs in the thread that is using the client's database. */
 #include "node/sql/changes.h"
 
+#include <stdbool.h>
+
 #include "node/sql/commit.h"
 #include "node/sql/quota.h"
 #include "node/sql/schema.h"
@@ -13,7 +15,7 @@
 struct dqn_counts dqn_get_counts(const struct dqn_client *client)
 {
   int64_t total = sqlite3_total_changes64(client->db);
-  int is_overridden =
+  bool is_overridden =
       client->changes.is_set && client->changes.sqlite_total == total;
   return (struct dqn_counts){sqlite3_last_insert_rowid(client->db),
                              is_overridden ? client->changes.last
@@ -26,7 +28,7 @@ void dqn_set_counts(struct dqn_client *client, struct dqn_counts counts)
   int64_t total = sqlite3_total_changes64(client->db);
   sqlite3_set_last_insert_rowid(client->db, counts.last_insert_rowid);
   client->changes =
-      (struct dqn_changes){.is_set = 1,
+      (struct dqn_changes){.is_set = true,
                            .last = counts.changes,
                            .sqlite_total = total,
                            .total_offset = counts.total_changes - total};
@@ -70,7 +72,7 @@ static void sql_last_insert_rowid(sqlite3_context *context, int n,
 }
 
 /* In a group, the error makes the write run again on its own connection. */
-static void return_count(sqlite3_context *context, int is_total)
+static void return_count(sqlite3_context *context, bool is_total)
 {
   const struct dqn_client *client = sqlite3_user_data(context);
   struct dqn_counts counts = dqn_get_counts(client);
@@ -85,7 +87,7 @@ static void sql_changes(sqlite3_context *context, int n, sqlite3_value **args)
 {
   (void)n;
   (void)args;
-  return_count(context, 0);
+  return_count(context, false);
 }
 
 static void sql_total_changes(sqlite3_context *context, int n,
@@ -93,7 +95,7 @@ static void sql_total_changes(sqlite3_context *context, int n,
 {
   (void)n;
   (void)args;
-  return_count(context, 1);
+  return_count(context, true);
 }
 
 void dqn_define_change_functions(struct dqn_client *client)

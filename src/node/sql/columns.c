@@ -4,6 +4,7 @@
 
 #include "node/sql/columns.h"
 
+#include <stdbool.h>
 #include <string.h>
 #include <strings.h>
 
@@ -27,7 +28,7 @@ static __thread struct {
   int result; /* of that step */
   int type; /* of the value that was asked for last */
   /* the client is already marked as having blob padding in this frame */
-  int has_padding;
+  bool has_padding;
   int64_t size; /* of the row up to that value */
   unsigned char kinds[DQN_MAX_COLUMNS];
 } rows;
@@ -39,7 +40,7 @@ static int count_runs(sqlite3_stmt *stmt)
 
 static int next_row(sqlite3_stmt *stmt)
 {
-  int is_begun = stmt == rows.begun && count_runs(stmt) == rows.runs;
+  bool is_begun = stmt == rows.begun && count_runs(stmt) == rows.runs;
   rows.begun = NULL;
   return is_begun ? rows.result : dqn_step(stmt);
 }
@@ -84,7 +85,7 @@ static int column_count(sqlite3_stmt *stmt)
       return -1;
     }
   }
-  rows.has_padding = 0;
+  rows.has_padding = false;
   memset(rows.kinds, UNKNOWN,
          n < DQN_MAX_COLUMNS ? (size_t)n : DQN_MAX_COLUMNS);
   return n;
@@ -95,7 +96,7 @@ static void note_padding(sqlite3_stmt *stmt)
 {
   if (rows.has_padding) return;
   struct dqn_client *client = dqn_client_of(sqlite3_db_handle(stmt));
-  if (client) client->request.has_padding = rows.has_padding = 1;
+  if (client) client->request.has_padding = rows.has_padding = true;
 }
 
 /* libdqlite sends a text up to its first NUL. As a blob, it arrives whole. */

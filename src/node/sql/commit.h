@@ -4,6 +4,8 @@
 #ifndef DQN_COMMIT_H
 #define DQN_COMMIT_H
 
+#include <stdbool.h>
+
 #include "node/state.h"
 
 #pragma GCC visibility push(hidden)
@@ -18,7 +20,7 @@ struct dqn_client *dqn_client_of(sqlite3 *db);
 /* SQLite also commits a transaction that has changed nothing. The first is true
  * if the current request has written pages. The second returns their number, and
  * resets it for the next request. */
-int dqn_has_written_pages(const struct dqn_client *client);
+bool dqn_has_written_pages(const struct dqn_client *client);
 int dqn_take_written_pages(const struct dqn_client *client);
 
 /* Call this when a request has ended, and before the database is closed. */

@@ -6,6 +6,7 @@
 
 #include "node/sql/functions.h"
 
+#include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
@@ -52,7 +53,7 @@ static struct text after(struct text text, const unsigned char *place)
 
 /* ---- instr ---- */
 
-static int is_blob(sqlite3_value *value)
+static bool is_blob(sqlite3_value *value)
 {
   return sqlite3_value_type(value) == SQLITE_BLOB;
 }
@@ -80,7 +81,7 @@ static void instr(sqlite3_context *context, int n, sqlite3_value **values)
   if (sqlite3_value_type(values[0]) == SQLITE_NULL ||
       sqlite3_value_type(values[1]) == SQLITE_NULL)
     return;
-  int is_text = !is_blob(values[0]) || !is_blob(values[1]);
+  bool is_text = !is_blob(values[0]) || !is_blob(values[1]);
   struct text in = bytes_of(values[0]), what = bytes_of(values[1]);
   const unsigned char *place = what.size ? find(in, what) : in.bytes;
   int64_t result = 0;
@@ -170,6 +171,7 @@ static size_t match(struct trimming *t, int side)
   return 0;
 }
 
+/* Returns 0, or -1 if the statement has to end. */
 static int trim_side(struct trimming *t, int side)
 {
   size_t size;
@@ -178,7 +180,7 @@ static int trim_side(struct trimming *t, int side)
     t->text.size -= size;
     if (t->work > CHECK_INTERVAL_BYTES) {
       t->work = 0;
-      if (t->client && dqn_check_limits(t->client)) return 1;
+      if (t->client && dqn_check_limits(t->client)) return -1;
     }
   }
   return 0;

@@ -56,7 +56,7 @@ static int execute(struct run *run, const char *sql)
   sqlite3_stmt *stmt = prepare(run, sql);
   int rc = sqlite3_step(stmt);
   sqlite3_reset(stmt);
-  return rc != SQLITE_DONE;
+  return rc == SQLITE_DONE ? 0 : -1;
 }
 
 /* ---- parameters ---- */
@@ -141,7 +141,7 @@ static int put_failure(struct dqc_buf *out, int code, const char *message)
 /* True for the errors after which SQLite has undone the statement in an open
  * transaction exactly as it would outside of one. After others, such as a
  * value of the wrong type in a STRICT table, some rows may be left. */
-static int is_ordinary_error(int code)
+static bool is_ordinary_error(int code)
 {
   return code == SQLITE_CONSTRAINT_PRIMARYKEY ||
          code == SQLITE_CONSTRAINT_UNIQUE || code == SQLITE_CONSTRAINT_ROWID ||
@@ -172,7 +172,7 @@ static int step_and_respond(struct dqn_write *write, sqlite3_stmt *stmt)
 
 /* OR ROLLBACK ends the transaction. A violation of a deferred foreign key would
  * fail the whole commit, or be resolved by another client's write. */
-static int affects_other_writes(sqlite3 *db)
+static bool affects_other_writes(sqlite3 *db)
 {
   int violations = 0, peak;
   sqlite3_db_status(db, SQLITE_DBSTATUS_DEFERRED_FKS, &violations, &peak, 0);
@@ -196,7 +196,7 @@ static int run_statement(struct run *run, struct dqn_write *write)
   return rc;
 }
 
-static int has_failed(const struct dqn_write *write)
+static bool has_failed(const struct dqn_write *write)
 {
   return dqc_buf_view(&write->response).ptr[4] == DQC_RESPONSE_FAILURE;
 }
@@ -223,9 +223,9 @@ static int abort_list(struct run *run, struct dqn_write *failed)
 static int run_list(struct run *run, struct dqn_write *write)
 {
   size_t limit = run->response_bytes + MAX_LIST_RESPONSE_BYTES;
-  if (execute(run, "SAVEPOINT list")) return 1;
+  if (execute(run, "SAVEPOINT list")) return -1;
   for (; write; write = next_in_list(write)) {
-    if (run_statement(run, write) || run->response_bytes > limit) return 1;
+    if (run_statement(run, write) || run->response_bytes > limit) return -1;
     if (has_failed(write)) break;
   }
   return (write && abort_list(run, write)) || execute(run, "RELEASE list");
@@ -278,7 +278,7 @@ static void roll_back(struct dqn_client *client)
 
 /* Runs the writes up to one that must run alone. Returns false if it has found
  * another such write, and has rolled back. */
-static int attempt(struct run *run)
+static bool attempt(struct run *run)
 {
   struct dqn_write *write = run->client->group->first;
   int64_t end = dqn_now() + MAX_GROUP_MS;
@@ -291,13 +291,13 @@ static int attempt(struct run *run)
     if (!(write = run_member(run, first))) {
       first->outcome = DQN_RUN_ALONE;
       roll_back(run->client);
-      return 0;
+      return false;
     }
     if (dqn_now() > end || run->response_bytes > MAX_GROUP_RESPONSE_BYTES ||
         dqn_cached_bytes(run->client->db) > MAX_GROUP_BYTES)
       break;
   }
-  return 1;
+  return true;
 }
 
 static void set_outcomes(struct dqn_group *group, enum dqn_outcome outcome)

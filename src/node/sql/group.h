@@ -9,6 +9,8 @@
 #ifndef DQN_GROUP_H
 #define DQN_GROUP_H
 
+#include <stdbool.h>
+
 #include "core/take.h"
 #include "node/sql/changes.h"
 
@@ -26,7 +28,7 @@ enum dqn_outcome {
 /* A copy of a request, since the loop thread keeps reading meanwhile */
 struct dqn_write {
   struct dqn_write *next;
-  int is_first; /* of its client in this group */
+  bool is_first; /* of its client in this group */
   int64_t previous_rowid; /* the client's last_insert_rowid(), if is_first */
   int list_flags; /* 0 for a single write (core/frame.h) */
   int request_type;
@@ -37,7 +39,7 @@ struct dqn_write {
   enum dqn_outcome outcome;
   struct dqc_buf response; /* a whole frame */
   struct dqn_counts counts; /* total_changes is that of this write alone */
-  int has_new_rowid;
+  bool has_new_rowid;
   uint8_t bytes[];
 };
 

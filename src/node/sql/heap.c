@@ -5,6 +5,7 @@
 
 #include <dlfcn.h>
 #include <malloc.h>
+#include <stdbool.h>
 #include <stdlib.h>
 
 /* Tracking every allocation would make bulk writes a tenth slower. So that begins
@@ -52,8 +53,7 @@ static void *reallocate_tracked(void *old, size_t size)
 /* Counts a request. Returns false if it has to be tracked. */
 static inline bool take_untracked(size_t size)
 {
-  if ((size < SMALL_BYTES && !dqn_is_set(&n_tracked)) ||
-      heap.limit == INT64_MAX)
+  if ((size < SMALL_BYTES && !dqn_load(&n_tracked)) || heap.limit == INT64_MAX)
     return true;
   return !heap.is_tracked && size < LARGE_BYTES &&
          (heap.bytes_left -= (int64_t)size) >= 0;
@@ -72,7 +72,7 @@ static void *reallocate(void *old, size_t size)
 
 static void release(void *memory)
 {
-  if (dqn_is_set(&n_tracked) && heap.is_tracked)
+  if (dqn_load(&n_tracked) && heap.is_tracked)
     heap.bytes_left += (int64_t)malloc_usable_size(memory);
   free(memory);
 }

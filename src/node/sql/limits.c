@@ -5,6 +5,7 @@
 #include "node/sql/limits.h"
 
 #include <poll.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -48,7 +49,7 @@ enum dqn_client_state dqn_poll_client(const struct dqn_client *client)
 
 void dqn_kill_client(struct dqn_client *client)
 {
-  dqn_set_flag(&client->is_killed, 1);
+  dqn_set_flag(&client->is_killed, true);
   dqn_stream_shut_down(client->stream);
 }
 
@@ -64,7 +65,7 @@ int dqn_check_killed(struct dqn_client *client)
 static int check_client(struct dqn_client *client, int64_t elapsed_ms)
 {
   enum dqn_client_state state = dqn_poll_client(client);
-  int has_effect =
+  bool has_effect =
       state == DQN_CLIENT_INTERRUPTS ||
       (sqlite3_get_autocommit(client->db) && elapsed_ms < ABANDONED_WRITE_MS);
   if (state == DQN_CLIENT_WAITS || (client->request.writer && has_effect))
@@ -150,7 +151,7 @@ int dqn_check_commit_size(struct dqn_client *client, int64_t pages,
 
 /* ---- time ---- */
 
-static int is_overdue(const struct dqn_client *client, int64_t elapsed_ms)
+static bool is_overdue(const struct dqn_client *client, int64_t elapsed_ms)
 {
   int64_t timeout_ms = client->node->limits.statement_timeout_ms;
   if (timeout_ms < 0 && !client->request.writer) {

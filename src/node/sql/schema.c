@@ -27,7 +27,7 @@ static struct dqc_bytes bytes_of(const char *text)
   return (struct dqc_bytes){(const uint8_t *)text, strlen(text)};
 }
 
-int dqn_begins_with(const char *sql, const char *word)
+bool dqn_begins_with(const char *sql, const char *word)
 {
   struct dqc_bytes text = bytes_of(sql);
   struct dqc_token token;
@@ -69,23 +69,23 @@ static size_t length_of_list(struct dqc_bytes text)
 
 /* True if the text creates a virtual table of this lower-case name. SQLite
  * reads no schema in which the two differ. */
-static int creates(sqlite3 *db, const char *sql, const char *name)
+static bool creates(sqlite3 *db, const char *sql, const char *name)
 {
   static const char *const words[] = {"CREATE", "VIRTUAL", "TABLE"};
   struct dqc_bytes text = bytes_of(sql);
   sqlite3_stmt *stmt = NULL;
   for (size_t i = 0; i < 3; i++) {
-    if (!dqc_token_is(next_token(&text), words[i])) return 0;
+    if (!dqc_token_is(next_token(&text), words[i])) return false;
   }
   if (!dqc_token_names(next_token(&text), name) ||
       !dqc_token_is(next_token(&text), "USING"))
-    return 0;
+    return false;
   int rc = sqlite3_prepare_v2(db, sql, -1, &stmt, NULL);
   sqlite3_finalize(stmt);
   return rc == SQLITE_OK;
 }
 
-static int is_valid(sqlite3 *db, struct dqc_bytes list)
+static bool is_valid(sqlite3 *db, struct dqc_bytes list)
 {
   sqlite3_stmt *row = NULL;
   char *sql = sqlite3_mprintf(
@@ -96,9 +96,9 @@ static int is_valid(sqlite3 *db, struct dqc_bytes list)
       " (SELECT lower(name) FROM main.sqlite_master)",
       (int)length_of_list(list), (const char *)list.ptr);
   int rc = sqlite3_prepare_v2(db, sql, -1, &row, NULL);
-  int found = rc == SQLITE_OK && sqlite3_step(row) == SQLITE_ROW &&
-              creates(db, (const char *)sqlite3_column_text(row, 1),
-                      (const char *)sqlite3_column_text(row, 0));
+  bool found = rc == SQLITE_OK && sqlite3_step(row) == SQLITE_ROW &&
+               creates(db, (const char *)sqlite3_column_text(row, 1),
+                       (const char *)sqlite3_column_text(row, 0));
   sqlite3_finalize(row);
   sqlite3_free(sql);
   return found;
@@ -106,7 +106,7 @@ static int is_valid(sqlite3 *db, struct dqc_bytes list)
 
 /* The command .dump of sqlite3, and iterdump in Python, write a virtual table
  * like this, since the tables that belong to it follow with their rows. */
-static int is_dumped_table(sqlite3 *db, const char *sql)
+static bool is_dumped_table(sqlite3 *db, const char *sql)
 {
   static const char *const forms[] = {
       "INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)VALUES(",
@@ -116,12 +116,12 @@ static int is_dumped_table(sqlite3 *db, const char *sql)
     if (strncmp(sql, forms[i], length) == 0)
       return is_valid(db, bytes_of(sql + length));
   }
-  return 0;
+  return false;
 }
 
-static int is_statement(const char *sql, const char *form)
+static bool is_statement(const char *sql, const char *form)
 {
-  if (strncmp(sql, form, strlen(form)) != 0) return 0;
+  if (strncmp(sql, form, strlen(form)) != 0) return false;
   struct dqc_bytes rest = bytes_of(sql + strlen(form));
   struct dqc_token last = next_token(&rest);
   return last.kind == DQC_TOKEN_SEMI || last.kind == DQC_TOKEN_END;
@@ -137,14 +137,14 @@ static int is_statement(const char *sql, const char *form)
 #define DELETE_VIRTUAL                                                        \
   "DELETE FROM sqlite_schema WHERE type='table' AND rootpage=0"
 
-int dqn_schema_begin(sqlite3 *db, const char *sql)
+bool dqn_schema_begin(sqlite3 *db, const char *sql)
 {
   return (is_dumped_table(db, sql) || is_statement(sql, CREATE_SEQUENCE) ||
           is_statement(sql, DELETE_VIRTUAL)) &&
          sqlite3_db_config(db, SQLITE_DBCONFIG_WRITABLE_SCHEMA, 1, NULL) == 0;
 }
 
-void dqn_schema_end(sqlite3 *db, int has_written)
+void dqn_schema_end(sqlite3 *db, bool has_written)
 {
   sqlite3_db_config(db, SQLITE_DBCONFIG_WRITABLE_SCHEMA, 0, NULL);
   /* Reloads the schema. After a failure, this would erase the message. */

@@ -11,7 +11,7 @@
 #pragma GCC visibility push(hidden)
 
 /* True if the text begins with this keyword, which is in upper case. */
-int dqn_begins_with(const char *sql, const char *word);
+bool dqn_begins_with(const char *sql, const char *word);
 
 /* True for a DELETE, which may have a WITH clause. */
 bool dqn_is_delete(const char *sql);
@@ -19,8 +19,8 @@ bool dqn_is_delete(const char *sql);
 /* Before and after a statement of a client is prepared, or begins to run. The
  * first returns whether it may write to sqlite_schema; only then call the
  * second. */
-int dqn_schema_begin(sqlite3 *db, const char *sql);
-void dqn_schema_end(sqlite3 *db, int has_written);
+bool dqn_schema_begin(sqlite3 *db, const char *sql);
+void dqn_schema_end(sqlite3 *db, bool has_written);
 
 /* Discards the connection's copy of the schema if that is outdated. */
 void dqn_refresh_schema(sqlite3 *db);

@@ -26,7 +26,7 @@ static void find_lz4(void)
   lz4.error_name = dqn_resolve(module, "LZ4F_getErrorName");
 }
 
-static int load_lz4(void)
+static bool load_lz4(void)
 {
   static pthread_once_t once = PTHREAD_ONCE_INIT;
   pthread_once(&once, find_lz4);
@@ -43,7 +43,7 @@ struct reader {
   char input[CHUNK_BYTES], output[CHUNK_BYTES];
 };
 
-static int has_ended(const struct reader *reader)
+static bool has_ended(const struct reader *reader)
 {
   return reader->rc == 0 || lz4.is_error(reader->rc);
 }
@@ -73,7 +73,7 @@ static int read_all(struct reader *reader, int fd)
   return strstr(lz4.error_name(reader->rc), DQN_LZ4_NO_MEMORY) ? ENOMEM : 0;
 }
 
-int dqn_read_frame(int fd, dqn_data_cb *on_data, void *data, int *is_intact)
+int dqn_read_frame(int fd, dqn_data_cb *on_data, void *data, bool *is_intact)
 {
   if (!load_lz4()) return ENOTSUP;
   struct reader *reader = malloc(sizeof *reader);
@@ -106,9 +106,9 @@ static size_t decompress(LZ4F_dctx *context, void *output, size_t *output_size,
       lz4.decompress(context, output, output_size, input, input_size, options);
   if (rc == 0 || lz4.is_error(rc)) return rc;
   /* INT_MAX is not the end of the buffer, but the most that one call gets. */
-  int is_too_long = *output_size == capacity && capacity != INT_MAX &&
-                    *input_size < available;
-  int is_too_short = available == 0 && *output_size == 0;
+  bool is_too_long = *output_size == capacity && capacity != INT_MAX &&
+                     *input_size < available;
+  bool is_too_short = available == 0 && *output_size == 0;
   return is_too_long || is_too_short ? DQN_LZ4_GENERIC_ERROR : rc;
 }
 

@@ -4,17 +4,19 @@
 #ifndef DQN_COMPRESSION_H
 #define DQN_COMPRESSION_H
 
+#include <stdbool.h>
+
 #include "node/os/plt_hook.h"
 
 #pragma GCC visibility push(hidden)
 
-/* Gets the next part of the data, and returns 0 to stop. */
-typedef int dqn_data_cb(void *data, const char *bytes, size_t size);
+/* Gets the next part of the data, and returns false to stop. */
+typedef bool dqn_data_cb(void *data, const char *bytes, size_t size);
 
 /* Decompresses a file from its current position, and sets `is_intact`. Returns
  * 0, or an errno if that cannot be decided. `on_data` may be NULL. It gets the
  * data before their checksum is compared. */
-int dqn_read_frame(int fd, dqn_data_cb *on_data, void *data, int *is_intact);
+int dqn_read_frame(int fd, dqn_data_cb *on_data, void *data, bool *is_intact);
 
 /* Make libdqlite fail on a frame whose data are longer or shorter than
  * declared. */

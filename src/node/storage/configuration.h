@@ -10,6 +10,8 @@
 #ifndef DQN_CONFIGURATION_H
 #define DQN_CONFIGURATION_H
 
+#include <stdbool.h>
+
 #include "core/buf.h"
 
 #pragma GCC visibility push(hidden)
@@ -24,16 +26,16 @@ struct dqn_configuration_member {
   uint64_t id;
   struct dqc_bytes address; /* without the NUL */
   int role; /* as raft numbers it */
-  int is_voter;
+  bool is_voter;
 };
 
 /* Input that is too short for a count has no members. */
 struct dqn_configuration dqn_parse_configuration(struct dqc_bytes input);
 
-/* Reads the next member. Returns 0 after the last one, or if the input ends
+/* Reads the next member. Returns false after the last one, or if the input ends
  * early. */
-int dqn_next_member(struct dqn_configuration *configuration,
-                    struct dqn_configuration_member *member);
+bool dqn_next_member(struct dqn_configuration *configuration,
+                     struct dqn_configuration_member *member);
 
 #pragma GCC visibility pop
 

@@ -20,13 +20,13 @@ void dqn_disk_init(struct dqn_disk *disk, int fd)
       .fd = fd, .lock = PTHREAD_MUTEX_INITIALIZER, .log_fd = -1};
 }
 
-int dqn_disk_must_give_up(void)
+bool dqn_disk_must_give_up(void)
 {
   return dqn_is_set(&dqn_thread_node->is_stopping) ||
          dqn_is_set(&dqn_is_exiting);
 }
 
-int dqn_is_no_space(int error)
+bool dqn_is_no_space(int error)
 {
   return error == ENOSPC || error == EDQUOT;
 }
@@ -40,7 +40,7 @@ static void update_error(struct dqn_disk *disk)
   for (const struct dqn_disk_op *op = disk->ops; op; op = op->next) {
     if (op->error && (!error || dqn_is_no_space(error))) error = op->error;
   }
-  dqn_set_flag(&disk->error, error);
+  dqn_store(&disk->error, error);
   if (!error) disk->backlog = 0;
 }
 
@@ -66,8 +66,8 @@ void dqn_disk_end(struct dqn_disk_op *op)
 }
 
 /* Records a failure and pauses; the pause grows with the age of the operation.
- * Returns 0 if the node is stopping. */
-static int await_retry(struct dqn_disk_op *op)
+ * Returns false if the node is stopping. */
+static bool await_retry(struct dqn_disk_op *op)
 {
   struct dqn_disk *disk = op->disk;
   pthread_mutex_lock(&disk->lock);
@@ -82,7 +82,7 @@ static int await_retry(struct dqn_disk_op *op)
   return !dqn_disk_must_give_up();
 }
 
-static int first_attempt(struct dqn_disk_op *op)
+static bool first_attempt(struct dqn_disk_op *op)
 {
   static struct dqn_disk no_disk;
   op->result = -EIO;
@@ -93,17 +93,17 @@ static int first_attempt(struct dqn_disk_op *op)
   return op->disk != NULL;
 }
 
-int dqn_disk_attempt(struct dqn_disk_op *op)
+bool dqn_disk_attempt(struct dqn_disk_op *op)
 {
   if (!op->disk) return first_attempt(op);
-  if (!dqn_current_disk()) return 0;
+  if (!dqn_current_disk()) return false;
   if (op->result < 0 && op->result != op->expected) {
-    if (await_retry(op)) return 1;
+    if (await_retry(op)) return true;
     /* The files stay as a power cut would have left them. */
-    dqn_set_flag(&op->disk->is_fenced, 1);
+    dqn_set_flag(&op->disk->is_fenced, true);
   }
   dqn_disk_end(op);
-  return 0;
+  return false;
 }
 
 long dqn_disk_result(const struct dqn_disk_op *op)
@@ -143,10 +143,10 @@ struct dqn_disk_status dqn_disk_status(struct dqn_disk *disk)
 /* The first entry after a start has no reserved space, and a large one
  * outgrows it while libdqlite reserves two more segments. Copy-on-write file
  * systems cannot reserve space at all. */
-int dqn_disk_has_room(const struct dqn_disk *disk, int64_t entry_size)
+bool dqn_disk_has_room(const struct dqn_disk *disk, int64_t entry_size)
 {
   struct statvfs space;
-  if (fstatvfs(disk->fd, &space) != 0 || space.f_blocks == 0) return 1;
+  if (fstatvfs(disk->fd, &space) != 0 || space.f_blocks == 0) return true;
   uint64_t needed = (uint64_t)entry_size;
   if (!dqn_is_set(&disk->has_segment) || entry_size > DQN_SEGMENT_BYTES)
     needed += 2 * DQN_SEGMENT_BYTES;
@@ -155,11 +155,11 @@ int dqn_disk_has_room(const struct dqn_disk *disk, int64_t entry_size)
           (uint64_t)space.f_bfree * space.f_frsize >= needed);
 }
 
-int dqn_disk_admit(struct dqn_disk *disk, size_t size)
+bool dqn_disk_admit(struct dqn_disk *disk, size_t size)
 {
-  if (!dqn_is_set(&disk->error)) return 1;
+  if (!dqn_load(&disk->error)) return true;
   pthread_mutex_lock(&disk->lock);
-  int has_room = disk->backlog < MAX_BACKLOG_BYTES;
+  bool has_room = disk->backlog < MAX_BACKLOG_BYTES;
   if (has_room) disk->backlog += size;
   pthread_mutex_unlock(&disk->lock);
   return has_room;

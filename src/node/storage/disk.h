@@ -8,6 +8,8 @@
 #ifndef DQN_DISK_H
 #define DQN_DISK_H
 
+#include <stdbool.h>
+
 #include "node/state.h"
 
 #pragma GCC visibility push(hidden)
@@ -73,15 +75,15 @@ void dqn_disk_init(struct dqn_disk *disk, int fd);
 
 /* True if this thread's operations must give up, so that the node can stop or
  * the process can exit. */
-int dqn_disk_must_give_up(void);
+bool dqn_disk_must_give_up(void);
 
-/* Returns 1 if the operation must be attempted, after a pause if it has just
+/* True if the operation must be attempted, after a pause if it has just
  * failed. Use it like this:
  *
  *   while (dqn_disk_attempt(&op)) op.result = uv_fs_rename(...);
  *
  * The result is a failure only if the node is not running, or is stopping. */
-int dqn_disk_attempt(struct dqn_disk_op *op);
+bool dqn_disk_attempt(struct dqn_disk_op *op);
 
 /* Returns the result as a function of libc does: -1 and errno for a
  * failure. */
@@ -99,20 +101,20 @@ struct dqn_disk_status dqn_disk_status(struct dqn_disk *disk);
 
 /* True if the disk is full, has failed or is hung, so that the node should
  * neither lead nor be promoted. */
-static inline int dqn_is_unfit(struct dqn_disk_status status)
+static inline bool dqn_is_unfit(struct dqn_disk_status status)
 {
   return status.error || status.waiting_ms >= DQN_HUNG_MS;
 }
 
 /* True if this errno means that the disk or a quota is full. */
-int dqn_is_no_space(int error);
+bool dqn_is_no_space(int error);
 
 /* True unless the file system lacks the space for a log entry of this size. */
-int dqn_disk_has_room(const struct dqn_disk *disk, int64_t entry_size);
+bool dqn_disk_has_room(const struct dqn_disk *disk, int64_t entry_size);
 
-/* Counts bytes received from other nodes. Returns 0 if they must be refused:
- * raft keeps in memory what it cannot store yet, without any limit. */
-int dqn_disk_admit(struct dqn_disk *disk, size_t size);
+/* Counts bytes received from other nodes. Returns false if they must be
+ * refused: raft keeps in memory what it cannot store yet, without limit. */
+bool dqn_disk_admit(struct dqn_disk *disk, size_t size);
 
 #pragma GCC visibility pop
 

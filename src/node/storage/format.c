@@ -13,7 +13,7 @@ uint64_t dqn_format_of(struct dqc_bytes file)
   return dqc_load64(word);
 }
 
-int dqn_is_zero(struct dqc_bytes bytes)
+bool dqn_is_zero(struct dqc_bytes bytes)
 {
   return bytes.len == 0 || (bytes.ptr[0] == 0 &&
                             !memcmp(bytes.ptr, bytes.ptr + 1, bytes.len - 1));

@@ -5,6 +5,8 @@
 #ifndef DQN_FORMAT_H
 #define DQN_FORMAT_H
 
+#include <stdbool.h>
+
 #include "core/buf.h"
 
 #pragma GCC visibility push(hidden)
@@ -22,7 +24,7 @@ uint32_t dqn_checksum(struct dqc_bytes bytes);
 uint32_t dqn_extend_checksum(uint32_t sum, struct dqc_bytes bytes);
 
 /* True if the bytes are all zero. */
-int dqn_is_zero(struct dqc_bytes bytes);
+bool dqn_is_zero(struct dqc_bytes bytes);
 
 #pragma GCC visibility pop
 

@@ -28,7 +28,7 @@ static uint64_t snapshot_index_of(const char *name)
   return length > 0 && !name[length] ? index : 0;
 }
 
-static int parse_segment_name(const char *name, struct dqn_log_span *span)
+static bool parse_segment_name(const char *name, struct dqn_log_span *span)
 {
   int length = 0;
   sscanf(name, "%" SCNu64 "-%" SCNu64 "%n", &span->first, &span->last,
@@ -45,9 +45,8 @@ enum dqn_file_kind dqn_kind_of_file(const char *path)
   return parse_segment_name(name, &span) ? DQN_CLOSED_SEGMENT : DQN_OTHER_FILE;
 }
 
-/* These return 0 after an error. */
-static int add_snapshot(struct dqn_listing *listing, const char *path,
-                        const char *name)
+static bool add_snapshot(struct dqn_listing *listing, const char *path,
+                         const char *name)
 {
   uint8_t bytes[DQN_SNAPSHOT_HEADER_BYTES];
   struct stat info;
@@ -55,7 +54,7 @@ static int add_snapshot(struct dqn_listing *listing, const char *path,
   ssize_t n =
       fd >= 0 && fstat(fd, &info) == 0 ? read(fd, bytes, sizeof bytes) : -1;
   dqn_close(&fd);
-  if (n < 0) return 0;
+  if (n < 0) return false;
   listing->file_bytes = (uint64_t)info.st_size;
   listing->log.previous_index = listing->log.snapshot_index;
   listing->log.snapshot_index = snapshot_index_of(name);
@@ -63,26 +62,26 @@ static int add_snapshot(struct dqn_listing *listing, const char *path,
       dqn_parse_snapshot_header((struct dqc_bytes){bytes, (size_t)n},
                                 listing->file_bytes)
           .data_size;
-  return 1;
+  return true;
 }
 
-static int add_span(struct dqn_listing *listing, struct dqn_log_span span)
+static bool add_span(struct dqn_listing *listing, struct dqn_log_span span)
 {
   if (listing->log.n == listing->capacity) {
     size_t capacity = 2 * listing->capacity + 64;
     struct dqn_log_span *spans =
         realloc(listing->spans, capacity * sizeof *spans);
-    if (!spans) return 0;
+    if (!spans) return false;
     listing->log.spans = listing->spans = spans;
     listing->capacity = capacity;
   }
   listing->spans[listing->log.n++] = span;
-  return 1;
+  return true;
 }
 
 /* An old file may be removed at any moment. */
-static int add_file(struct dqn_listing *listing, const char *path,
-                    const char *name)
+static bool add_file(struct dqn_listing *listing, const char *path,
+                     const char *name)
 {
   struct dqn_log_span span;
   struct stat info;
@@ -92,7 +91,7 @@ static int add_file(struct dqn_listing *listing, const char *path,
   if (index > listing->log.previous_index &&
       index < listing->log.snapshot_index)
     listing->log.previous_index = index;
-  if (!parse_segment_name(name, &span)) return 1;
+  if (!parse_segment_name(name, &span)) return true;
   if (stat(path, &info) != 0) return errno == ENOENT;
   span.bytes = (uint64_t)info.st_size;
   return add_span(listing, span);
@@ -104,13 +103,13 @@ static int compare_spans(const void *a, const void *b)
   return (x->first > y->first) - (x->first < y->first);
 }
 
-int dqn_list_directory(const char *path, struct dqn_listing *listing)
+bool dqn_list_directory(const char *path, struct dqn_listing *listing)
 {
   const struct dirent *entry;
   int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
   DIR *dir = fd >= 0 ? fdopendir(fd) : NULL;
   if (!dir) dqn_close(&fd);
-  int is_listed = dir != NULL;
+  bool is_listed = dir != NULL;
   DQN_ASSERT_OTHER_THREAD();
   *listing = (struct dqn_listing){.capacity = 0};
   while (is_listed && (entry = readdir(dir))) {

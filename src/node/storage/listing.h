@@ -3,6 +3,8 @@
 #ifndef DQN_LISTING_H
 #define DQN_LISTING_H
 
+#include <stdbool.h>
+
 #include "node/storage/retention.h"
 
 #pragma GCC visibility push(hidden)
@@ -19,8 +21,7 @@ enum dqn_file_kind { DQN_OTHER_FILE, DQN_CLOSED_SEGMENT, DQN_SNAPSHOT_DATA };
 
 enum dqn_file_kind dqn_kind_of_file(const char *path);
 
-/* Returns 0 after an error. */
-int dqn_list_directory(const char *path, struct dqn_listing *listing);
+bool dqn_list_directory(const char *path, struct dqn_listing *listing);
 
 /* Removes the closed segments that end at or before an index, the oldest
  * first. Stops at an error. */

@@ -35,7 +35,7 @@ struct dqc_bytes dqn_read_extent(struct dqn_segment *segment,
   if (extent.offset > segment->size ||
       extent.size > segment->size - extent.offset)
     return none;
-  int is_covered =
+  bool is_covered =
       extent.offset >= segment->offset &&
       extent.offset + extent.size <= segment->offset + segment->window.len;
   if (!is_covered &&
@@ -57,14 +57,14 @@ static struct dqc_bytes take_chunk(struct dqn_segment *segment,
   return dqn_read_extent(segment, chunk);
 }
 
-int dqn_is_padding(struct dqn_segment *segment, uint64_t offset)
+bool dqn_is_padding(struct dqn_segment *segment, uint64_t offset)
 {
   struct dqn_extent rest = {offset, segment->size - offset};
   while (rest.size > 0) {
     struct dqc_bytes chunk = take_chunk(segment, &rest);
-    if (!chunk.ptr || !dqn_is_zero(chunk)) return 0;
+    if (!chunk.ptr || !dqn_is_zero(chunk)) return false;
   }
-  return 1;
+  return true;
 }
 
 /* ---- batches ---- */
@@ -87,41 +87,41 @@ static uint32_t checksum_headers(struct dqc_bytes headers)
       (struct dqc_bytes){headers.ptr + COUNT, headers.len - COUNT});
 }
 
-static int is_plausible(const uint8_t *header)
+static bool is_plausible(const uint8_t *header)
 {
   return header[TYPE] >= COMMAND && header[TYPE] <= CONFIGURATION &&
          dqc_load32(header + DATA_SIZE) % DQC_WORD == 0;
 }
 
-/* Returns 0 unless the intact headers of a batch begin at the offset. */
-static int read_batch(struct dqn_segment *segment, uint64_t offset,
-                      struct batch *batch)
+/* True if the intact headers of a batch begin at the offset. */
+static bool read_batch(struct dqn_segment *segment, uint64_t offset,
+                       struct batch *batch)
 {
   struct dqc_bytes bytes = dqn_read_extent(
       segment, (struct dqn_extent){offset, HEADERS + HEADER_BYTES});
   uint64_t count = bytes.ptr ? dqc_load64(bytes.ptr + COUNT) : 0;
   if (count == 0 || count > MAX_BATCH_ENTRIES ||
       !is_plausible(bytes.ptr + HEADERS))
-    return 0;
+    return false;
   batch->headers = (struct dqn_extent){offset, HEADERS + count * HEADER_BYTES};
   batch->data = (struct dqn_extent){offset + batch->headers.size, 0};
   batch->data_checksum = dqc_load32(bytes.ptr + DATA_CHECKSUM);
   bytes = dqn_read_extent(segment, batch->headers);
   for (size_t at = HEADERS; at < bytes.len; at += HEADER_BYTES) {
-    if (!is_plausible(bytes.ptr + at)) return 0;
+    if (!is_plausible(bytes.ptr + at)) return false;
     batch->data.size += dqc_load32(bytes.ptr + at + DATA_SIZE);
   }
   return bytes.ptr &&
          dqc_load32(bytes.ptr + HEADERS_CHECKSUM) == checksum_headers(bytes);
 }
 
-static int has_intact_data(struct dqn_segment *segment,
-                           const struct batch *batch)
+static bool has_intact_data(struct dqn_segment *segment,
+                            const struct batch *batch)
 {
   uint32_t sum = 0;
   for (struct dqn_extent rest = batch->data; rest.size > 0;) {
     struct dqc_bytes chunk = take_chunk(segment, &rest);
-    if (!chunk.ptr) return 0;
+    if (!chunk.ptr) return false;
     sum = dqn_extend_checksum(sum, chunk);
   }
   return sum == batch->data_checksum;
@@ -129,10 +129,10 @@ static int has_intact_data(struct dqn_segment *segment,
 
 /* ---- runs ---- */
 
-static int begins_log(struct dqn_segment *segment, const struct batch *batch)
+static bool begins_log(struct dqn_segment *segment, const struct batch *batch)
 {
   struct dqc_bytes headers = dqn_read_extent(segment, batch->headers);
-  if (!headers.ptr) return 0;
+  if (!headers.ptr) return false;
   const uint8_t *header = headers.ptr + HEADERS;
   struct dqn_extent data = {batch->data.offset,
                             dqc_load32(header + DATA_SIZE)};
@@ -152,7 +152,7 @@ static void add_batch(struct dqn_segment *segment, const struct batch *batch,
                                dqc_load32(header + DATA_SIZE)};
     if (at == HEADERS &&
         memcmp(header + MARK, CONTINUES_WRITE, sizeof CONTINUES_WRITE) != 0)
-      run->begins_write = 1;
+      run->begins_write = true;
     if (header[TYPE] == CONFIGURATION) run->configuration = data;
     run->last_term = dqc_load64(header + TERM);
     run->entries++;
@@ -162,14 +162,14 @@ static void add_batch(struct dqn_segment *segment, const struct batch *batch,
 
 /* The data of a batch with intact headers are never searched for other
  * batches: a database may contain anything, even a segment. */
-int dqn_next_run(struct dqn_segment *segment, uint64_t offset,
-                 int verifies_data, struct dqn_run *run)
+bool dqn_next_run(struct dqn_segment *segment, uint64_t offset,
+                  bool verifies_data, struct dqn_run *run)
 {
   struct batch batch;
   *run = (struct dqn_run){.start = offset, .end = offset};
-  if (offset >= segment->size || dqn_is_padding(segment, offset)) return 0;
+  if (offset >= segment->size || dqn_is_padding(segment, offset)) return false;
   while (run->end < segment->size) {
-    int has_headers = read_batch(segment, run->end, &batch);
+    bool has_headers = read_batch(segment, run->end, &batch);
     if (has_headers && end_of(&batch) > segment->size) break;
     if (has_headers && (!verifies_data || has_intact_data(segment, &batch))) {
       add_batch(segment, &batch, run);

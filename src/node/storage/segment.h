@@ -15,6 +15,8 @@
 #ifndef DQN_SEGMENT_H
 #define DQN_SEGMENT_H
 
+#include <stdbool.h>
+
 #include "node/storage/format.h"
 
 #pragma GCC visibility push(hidden)
@@ -27,8 +29,8 @@ struct dqn_segment {
   uint64_t offset; /* of the window */
   struct dqc_bytes window;
   /* Makes the window begin at this offset, and cover at least `size` bytes.
-   * Returns 0 after an error. It may be NULL if the window covers everything. */
-  int (*move)(struct dqn_segment *segment, uint64_t offset, size_t size);
+   * It may be NULL if the window covers everything. */
+  bool (*move)(struct dqn_segment *segment, uint64_t offset, size_t size);
 };
 
 /* A part of a segment */
@@ -42,8 +44,9 @@ struct dqn_run {
   uint64_t entries;
   uint64_t last_term;
   struct dqn_extent configuration; /* the last among the entries, or zeros */
-  int begins_write; /* one of the batches was the first of its write */
-  int begins_log; /* the first entry is a configuration of term 1 with one member */
+  bool begins_write; /* one of the batches was the first of its write */
+  /* the first entry is a configuration of term 1 with one member */
+  bool begins_log;
 };
 
 void dqn_encode_segment_header(uint8_t header[DQN_SEGMENT_HEADER_BYTES]);
@@ -54,12 +57,12 @@ struct dqc_bytes dqn_read_extent(struct dqn_segment *segment,
                                  struct dqn_extent extent);
 
 /* True if there are only zeros from an offset on. */
-int dqn_is_padding(struct dqn_segment *segment, uint64_t offset);
+bool dqn_is_padding(struct dqn_segment *segment, uint64_t offset);
 
-/* Finds the first run at or after an offset. Returns 0 if there is none.
+/* Finds the first run at or after an offset. Returns false if there is none.
  * Without `verifies_data`, only the checksums of headers are compared. */
-int dqn_next_run(struct dqn_segment *segment, uint64_t offset,
-                 int verifies_data, struct dqn_run *run);
+bool dqn_next_run(struct dqn_segment *segment, uint64_t offset,
+                  bool verifies_data, struct dqn_run *run);
 
 /* Gets the data of an entry, or zeros unless that is a command for the
  * databases. It must not use the segment. */

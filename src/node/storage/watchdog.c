@@ -5,6 +5,8 @@
 
 #include "node/storage/watchdog.h"
 
+#include <stdbool.h>
+
 #include "core/decimal.h"
 #include "node/os/log.h"
 #include "node/os/memory.h"
@@ -20,8 +22,8 @@
 
 /* A node of 1.11.1 that becomes the leader before it knows the last membership
  * change undoes that change. */
-static int has_same_members(const struct dqn_members *a,
-                            const struct dqn_members *b)
+static bool has_same_members(const struct dqn_members *a,
+                             const struct dqn_members *b)
 {
   size_t i = 0;
   while (i < a->n && i < b->n && a->list[i].id == b->list[i].id &&
@@ -30,13 +32,13 @@ static int has_same_members(const struct dqn_members *a,
   return i == a->n && i == b->n;
 }
 
-static int can_lead(const struct dqn_node *node,
-                    const struct dqn_members *members,
-                    const struct dqc_server *member)
+static bool can_lead(const struct dqn_node *node,
+                     const struct dqn_members *members,
+                     const struct dqc_server *member)
 {
   struct dqn_node_status status;
   char address[DQN_ADDRESS_SIZE];
-  if (member->role != DQN_VOTER || member->id == node->id) return 0;
+  if (member->role != DQN_VOTER || member->id == node->id) return false;
   dqn_copy_address(member, address);
   return dqn_query_status(node, address, &status) &&
          dqn_may_be_member(node, member->id, &status) &&
@@ -45,13 +47,13 @@ static int can_lead(const struct dqn_node *node,
          (status.disk == DQN_DISK_OK || status.disk > DQN_DISK_FAILED);
 }
 
-/* Returns 0 if this node leads and no other can. The candidates take turns,
+/* Returns false if this node leads and no other can. The candidates take turns,
  * since a transfer to one that lags behind times out. */
-static int hand_over(struct dqn_watchdog *watchdog)
+static bool hand_over(struct dqn_watchdog *watchdog)
 {
   const struct dqn_node *node = watchdog->node;
   struct dqn_node_status own;
-  if (!dqn_query_own_status(node, &own) || own.leader != node->id) return 1;
+  if (!dqn_query_own_status(node, &own) || own.leader != node->id) return true;
   for (size_t i = 0; i < own.members.n; i++) {
     const struct dqc_server *member =
         &own.members.list[watchdog->next_candidate++ % own.members.n];
@@ -59,10 +61,10 @@ static int hand_over(struct dqn_watchdog *watchdog)
       dqn_log(DQN_WARNING("disk"), "this node is stepping down as leader "
                                    "because its disk is failing or hung");
       dqn_request_transfer(node, member->id);
-      return 1;
+      return true;
     }
   }
-  return 0;
+  return false;
 }
 
 static void refresh_lease(const struct dqn_node *node)

@@ -2,15 +2,17 @@
 #ifndef DQN_TLS_EVENTS_H
 #define DQN_TLS_EVENTS_H
 
+#include <stdbool.h>
+
 #include "node/os/log.h"
 #include "node/os/net.h"
 
 static inline void dqn_log_handshake(const char *address,
-                                     const char *certificate, int is_incoming,
+                                     const char *certificate, bool is_incoming,
                                      const char *reason)
 {
   dqn_log(DQN_WARNING("refused", .address = address,
-                      .certificate = certificate, .is_unverified = 1),
+                      .certificate = certificate, .is_unverified = true),
           "the TLS handshake with %s failed: %s",
           is_incoming ? "a client" : "another node", reason);
 }

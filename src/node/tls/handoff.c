@@ -35,7 +35,7 @@ static struct dqn_handoff remove_pending(struct pending **entry)
 
 /* True if the node has closed the connection without looking for its handoff,
  * which libuv does when it runs out of descriptors. */
-static int is_rejected(int fd)
+static bool is_rejected(int fd)
 {
   char byte;
   return recv(fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) == 0;
@@ -76,7 +76,7 @@ int dqn_handoff_push(const struct dqn_handoff *handoff,
   return error;
 }
 
-static int has_name(int fd, const struct sockaddr_un *name, socklen_t size)
+static bool has_name(int fd, const struct sockaddr_un *name, socklen_t size)
 {
   struct sockaddr_un own;
   socklen_t own_size = sizeof own;
@@ -84,16 +84,16 @@ static int has_name(int fd, const struct sockaddr_un *name, socklen_t size)
          own_size == size && memcmp(&own, name, size) == 0;
 }
 
-int dqn_handoff_accept(int fd, struct dqn_handoff *handoff)
+bool dqn_handoff_accept(int fd, struct dqn_handoff *handoff)
 {
   struct sockaddr_un name;
   socklen_t size = sizeof name;
-  if (getpeername(fd, (struct sockaddr *)&name, &size) != 0) return 0;
+  if (getpeername(fd, (struct sockaddr *)&name, &size) != 0) return false;
   pthread_mutex_lock(&lock);
   struct pending **entry = &list;
   while (*entry && !has_name((*entry)->fd, &name, size))
     entry = &(*entry)->next;
-  int is_found = *entry != NULL;
+  bool is_found = *entry != NULL;
   if (is_found) *handoff = remove_pending(entry);
   pthread_mutex_unlock(&lock);
   return is_found;

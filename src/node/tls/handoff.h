@@ -6,6 +6,7 @@
 #ifndef DQN_HANDOFF_H
 #define DQN_HANDOFF_H
 
+#include <stdbool.h>
 #include <sys/socket.h>
 
 #include "tls/endpoint.h"
@@ -27,8 +28,8 @@ int dqn_handoff_push(const struct dqn_handoff *handoff,
                      const struct sockaddr_un *name, socklen_t size);
 
 /* Claims the handoff for a socket that the node has accepted; the caller then
- * owns its `tls` and `fd`. Returns 0 if there is none. */
-int dqn_handoff_accept(int fd, struct dqn_handoff *handoff);
+ * owns its `tls` and `fd`. Returns false if there is none. */
+bool dqn_handoff_accept(int fd, struct dqn_handoff *handoff);
 
 /* Closes the connections of an endpoint that no node has accepted yet. */
 void dqn_handoff_close_all(const struct dqt_endpoint *endpoint);

@@ -12,6 +12,7 @@
 #include <errno.h>
 #include <netdb.h>
 #include <poll.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/un.h>
@@ -143,7 +144,7 @@ static int write_peer(struct connection *conn, char *bytes, int size)
   return conn->proxy->endpoint->send(conn->tls, bytes, size);
 }
 
-static int is_empty(const struct buffer *buffer)
+static bool is_empty(const struct buffer *buffer)
 {
   return buffer->begin == buffer->end;
 }
@@ -172,8 +173,8 @@ static int events_for(const struct buffer *input, const struct buffer *output)
          (is_empty(output) ? 0 : UV_WRITABLE);
 }
 
-/* This and the following steps return nonzero if the connection must be
- * closed. */
+/* This and the following steps return -1 if the connection must be closed, or
+ * 0. */
 static int forward(struct connection *conn)
 {
   struct buffer *to_node = &conn->to_node, *to_peer = &conn->to_peer;
@@ -190,8 +191,8 @@ static int start_forwarding(struct connection *conn, enum state from)
 {
   change_state(conn, from, FORWARDING);
   dqn_watcher_set_timeout(&conn->peer, 0);
-  return dqn_watcher_attach(&conn->node, &conn->proxy->thread, 0) ||
-         forward(conn);
+  if (dqn_watcher_attach(&conn->node, &conn->proxy->thread, 0)) return -1;
+  return forward(conn);
 }
 
 /* ---- from the handshake to the node ---- */
@@ -211,8 +212,9 @@ static int continue_handshake(struct connection *conn)
     return 0;
   }
   if (conn->state == OUTGOING_HANDSHAKE) /* dqn_proxy_dial waits for a byte */
-    return write_node(conn, "", 1) != 1 ||
-           start_forwarding(conn, OUTGOING_HANDSHAKE);
+    return write_node(conn, "", 1) == 1
+               ? start_forwarding(conn, OUTGOING_HANDSHAKE)
+               : -1;
   change_state(conn, INCOMING_HANDSHAKE, WAITING);
   dqn_watcher_set_timeout(&conn->peer, 0);
   dqn_watcher_set_events(&conn->peer, UV_DISCONNECT);
@@ -273,10 +275,10 @@ static void on_ready(void *data)
   struct proxy *proxy = conn->proxy;
   DQN_ASSERT(conn->state != DIALED);
   /* While WAITING, an event means that the client has disconnected. */
-  int must_close = conn->state == WAITING      ? 1
-                   : conn->state == FORWARDING ? forward(conn)
-                                               : continue_handshake(conn);
-  if (must_close) close_connection(conn);
+  int status = conn->state == WAITING      ? -1
+               : conn->state == FORWARDING ? forward(conn)
+                                           : continue_handshake(conn);
+  if (status != 0) close_connection(conn);
   admit_waiting(proxy);
 }
 
