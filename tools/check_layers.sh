@@ -64,9 +64,10 @@ app
 command
 lsqlite3 luasql resty'
 
-# downward FILE...: prints where a file requires something that is not above it
+# downward FILE...: prints where a file requires something that is not above it. The C modules and
+# their loader are open to all.
 downward() {
-  uses 'require\W*"(resty\.)?dqlite\b(?!\.((node|tls)_)?core")' "$@" | awk -v order="$order" '
+  uses 'require\W*"(resty\.)?dqlite\b(?!\.(((node|tls)_)?core|util\.native)")' "$@" | awk -v order="$order" '
     BEGIN {
       for (line = split(order, lines, "\n"); line; line--) {
         for (i = split(lines[line], names, " "); i; i--) {

@@ -4,6 +4,7 @@
 
 #include <string.h>
 
+#include "core/extensions.h"
 #include "core/le.h"
 #include "core/status.h"
 #include "support/check.h"

@@ -81,7 +81,7 @@ struct dqc_field {
 struct dqc_message {
   const struct dqc_layout *layout;
   /* Encoding only: the value for the last two bytes of the frame header (see
-   * DQC_EXTRA in core/frame.h). */
+   * core/extensions.h). */
   uint16_t extra;
   uint8_t list_flags; /* likewise, for its schema byte (DQC_LIST_FLAGS) */
   struct dqc_field fields[DQC_FIELDS_MAX];

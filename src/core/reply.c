@@ -2,6 +2,7 @@
  * requests. */
 #include "core/session.h"
 
+#include "core/extensions.h"
 #include "core/le.h"
 #include "core/status.h"
 
@@ -86,7 +87,7 @@ static const char *decode_error_text(const struct dqc_frame *frame,
          "fewer columns, or give them shorter names with AS";
 }
 
-/* Restores the usual end of a ROWS frame in the input buffer (frame.h). */
+/* Restores the usual end of a ROWS frame in the input buffer (extensions.h). */
 static void take_rowid(struct dqc_session *session, struct dqc_bytes body)
 {
   uint8_t *end = (uint8_t *)body.ptr + body.len - DQC_WORD;

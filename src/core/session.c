@@ -2,6 +2,7 @@
  * replies. */
 #include "core/session.h"
 
+#include "core/extensions.h"
 #include "core/le.h"
 #include "core/refusal.h"
 #include "core/status.h"

@@ -9,6 +9,7 @@
 
 #include <stdbool.h>
 
+#include "core/extensions.h"
 #include "core/message.h"
 
 #pragma GCC visibility push(hidden)
@@ -73,7 +74,7 @@ struct dqc_session {
    * acknowledgements (see dqc_session_filler). */
   size_t owed;
   /* The last two header bytes of the latest reply, in which a guarded node
-   * identifies itself (see DQC_EXTRA in core/frame.h). */
+   * identifies itself (see core/extensions.h). */
   uint16_t extra;
   int64_t rowid; /* from the latest ROWS frame with DQC_NEW_ROWID */
   /* How many bytes of the current dummy LEADER request have been sent (see

@@ -8,6 +8,7 @@
 
 local core = require "dqlite.core"
 local entries = require "dqlite.client.entries"
+local extensions = require "dqlite.core".extensions
 local fallback = require "dqlite.client.atomic_fallback"
 local last_insert_id = require "dqlite.client.last_insert_id"
 local lifecycle = require "dqlite.client.lifecycle"
@@ -23,12 +24,14 @@ local atomic = {}
 local params_of = entries.params_of
 
 local WHAT = "an atomic list"
-local MEMBER, REQUIRED, CONTINUES, HAS_MORE = 0x10, 0x20, 0x40, 0x80 -- src/core/frame.h
-local LIST_REFUSED, ALL_LISTS_REFUSED = 1100, 1005
+local MEMBER, REQUIRED = extensions.LIST_MEMBER, extensions.LIST_REQUIRED
+local CONTINUES, HAS_MORE = extensions.LIST_CONTINUES, extensions.LIST_HAS_MORE
+local LIST_REFUSED, ALL_LISTS_REFUSED = extensions.LIST_REFUSED, extensions.ALL_LISTS_REFUSED
 
--- The node's limits (src/node/server/group_commit.c and src/node/sql/group.c)
-local MAX_STATEMENTS, MAX_LIST_BYTES = 100, 256 * 1024
-local MAX_RESULT_BYTES, MAX_RESULT_ROWS = 65536 + 8, 65536 / 16
+-- The node's limits. A result has a header of 8 bytes, and a row takes at least 16.
+local MAX_STATEMENTS, MAX_LIST_BYTES = extensions.LIST_MAX_STATEMENTS, extensions.LIST_MAX_BYTES
+local MAX_RESULT_BYTES = extensions.LIST_MAX_RESULT_BYTES + 8
+local MAX_RESULT_ROWS = extensions.LIST_MAX_RESULT_BYTES / 16
 
 -- ---- validation ----
 

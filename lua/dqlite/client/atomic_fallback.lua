@@ -4,6 +4,7 @@
 
 local entries = require "dqlite.client.entries"
 local errors = require "dqlite.error"
+local extensions = require "dqlite.core".extensions
 local failures = require "dqlite.client.failure"
 local last_insert_id = require "dqlite.client.last_insert_id"
 local preflight = require "dqlite.client.preflight"
@@ -15,7 +16,7 @@ local ipairs, setmetatable = ipairs, setmetatable
 
 local fallback = {}
 
-local CONSTRAINT_REQUIRED = 32787 -- src/core/frame.h
+local CONSTRAINT_REQUIRED = extensions.CONSTRAINT_REQUIRED
 local BEGIN = "BEGIN"
 
 --- Gives an error the index of its entry, unless it concerns the connection. Returns the error.

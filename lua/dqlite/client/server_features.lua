@@ -6,6 +6,7 @@
 -- Except for `all`, these functions must be called within a call (lifecycle.begin).
 -- @module dqlite.client.server_features
 
+local extensions = require "dqlite.core".extensions
 local lifecycle = require "dqlite.client.lifecycle"
 local request = require "dqlite.client.request"
 local sql = require "dqlite.client.statement_info"
@@ -14,7 +15,8 @@ local ipairs, setmetatable = ipairs, setmetatable
 
 local server_features = {}
 
-local GROUP_COMMIT = 8 -- the highest feature flag in src/core/frame.h
+local GROUP_COMMIT = extensions.GROUP_COMMIT -- the highest feature flag
+local SINCE_1_18_2 = extensions.SINCE_1_18_2
 
 local TRIVIAL = sql.examine "SELECT 1"
 
@@ -50,9 +52,6 @@ end
 -- The probe for RETURNING: SQLite classifies it as a write, it returns rows, and it has no effect.
 local EXPLAIN = "EXPLAIN CREATE TEMP TABLE t (a)"
 local NO_ROWS = 100 -- the error code with which servers before 1.18.2 fail the probe
-
--- The code for "libdqlite 1.18.2 or later" in a guarded node's response headers (src/core/frame.h).
-local SINCE_1_18_2 = 3
 
 --- Returns true if RETURNING works outside a transaction (1.18.2 or later). Older servers support
 -- it inside one, but from 1.15 on only if the node is guarded (docs/internals/server-hazards.md,

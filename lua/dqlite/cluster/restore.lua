@@ -8,6 +8,7 @@ local core = require "dqlite.core"
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local exactly_once = require "dqlite.shared.exactly_once"
+local extensions = require "dqlite.core".extensions
 local insert = require "dqlite.cluster.bulk_insert"
 local limits = require "dqlite.shared.limits"
 local loops = require "dqlite.loop"
@@ -58,8 +59,8 @@ end
 
 local MARKED = [[SELECT count(*) FROM sqlite_schema
 WHERE type = 'table' AND name = 'dqlite_restoring' AND sql GLOB '*(id*, step*)']]
--- The comment lets a step exceed the quota (docs/internals/quota.md).
-local ADVANCE = "UPDATE /* dqlite_restore */ dqlite_restoring SET step = ?"
+-- The mark lets a step exceed the quota (docs/internals/quota.md).
+local ADVANCE = "UPDATE " .. extensions.RESTORE_MARK .. " dqlite_restoring SET step = ?"
 local FIND = "SELECT id, step FROM dqlite_restoring"
 
 -- Returns the `id` and `step` of the restore in progress, or nil if there is none.

@@ -9,6 +9,7 @@
 
 local contents = require "dqlite.cluster.database"
 local errors = require "dqlite.error"
+local extensions = require "dqlite.core".extensions
 local locks = require "dqlite.shared.lock"
 local source = require "dqlite.cluster.restore_source"
 local statement_info = require "dqlite.client.statement_info"
@@ -228,7 +229,7 @@ function schemas.finish(conn, schema)
   local done, err = schemas.for_each(conn, schema.virtual_tables, create_virtual_table)
   if done then done, err = contents.execute_all(conn, schema.after_rows) end
   if not done then return nil, err end
-  return conn:execute "DROP /* dqlite_restore */ TABLE dqlite_restoring"
+  return conn:execute("DROP " .. extensions.RESTORE_MARK .. " TABLE dqlite_restoring")
 end
 
 --- Restores everything but the rows into an empty database. Calls fill(conn, entry) per table.

@@ -1,6 +1,8 @@
 --- Classifies the error codes in a server's FAILURE response.
 -- @module dqlite.error.codes
 
+local extensions = require "dqlite.util.native".load "dqlite.core".extensions
+
 local ipairs, pairs, type = ipairs, pairs, type
 
 local codes = {}
@@ -43,8 +45,8 @@ local CODES = {
   [1001] = { name = "DQLITE_PROTO", kind = "protocol" },
   [1002] = { name = "DQLITE_NOTFOUND", kind = "sql" },
   [1005] = { name = "DQLITE_PARSE", kind = "protocol" },
-  -- Only for atomic lists (src/core/frame.h)
-  [32787] = { name = "DQLITE_CONSTRAINT_REQUIRED", kind = "constraint" },
+  -- Only for atomic lists
+  [extensions.CONSTRAINT_REQUIRED] = { name = "DQLITE_CONSTRAINT_REQUIRED", kind = "constraint" },
 }
 
 -- dqlite's own codes extend SQLITE_IOERR, so they arrive with this misleading message.
@@ -119,7 +121,7 @@ local LOSES_ROWS = { name = "SQLITE_ROW", kind = "unsupported",
 local TRANSFER_FAILED = { name = "SQLITE_ERROR", kind = "busy", effect = REFUSED }
 
 -- A superseded app refuses requests with this code, plus the generation that has replaced its own.
-local SUPERSEDED = 1000000
+local SUPERSEDED = extensions.SUPERSEDED
 
 --- Returns the code with which an app says that a generation has superseded it.
 function codes.superseded(generation)

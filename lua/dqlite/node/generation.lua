@@ -11,7 +11,7 @@ local error, ipairs, math, string, tonumber = error, ipairs, math, string, tonum
 
 local generation = {}
 
-local TERMS = 1e9 -- as in src/node/raft/generation.h
+local TERMS = core.extensions.TERMS_PER_GENERATION
 local MAX_TERM_STEP = 1e6 -- no cluster holds this many elections while a node is down
 local MAX_NOTE_BYTES = 1024
 

@@ -6,6 +6,7 @@
 -- @module dqlite.pool.listener
 
 local errors = require "dqlite.error"
+local extensions = require "dqlite.core".extensions
 local loops = require "dqlite.loop"
 local new_dedicated = require "dqlite.pool.dedicated"
 local requests = require "dqlite.protocol.requests"
@@ -14,7 +15,8 @@ local math, next, setmetatable, tonumber = math, next, setmetatable, tonumber
 
 -- A long poll is a CLIENT request whose id encodes its arguments: TAG + milliseconds to wait *
 -- WAIT_UNIT + the last known commit count.
-local TAG, WAIT_UNIT, COUNT_MODULUS = 0x57A7C * 2 ^ 34, 2 ^ 24, 2 ^ 24
+local TAG = extensions.AWAIT_COMMIT * 2 ^ extensions.AWAIT_TAG_SHIFT
+local WAIT_UNIT, COUNT_MODULUS = 2 ^ extensions.AWAIT_MS_SHIFT, extensions.AWAIT_COUNT_MASK + 1
 local MAX_WAIT_SECONDS = 0.5
 local GRACE_SECONDS = 1 -- extra time for connecting and for the response
 

@@ -6,6 +6,7 @@ local addresses = require "dqlite.util.address"
 local core = require "dqlite.core"
 local database_files = require "dqlite.util.database_files"
 local errors = require "dqlite.error"
+local extensions = require "dqlite.core".extensions
 local lists = require "dqlite.util.node_list"
 local routes = require "dqlite.protocol.routes"
 
@@ -96,10 +97,10 @@ end
 
 -- ---- a node's identity (dqlite.leader.identity) ----
 
--- The CLIENT requests that ask a guarded node for an id (src/node/raft/status.h). To any other, it
--- responds with the heartbeat interval plus its generation. Other nodes send just that interval.
-local ASK_CLUSTER_ID, ASK_NODE_ID = { id = "4571828122562161763" }, { id = "4154473" }
-local HEARTBEAT_MS, MIN_CLUSTER_ID = 15000, 2 ^ 62
+-- The CLIENT requests that ask a guarded node for an id. To any other, it responds with the
+-- heartbeat interval plus its generation. Other nodes send just that interval.
+local ASK_CLUSTER_ID, ASK_NODE_ID = { id = extensions.ASK_CLUSTER }, { id = extensions.ASK_ID }
+local HEARTBEAT_MS, MIN_CLUSTER_ID = extensions.HEARTBEAT_MS, extensions.CLUSTER_ID_BIT
 local NO_FIELDS, ASK_GENERATION, WITH_ROLES = {}, { id = "0" }, { format = 1 }
 
 --- Queues the requests of `identity`.

@@ -2,6 +2,7 @@
 -- @module dqlite.shared.limits
 
 local errors = require "dqlite.error"
+local extensions = require "dqlite.core".extensions
 local loops = require "dqlite.loop"
 
 local math = math
@@ -14,7 +15,7 @@ local BATCH_SECONDS = 0.05 -- batches grow until they take this long, apart from
 --- Marks a statement, so that its whole transaction may use the reserve beyond the quota. The mark
 -- follows the first word, since a trailing comment has no effect.
 function limits.with_reserve(text)
-  return (text:gsub(" ", " /* dqlite_reserve */ ", 1))
+  return (text:gsub(" ", " " .. extensions.RESERVE_MARK .. " ", 1))
 end
 
 local function is_refused(err, name)

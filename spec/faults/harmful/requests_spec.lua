@@ -24,7 +24,7 @@ local function text(s) return s .. ("\0"):rep(8 - #s % 8) end
 
 local OPEN = wire.encode("OPEN", { database = "test" })
 
--- ---- atomic lists (src/core/frame.h) ----
+-- ---- atomic lists (src/core/extensions.h) ----
 
 local REQUIRED, CONTINUES, HAS_MORE = 0x20, 0x40, 0x80
 local ADDS = { 8, "INSERT INTO listed VALUES (%d)" }

@@ -17,7 +17,7 @@ local function raw_frame(number, body, schema)
   return words(string.char(#body / 8), "\0\0\0", string.char(number, schema or 0), "\0\0", body)
 end
 
-local GUARDED = "\243\217" -- in the header of a guarded node's responses (src/core/frame.h)
+local GUARDED = "\243\217" -- in the header of a guarded node's responses (src/core/extensions.h)
 
 local NUMBERS = { "0000000000000000", "0000000000000001", "000000007fffffff", "0000000080000000",
   "00000000ffffffff", "0020000000000000", "0020000000000001", "7fffffffffffffff",

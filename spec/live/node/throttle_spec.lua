@@ -16,7 +16,7 @@ local SMALL = REWRITE .. " WHERE rowid = 1"
 local NO_CHANGE = REWRITE .. " WHERE rowid = 0"
 local SHORT, AMPLE = "64000000", "4000000000" -- the first allows 3 MB, and then 0.3 MB per second
 local SNAPSHOT_ENTRIES = 32
-local IN_LIST = 0x10 -- src/core/frame.h
+local IN_LIST = 0x10 -- src/core/extensions.h
 local NOT_LEADER = 10250
 local AT_ONCE = { busy_timeout = 0 }
 

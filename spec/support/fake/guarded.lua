@@ -1,7 +1,7 @@
 --- Makes a server of spec.support.fake look like a guarded node that takes atomic lists.
 local fake = require "spec.support.fake"
 
-local SIGNATURE, CONFIRMS = "\243\217", 0x464E4F43 -- src/core/frame.h
+local SIGNATURE, CONFIRMS = "\243\217", 0x464E4F43 -- src/core/extensions.h
 
 local function sign_responses(peer)
   local respond = peer.respond

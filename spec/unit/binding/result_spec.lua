@@ -211,7 +211,8 @@ describe("the rows of RETURNING", function()
       server:on("INSERT INTO t VALUES (1) RETURNING a", { answer })
       return assert(conn:execute "INSERT INTO t VALUES (1) RETURNING a")
     end
-    local NEW_ROWID, NO_NEW_ROWID, UNGUARDED = "\247\217", "\251\217", "\4\0" -- src/core/frame.h
+    -- src/core/extensions.h
+    local NEW_ROWID, NO_NEW_ROWID, UNGUARDED = "\247\217", "\251\217", "\4\0"
     assert.same({ rows_affected = 1, last_insert_id = 7 }, insert(NEW_ROWID, "\7\0\0\0\0\0\0\0"))
     assert.same({ rows_affected = 1, last_insert_id = -1 }, insert(NEW_ROWID))
     assert.same({ rows_affected = 1 }, insert(NO_NEW_ROWID))

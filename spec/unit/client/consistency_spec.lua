@@ -9,7 +9,7 @@ local READ, WRITE = "SELECT a FROM t", "DELETE FROM t"
 local ROLLS_BACK = "UPDATE OR ROLLBACK t SET a = 1"
 local BARRIER = "PRAGMA user_version = 1"
 local LINEARIZABLE, LEADER = { consistency = "linearizable" }, { consistency = "leader" }
-local CONFIRMS, GUARDED = 0x464E4F43, "\243\217" -- src/core/frame.h
+local CONFIRMS, GUARDED = 0x464E4F43, "\243\217" -- src/core/extensions.h
 
 local NODES = {
   ["a node that confirms"] = { extra = GUARDED, pad = CONFIRMS, confirms = true },

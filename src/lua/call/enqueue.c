@@ -5,6 +5,7 @@
 #include <stdbool.h>
 #include <string.h>
 
+#include "core/extensions.h"
 #include "core/status.h"
 #include "lua/call/lock_wait.h"
 #include "lua/call/statement_cache.h"

@@ -33,7 +33,7 @@ int dql_enqueue_rollback(struct dql_session *session);
 int dql_enqueue_interrupt(struct dql_session *session);
 
 /* set_list_flags(flags): makes the next statement part of an atomic list
- * (DQC_LIST_FLAGS in core/frame.h). */
+ * (DQC_LIST_FLAGS in core/extensions.h). */
 int dql_set_list_flags(lua_State *L);
 
 /* cancel_list(): after a statement of a list could not be enqueued, removes the

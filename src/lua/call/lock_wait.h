@@ -1,6 +1,6 @@
 /* Computes how long a statement may wait for the write lock. A guarded node (a
  * server with this project's fixes) reads this time from the request header
- * (core/frame.h) and responds with SQLITE_BUSY when it expires. Unlike a
+ * (core/extensions.h) and responds with SQLITE_BUSY when it expires. Unlike a
  * client-side timeout, that proves that nothing was written. */
 #ifndef DQL_LOCK_WAIT_H
 #define DQL_LOCK_WAIT_H

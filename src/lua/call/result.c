@@ -4,6 +4,7 @@
 
 #include <stdbool.h>
 
+#include "core/extensions.h"
 #include "core/status.h"
 #include "lua/call/enqueue.h"
 #include "lua/call/statement_cache.h"

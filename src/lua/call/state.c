@@ -2,6 +2,7 @@
  * connection and of its current call (message/session.h). */
 #include "lua/call/state.h"
 
+#include "core/extensions.h"
 #include "core/status.h"
 #include "lua/call/enqueue.h"
 #include "lua/call/latency.h"
@@ -295,7 +296,7 @@ static int session_server_capabilities(lua_State *L)
 }
 
 /* node_features() -> feature bits, libdqlite version code (both defined in
- * core/frame.h). Only guarded nodes, which run this project's server fixes,
+ * core/extensions.h). Only guarded nodes, which run this project's server fixes,
  * put these in their response headers. Returns nothing for other servers, or
  * before the first response. */
 static int session_node_features(lua_State *L)

@@ -1,6 +1,7 @@
 /* Session methods that convert the current response to Lua values. */
 #include <stdbool.h>
 
+#include "core/extensions.h"
 #include "core/fork.h"
 #include "core/status.h"
 #include "lua/call/result.h"

@@ -1,5 +1,6 @@
 /* Session methods that enqueue requests other than statements: any single
  * request from a Lua table, and the one that opens a database. */
+#include "core/extensions.h"
 #include "core/refusal.h"
 #include "core/status.h"
 #include "lua/message/encode.h"

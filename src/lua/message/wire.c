@@ -4,6 +4,7 @@
 #include <stdbool.h>
 #include <string.h>
 
+#include "core/extensions.h"
 #include "core/le.h"
 #include "core/message.h"
 #include "core/refusal.h"
@@ -195,6 +196,39 @@ static void push_layouts(lua_State *L, enum dqc_direction direction)
   for (; layout->name; layout++) add_layout(L, layout);
 }
 
+#define EXPORT(push, name) (push(L, DQC_##name), lua_setfield(L, -2, #name))
+
+/* Pushes a table with those constants of core/extensions.h that Lua uses. Ids
+ * are decimal strings. */
+static void push_extensions(lua_State *L)
+{
+  lua_newtable(L);
+  EXPORT(lua_pushinteger, GROUP_COMMIT);
+  EXPORT(lua_pushinteger, SINCE_1_18_2);
+  EXPORT(lua_pushinteger, LIST_MEMBER);
+  EXPORT(lua_pushinteger, LIST_REQUIRED);
+  EXPORT(lua_pushinteger, LIST_CONTINUES);
+  EXPORT(lua_pushinteger, LIST_HAS_MORE);
+  EXPORT(lua_pushinteger, LIST_REFUSED);
+  EXPORT(lua_pushinteger, ALL_LISTS_REFUSED);
+  EXPORT(lua_pushinteger, CONSTRAINT_REQUIRED);
+  EXPORT(lua_pushinteger, LIST_MAX_STATEMENTS);
+  EXPORT(lua_pushinteger, LIST_MAX_BYTES);
+  EXPORT(lua_pushinteger, LIST_MAX_RESULT_BYTES);
+  EXPORT(dql_push_id, ASK_ID);
+  EXPORT(dql_push_id, ASK_CLUSTER);
+  EXPORT(lua_pushnumber, CLUSTER_ID_BIT);
+  EXPORT(lua_pushinteger, AWAIT_COMMIT);
+  EXPORT(lua_pushinteger, AWAIT_TAG_SHIFT);
+  EXPORT(lua_pushinteger, AWAIT_MS_SHIFT);
+  EXPORT(lua_pushinteger, AWAIT_COUNT_MASK);
+  EXPORT(lua_pushinteger, HEARTBEAT_MS);
+  EXPORT(lua_pushinteger, SUPERSEDED);
+  EXPORT(lua_pushnumber, TERMS_PER_GENERATION);
+  EXPORT(lua_pushstring, RESERVE_MARK);
+  EXPORT(lua_pushstring, RESTORE_MARK);
+}
+
 void dql_register_wire(lua_State *L)
 {
   static const luaL_Reg functions[] = {
@@ -209,4 +243,6 @@ void dql_register_wire(lua_State *L)
   lua_setfield(L, -2, "requests");
   push_layouts(L, DQC_TO_CLIENT);
   lua_setfield(L, -2, "responses");
+  push_extensions(L);
+  lua_setfield(L, -2, "extensions");
 }

@@ -12,6 +12,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "core/extensions.h"
 #include "node/io/work.h"
 #include "node/raft/identity.h"
 
@@ -20,7 +21,7 @@
 bool dqn_admit_generation(struct dqn_node *node,
                           const struct dqn_raft_message *message)
 {
-  uint64_t generation = message->term / DQN_TERMS_PER_GENERATION;
+  uint64_t generation = message->term / DQC_TERMS_PER_GENERATION;
   if (message->term == 0) return true; /* a ping, or from an empty node */
   if (node->generation != DQN_NO_GENERATION)
     return generation == (uint64_t)node->generation;

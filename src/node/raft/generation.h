@@ -12,8 +12,7 @@
 
 #pragma GCC visibility push(hidden)
 
-/* These two are also in lua/dqlite/node/generation.lua. */
-#define DQN_TERMS_PER_GENERATION 1000000000
+/* lua/dqlite/node/files.lua has this name too. */
 #define DQN_SUPERSEDED_FILE "lua-dqlite.superseded"
 
 /* That of an empty node, until it hears from its cluster */

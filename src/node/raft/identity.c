@@ -11,10 +11,10 @@
 #include <sys/random.h>
 #include <unistd.h>
 
+#include "core/extensions.h"
 #include "core/le.h"
 
 #define FILE_NAME "lua-dqlite.cluster" /* also in lua/dqlite/node/files.lua */
-#define MARK (UINT64_C(1) << 62) /* is set in every identity */
 
 static pthread_mutex_t storing = PTHREAD_MUTEX_INITIALIZER;
 
@@ -27,7 +27,7 @@ bool dqn_is_bootstrap_id(uint64_t id)
 
 bool dqn_is_identity(uint64_t value)
 {
-  return (value & MARK) != 0;
+  return (value & DQC_CLUSTER_ID_BIT) != 0;
 }
 
 uint64_t dqn_identity_get(const struct dqn_identity *identity)
@@ -87,7 +87,7 @@ int dqn_identity_write(const char *dir, uint64_t value)
   if (!value && getrandom(&value, sizeof value, 0) != sizeof value)
     return errno;
   format_path(path, dir);
-  return store(path, value | MARK);
+  return store(path, value | DQC_CLUSTER_ID_BIT);
 }
 
 void dqn_identity_adopt(struct dqn_identity *identity, uint64_t value)

@@ -11,6 +11,7 @@
 #include <sys/param.h>
 #include <unistd.h>
 
+#include "core/extensions.h"
 #include "core/le.h"
 #include "core/size.h"
 #include "node/os/log.h"
@@ -19,11 +20,6 @@
 #define TICK_MS 2000 /* the leader polls each time */
 #define FOLLOWER_POLL_MS 10000
 #define SILENT_POLL_MS 30000 /* after a member has failed to respond */
-
-/* A report is the memory in bytes, or 0 without a quota, plus these bits. */
-#define IS_REPORT (UINT64_C(1) << 62)
-#define IS_BINDING (UINT64_C(1) << 61)
-#define IS_EXPLICIT (UINT64_C(1) << 60)
 
 /* The file has an id and a report for each member, and first for the node. */
 #define FILE_NAME "lua-dqlite.memory" /* also in lua/dqlite/node/files.lua */
@@ -87,7 +83,7 @@ void dqn_warn_unless_fits(const struct dqn_node *node, uint64_t snapshot_bytes,
 
 static int64_t bytes_of(uint64_t report)
 {
-  return (int64_t)(report & (IS_EXPLICIT - 1));
+  return (int64_t)(report & (DQC_MEMORY_EXPLICIT - 1));
 }
 
 static struct dqn_memory_record *find(struct dqn_member_memory *memory,
@@ -114,8 +110,9 @@ static int64_t find_least(const struct dqn_node *node, uint64_t required_bits)
 
 static void publish(const struct dqn_node *node)
 {
-  dqn_store(&node->memory->least, find_least(node, IS_REPORT));
-  dqn_store(&node->memory->least_explicit, find_least(node, IS_EXPLICIT));
+  dqn_store(&node->memory->least, find_least(node, DQC_MEMORY_REPORTED));
+  dqn_store(&node->memory->least_explicit,
+            find_least(node, DQC_MEMORY_EXPLICIT));
 }
 
 static void set_binding(struct dqn_member_memory *memory)
@@ -189,11 +186,11 @@ static void set_report(struct dqn_member_memory *memory,
                        struct dqn_memory_record *record,
                        const struct dqn_node_status *other)
 {
-  uint64_t report = other->id ? other->memory : IS_REPORT;
-  if (!(report & IS_REPORT)) report = 0;
+  uint64_t report = other->id ? other->memory : DQC_MEMORY_REPORTED;
+  if (!(report & DQC_MEMORY_REPORTED)) report = 0;
   memory->is_unsaved |= record->report != report;
   record->report = report;
-  if (report & IS_BINDING) set_binding(memory);
+  if (report & DQC_MEMORY_BINDING) set_binding(memory);
 }
 
 /* ---- the file ---- */
@@ -245,7 +242,8 @@ static void read_file(struct dqn_node *node)
   ssize_t size = fd < 0 ? 0 : read(fd, bytes, sizeof bytes);
   dqn_close(&fd);
   if (size < (ssize_t)RECORD_BYTES) return;
-  memory->is_binding = (dqc_load64(bytes + DQC_WORD) & IS_BINDING) != 0;
+  memory->is_binding =
+      (dqc_load64(bytes + DQC_WORD) & DQC_MEMORY_BINDING) != 0;
   for (size_t i = 1; i < (size_t)size / RECORD_BYTES; i++)
     memory->records[memory->n++] = (struct dqn_memory_record){
         .id = dqc_load64(bytes + i * RECORD_BYTES),
@@ -333,10 +331,10 @@ void dqn_member_memory_stop(struct dqn_node *node)
 
 uint64_t dqn_memory_report(const struct dqn_node *node)
 {
-  if (!node->memory) return IS_REPORT;
-  return IS_REPORT | (uint64_t)dqn_load(&node->memory->own) |
-         (dqn_is_set(&node->memory->is_binding) ? IS_BINDING : 0) |
-         (node->limits.memory_bytes > 0 ? IS_EXPLICIT : 0);
+  if (!node->memory) return DQC_MEMORY_REPORTED;
+  return DQC_MEMORY_REPORTED | (uint64_t)dqn_load(&node->memory->own) |
+         (dqn_is_set(&node->memory->is_binding) ? DQC_MEMORY_BINDING : 0) |
+         (node->limits.memory_bytes > 0 ? DQC_MEMORY_EXPLICIT : 0);
 }
 
 void dqn_note_member_memory(struct dqn_node *node,
@@ -381,5 +379,5 @@ bool dqn_member_with_memory(const struct dqn_node *node, int64_t bytes,
     strcpy(address, memory->records[i].address);
   }
   pthread_mutex_unlock(&memory->lock);
-  return report & IS_EXPLICIT;
+  return report & DQC_MEMORY_EXPLICIT;
 }

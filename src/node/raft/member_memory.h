@@ -15,7 +15,7 @@
 struct dqn_memory_record {
   uint64_t id;
   uint64_t
-      report; /* its answer to DQN_ASK_MEMORY, or 0 if it has given none */
+      report; /* its answer to DQC_ASK_MEMORY, or 0 if it has given none */
   int64_t poll_at; /* of dqn_now */
   char address[DQN_ADDRESS_SIZE];
 };
@@ -44,7 +44,7 @@ void dqn_member_memory_load(struct dqn_node *node);
 int dqn_member_memory_start(struct dqn_node *node);
 void dqn_member_memory_stop(struct dqn_node *node);
 
-/* Returns this node's answer to DQN_ASK_MEMORY. */
+/* Returns this node's answer to DQC_ASK_MEMORY. */
 uint64_t dqn_memory_report(const struct dqn_node *node);
 
 /* Records the status of a member that raft has just dialed. */

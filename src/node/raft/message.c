@@ -6,6 +6,7 @@
  * InstallSnapshot. */
 #include "node/raft/message.h"
 
+#include "core/extensions.h"
 #include "core/take.h"
 
 #define PREAMBLE_BYTES (2 * DQC_WORD)
@@ -16,13 +17,6 @@
 
 enum { FLAG_DISRUPT_LEADER = 1, FLAG_PRE_VOTE = 2 }; /* of RequestVote */
 enum { ENTRY_CONFIGURATION = 3 };
-
-/* Bits of the index in a ping. No log is that long. */
-#define PING (UINT64_C(1) << 62)
-#define PING_FOR_LEASE (UINT64_C(1) << 61)
-
-/* Our bit among the features of an AppendEntriesResult, which raft ignores */
-#define STORING_SNAPSHOT (UINT64_C(1) << 63)
 
 /* ---- parsing ---- */
 
@@ -53,9 +47,9 @@ static bool read_position(struct dqc_bytes *cursor,
 
 static void read_ping(uint64_t index, struct dqn_raft_message *message)
 {
-  if (!(index & PING)) return;
-  message->ping = (int64_t)(index & (PING_FOR_LEASE - 1));
-  message->is_for_lease = (index & PING_FOR_LEASE) != 0;
+  if (!(index & DQC_PING)) return;
+  message->ping = (int64_t)(index & (DQC_PING_FOR_LEASE - 1));
+  message->is_for_lease = (index & DQC_PING_FOR_LEASE) != 0;
 }
 
 /* The header of an entry: term (8 bytes), type (1), unused (3), data size
@@ -102,7 +96,7 @@ static bool read_append_entries_result(struct dqc_bytes *cursor,
       !read_u64(cursor, &message->stored_index))
     return false;
   message->is_storing_snapshot =
-      read_u64(cursor, &features) && (features & STORING_SNAPSHOT);
+      read_u64(cursor, &features) && (features & DQC_STORING_SNAPSHOT);
   read_ping(rejected_index, message);
   if (rejected_index > 0 && rejected_index <= message->stored_index)
     message->stored_index = rejected_index - 1;
@@ -226,7 +220,7 @@ void dqn_raft_report_snapshot(uint8_t *bytes,
       message->header_size < FEATURES + DQC_WORD)
     return;
   uint64_t features = dqc_load64(bytes + FEATURES);
-  dqc_store64(bytes + FEATURES, features | STORING_SNAPSHOT);
+  dqc_store64(bytes + FEATURES, features | DQC_STORING_SNAPSHOT);
 }
 
 /* Encodes a message of `size` bytes whose header consists of words. */
@@ -258,7 +252,8 @@ void dqn_raft_encode_ping(uint8_t bytes[DQN_PING_SIZE], int64_t id,
                           bool is_for_lease)
 {
   const uint64_t term = 0, previous_term = 0, commit_index = 0, count = 0;
-  uint64_t index = PING | (is_for_lease ? PING_FOR_LEASE : 0) | (uint64_t)id;
+  uint64_t index =
+      DQC_PING | (is_for_lease ? DQC_PING_FOR_LEASE : 0) | (uint64_t)id;
   const uint64_t header[] = {term, index, previous_term, commit_index, count};
   encode(bytes, DQN_PING_SIZE, DQN_APPEND_ENTRIES, header);
 }

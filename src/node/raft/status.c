@@ -8,6 +8,7 @@
 #include <sys/socket.h>
 #include <sys/time.h>
 
+#include "core/extensions.h"
 #include "core/le.h"
 #include "node/raft/identity.h"
 
@@ -96,11 +97,11 @@ static bool query(dqn_dial *dial, void *data, const char *address,
 {
   uint8_t requests[DQC_WORD + 8 * REQUEST_BYTES] = {PROTOCOL_VERSION};
   uint8_t *next = requests + DQC_WORD, *body = status->response;
-  next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_HASH);
-  next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_ID);
-  next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_DISK);
-  next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_CLUSTER);
-  next = encode_request(next, DQC_REQUEST_CLIENT, DQN_ASK_MEMORY);
+  next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_HASH);
+  next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_ID);
+  next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_DISK);
+  next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_CLUSTER);
+  next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_MEMORY);
   next = encode_request(next, DQC_REQUEST_CLIENT, 0);
   next = encode_request(next, DQC_REQUEST_LEADER, 0);
   encode_request(next, DQC_REQUEST_CLUSTER, WITH_ROLES);
@@ -122,7 +123,7 @@ static bool query(dqn_dial *dial, void *data, const char *address,
   if (status->id == heartbeat) status->id = 0;
   if (!dqn_is_identity(status->cluster)) status->cluster = 0;
   status->generation =
-      heartbeat > DQN_HEARTBEAT_MS ? heartbeat - DQN_HEARTBEAT_MS : 0;
+      heartbeat > DQC_HEARTBEAT_MS ? heartbeat - DQC_HEARTBEAT_MS : 0;
   return true;
 }
 

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "core/extensions.h"
 #include "node/io/stream.h"
 #include "node/server/response.h"
 
@@ -16,10 +17,6 @@
 #define DELAY_MIN_WRITES 8
 #define MAX_DELAY_MS 2
 #define MAX_COMPARED_TEXTS 32
-
-/* dqlite.client.atomic knows these limits, too. */
-#define MAX_LIST_STATEMENTS 100
-#define MAX_LIST_BYTES (4 * DQN_SMALL_REQUEST_BYTES)
 
 bool dqn_group_begin(struct dqn_client *carrier)
 {
@@ -139,12 +136,12 @@ static struct dqn_write *copy_transaction(const struct dqn_group *group,
 {
   struct dqn_write *first = NULL, **end = &first, *write;
   const uint8_t *start = input->ptr;
-  for (int n = 0; n < MAX_LIST_STATEMENTS; n++, end = &write->next) {
+  for (int n = 0; n < DQC_LIST_MAX_STATEMENTS; n++, end = &write->next) {
     if (!(*end = write = copy_write(group, *input, prepared))) break;
     input->ptr += write->request_bytes;
     input->len -= write->request_bytes;
     bool continues = (write->list_flags & DQC_LIST_CONTINUES) != 0;
-    if (continues != (n > 0) || input->ptr - start > MAX_LIST_BYTES) break;
+    if (continues != (n > 0) || input->ptr - start > DQC_LIST_MAX_BYTES) break;
     if (!(write->list_flags & DQC_LIST_HAS_MORE)) return first;
   }
   free_writes(first);
@@ -184,8 +181,8 @@ bool dqn_is_partial_list(struct dqc_bytes input)
 {
   struct dqc_frame request;
   size_t size;
-  if (input.len >= MAX_LIST_BYTES) return false;
-  for (int n = 0; n < MAX_LIST_STATEMENTS; n++) {
+  if (input.len >= DQC_LIST_MAX_BYTES) return false;
+  for (int n = 0; n < DQC_LIST_MAX_STATEMENTS; n++) {
     int rc = dqc_frame_next(input, DQN_SMALL_REQUEST_BYTES, &request, &size);
     if (rc) return rc == DQC_WANT_READ;
     int flags = dqn_list_flags(&request);

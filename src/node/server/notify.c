@@ -5,17 +5,10 @@
 
 #include <stdlib.h>
 
+#include "core/extensions.h"
 #include "node/io/stream.h"
 #include "node/raft/lease.h"
 #include "node/sql/catalog.h"
-
-#define DQN_AWAIT_COMMIT UINT64_C(0x57A7C)
-enum {
-  TAG_SHIFT = 34,
-  WAIT_SHIFT = 24,
-  WAIT_MASK = 0x3FF,
-  COUNT_MASK = 0xFFFFFF
-};
 
 /* A request that is being held */
 struct dqn_listener {
@@ -26,15 +19,15 @@ struct dqn_listener {
 
 static bool can_answer(const struct dqn_client *client, uint64_t id)
 {
-  return id >> TAG_SHIFT == DQN_AWAIT_COMMIT && client->db &&
+  return id >> DQC_AWAIT_TAG_SHIFT == DQC_AWAIT_COMMIT && client->db &&
          client->database && !dqn_lease_has_stepped_down(client->node);
 }
 
 uint64_t dqn_answer_await(const struct dqn_client *client, uint64_t id)
 {
   if (!can_answer(client, id)) return 0;
-  return DQN_AWAIT_COMMIT << TAG_SHIFT |
-         (client->database->commits & COUNT_MASK);
+  return DQC_AWAIT_COMMIT << DQC_AWAIT_TAG_SHIFT |
+         (client->database->commits & DQC_AWAIT_COUNT_MASK);
 }
 
 void dqn_stop_listening(struct dqn_client *client)
@@ -58,10 +51,11 @@ bool dqn_hold_until_commit(struct dqn_client *client, uint64_t id)
 {
   struct dqn_stream *stream = client->stream;
   uint64_t now = uv_now(stream->handle->loop);
-  uint64_t end = stream->input.since_ms + (id >> WAIT_SHIFT & WAIT_MASK);
+  uint64_t end =
+      stream->input.since_ms + (id >> DQC_AWAIT_MS_SHIFT & DQC_AWAIT_MS_MASK);
   dqn_stop_listening(client);
   if (!can_answer(client, id) || now >= end ||
-      ((client->database->commits ^ id) & COUNT_MASK) != 0)
+      ((client->database->commits ^ id) & DQC_AWAIT_COUNT_MASK) != 0)
     return false;
   struct dqn_listener **list = &client->database->listeners;
   struct dqn_listener *listener = malloc(sizeof *listener);

@@ -1,14 +1,7 @@
-/* Lets a client wait for the next commit in its database, instead of polling
- * (docs/internals/protocol.md, Commands of guarded nodes). It sends CLIENT with
- * an id of this form, and the node holds that request back:
- *
- *   bits 34-52  DQN_AWAIT_COMMIT
- *   bits 24-33  the most milliseconds to wait
- *   bits 0-23   the count of commits that the client has seen
- *
- * The answer has the same form, with the current count. It is only a hint: a
- * node that has lost the leadership may not know that yet. These functions are
- * for the loop thread. */
+/* Lets a client wait for the next commit in its database, instead of polling.
+ * It sends CLIENT with DQC_AWAIT_COMMIT (core/extensions.h), and the node holds
+ * that request back. The answer is only a hint: a node that has lost the
+ * leadership may not know that yet. These functions are for the loop thread. */
 #ifndef DQN_NOTIFY_H
 #define DQN_NOTIFY_H
 

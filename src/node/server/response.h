@@ -24,7 +24,7 @@ uv_buf_t dqn_encode_failure(dqn_failure bytes, int code, const char *message);
 
 struct dqc_frame dqn_frame_of(uv_buf_t response);
 
-/* Stores the node's features and version in a header (core/frame.h). */
+/* Stores the node's features and version in a header (core/extensions.h). */
 void dqn_sign_response(uint8_t *header);
 
 /* Tells a client that has asked for it whether a statement has inserted a

@@ -5,6 +5,7 @@
 
 #include <stdbool.h>
 
+#include "core/extensions.h"
 #include "node/state.h"
 
 #pragma GCC visibility push(hidden)

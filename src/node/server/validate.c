@@ -3,6 +3,7 @@
 
 #include "node/server/validate.h"
 
+#include "core/extensions.h"
 #include "core/le.h"
 #include "core/refusal.h"
 #include "node/server/group_commit.h"

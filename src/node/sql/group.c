@@ -5,6 +5,7 @@
 
 #include <string.h>
 
+#include "core/extensions.h"
 #include "node/sql/columns.h"
 #include "node/sql/limits.h"
 #include "node/sql/schema.h"
@@ -18,7 +19,7 @@
 /* A write or a list that needs more runs alone, with its own limits. */
 #define MAX_CHECKS 5 /* of DQN_CHECK_INTERVAL_STEPS each */
 #define MAX_WRITE_MS 10
-#define MAX_RESPONSE_BYTES 65536
+#define MAX_RESPONSE_BYTES DQC_LIST_MAX_RESULT_BYTES
 #define MAX_LIST_RESPONSE_BYTES (4 * MAX_RESPONSE_BYTES)
 #define MAX_RETURNED_COLUMNS 64
 

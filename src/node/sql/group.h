@@ -30,7 +30,7 @@ struct dqn_write {
   struct dqn_write *next;
   bool is_first; /* of its client in this group */
   int64_t previous_rowid; /* the client's last_insert_rowid(), if is_first */
-  int list_flags; /* 0 for a single write (core/frame.h) */
+  int list_flags; /* 0 for a single write (core/extensions.h) */
   int request_type;
   size_t request_bytes;
   const char *sql; /* points into `bytes` */

@@ -11,6 +11,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "core/extensions.h"
 #include "core/size.h"
 #include "node/os/memory.h"
 #include "node/raft/member_memory.h"
@@ -28,14 +29,12 @@
 #define DATABASE_PAGES (DATABASE_BYTES / DQN_PAGE_BYTES)
 
 /* Growth beyond the quota that is allowed for deleting, which can split pages,
- * and for transactions in which a statement contains RESERVE_MARK */
+ * and for transactions in which a statement contains DQC_RESERVE_MARK */
 #define MIN_RESERVE_BYTES 2000000
 #define QUOTA_PER_RESERVE 50
-#define RESERVE_MARK "/* dqlite_reserve */"
 
 /* Restored rows can take an eighth more pages than those of a compacted file. */
 #define QUOTA_PER_RESTORE_RESERVE 7
-#define RESTORE_MARK "/* dqlite_restore */"
 
 /* A commit holds its changes four times, and the log keeps those of several
  * earlier commits. */
@@ -453,8 +452,8 @@ int dqn_step_within_quota(struct dqn_client *client, sqlite3_stmt *stmt)
   bool may_add = client->group || may_add_data(sql);
   if (!client->group) {
     client->transaction.may_add_data |= may_add;
-    client->transaction.is_marked |= strstr(sql, RESERVE_MARK) != NULL;
-    client->transaction.is_restore |= strstr(sql, RESTORE_MARK) != NULL;
+    client->transaction.is_marked |= strstr(sql, DQC_RESERVE_MARK) != NULL;
+    client->transaction.is_restore |= strstr(sql, DQC_RESTORE_MARK) != NULL;
   }
   if (client->group || !dqn_begins_with(sql, "VACUUM"))
     dqn_limit_heap(heap_limit(client->node, quota));

@@ -9,6 +9,8 @@
 #include <sys/statvfs.h>
 #include <unistd.h>
 
+#include "core/extensions.h"
+
 #define PAUSE_STEP_MS 50
 #define MAX_PAUSE_MS 1000
 #define SLOW_MS 1000
@@ -126,17 +128,17 @@ void dqn_disk_tick(struct dqn_disk *disk, int ms)
 
 struct dqn_disk_status dqn_disk_status(struct dqn_disk *disk)
 {
-  struct dqn_disk_status status = {DQN_DISK_OK, 0, 0};
+  struct dqn_disk_status status = {DQC_DISK_OK, 0, 0};
   pthread_mutex_lock(&disk->lock);
   status.error = disk->error;
   for (const struct dqn_disk_op *op = disk->ops; op; op = op->next) {
     if (op->age_ms > status.waiting_ms) status.waiting_ms = op->age_ms;
   }
   pthread_mutex_unlock(&disk->lock);
-  if (status.waiting_ms >= SLOW_MS) status.state = DQN_DISK_SLOW;
+  if (status.waiting_ms >= SLOW_MS) status.state = DQC_DISK_SLOW;
   if (status.error)
     status.state =
-        dqn_is_no_space(status.error) ? DQN_DISK_FULL : DQN_DISK_FAILED;
+        dqn_is_no_space(status.error) ? DQC_DISK_FULL : DQC_DISK_FAILED;
   return status;
 }
 

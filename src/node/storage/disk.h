@@ -10,6 +10,7 @@
 
 #include <stdbool.h>
 
+#include "core/extensions.h"
 #include "node/state.h"
 
 #pragma GCC visibility push(hidden)
@@ -18,16 +19,8 @@
   (8 << 20) /* libdqlite reserves space in these units */
 #define DQN_HUNG_MS 3000
 
-/* Nodes report these numbers to each other (DQN_ASK_DISK in raft/status.h). */
-enum dqn_disk_state {
-  DQN_DISK_OK,
-  DQN_DISK_SLOW, /* an operation has been running for a second */
-  DQN_DISK_FULL,
-  DQN_DISK_FAILED
-};
-
 struct dqn_disk_status {
-  enum dqn_disk_state state;
+  enum dqc_disk_state state;
   int error; /* the errno if the disk is full or has failed, otherwise 0 */
   int waiting_ms; /* the age of the oldest operation */
 };

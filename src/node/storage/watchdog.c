@@ -8,6 +8,7 @@
 #include <stdbool.h>
 
 #include "core/decimal.h"
+#include "core/extensions.h"
 #include "node/os/log.h"
 #include "node/os/memory.h"
 #include "node/raft/lease.h"
@@ -44,7 +45,7 @@ static bool can_lead(const struct dqn_node *node,
          dqn_may_be_member(node, member->id, &status) &&
          status.leader == node->id &&
          has_same_members(members, &status.members) &&
-         (status.disk == DQN_DISK_OK || status.disk > DQN_DISK_FAILED);
+         (status.disk == DQC_DISK_OK || status.disk > DQC_DISK_FAILED);
 }
 
 /* Returns false if this node leads and no other can. The candidates take turns,
@@ -116,7 +117,7 @@ static void log_slow_disk(struct dqn_watchdog *watchdog,
                           struct dqn_disk_status status)
 {
   int waited_ms = watchdog->slow_ms;
-  watchdog->slow_ms = status.state == DQN_DISK_SLOW ? status.waiting_ms : 0;
+  watchdog->slow_ms = status.state == DQC_DISK_SLOW ? status.waiting_ms : 0;
   if (waited_ms > watchdog->slow_ms && !status.error) {
     dqc_decimal_text seconds;
     __atomic_add_fetch(&watchdog->node->disk->n_slow, 1, __ATOMIC_RELAXED);
