@@ -251,7 +251,7 @@ end
 
 --- True if a connection goes to a guarded node.
 function live.is_guarded(conn)
-  return require "dqlite.util.class".state_of(conn).core:node_features() ~= nil
+  return require "dqlite.util.class".state_of(conn).core:is_guarded()
 end
 
 -- ---- assertions ----

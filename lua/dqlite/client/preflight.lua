@@ -52,7 +52,7 @@ function preflight.check_returning(conn, info)
   if not info.returning then return true end
   local can, err = server_features.returning(conn)
   if err then return nil, err end
-  if can or not conn.detected.statement_tail or conn.core:node_features() then return true end
+  if can or not conn.detected.statement_tail or conn.core:is_guarded() then return true end
   return nil, errors.new {
     kind = "unsupported",
     message = "RETURNING does not work with libdqlite 1.15 to 1.18.1: select the rows in the same"
@@ -69,7 +69,7 @@ end
 -- @treturn true|nil
 -- @treturn table|nil the error
 function preflight.check_fail(conn, info)
-  if not info.makes_fail or conn.core:node_features() then return true end
+  if not info.makes_fail or conn.core:is_guarded() then return true end
   return nil, errors.new {
     kind = "unsupported",
     message = "FAIL as a conflict clause needs a guarded node: use ABORT",

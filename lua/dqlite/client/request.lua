@@ -62,7 +62,7 @@ end
 -- is unguarded, the read may have crashed the node: see dqlite.client.typed_columns.
 function request.mark_suspect(conn, stmt)
   local info = request.info(conn, stmt)
-  if info and info.kind == "read" and not conn.core:node_features() then
+  if info and info.kind == "read" and not conn.core:is_guarded() then
     statement_info.suspect(type(stmt) == "string" and stmt or info.text, info)
   end
 end
@@ -181,7 +181,7 @@ local function fail_connection(conn, kind, reason, stmt)
     -- A retried read is first checked for values that crash the node (dqlite.client.typed_columns).
     -- A write with RETURNING cannot be checked that way, so it is flagged as risky to retry.
     local info = request.info(conn, stmt)
-    is_risky = conn.lease and info and info.returning and not conn.core:node_features()
+    is_risky = conn.lease and info and info.returning and not conn.core:is_guarded()
   end
   return channel:fail(kind, reason, error_context(conn, stmt, is_risky))
 end

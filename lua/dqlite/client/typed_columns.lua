@@ -85,7 +85,7 @@ end
 -- @treturn true|nil
 -- @treturn table|nil the error
 function typed_columns.check(conn, info, ...)
-  if not info.suspected or conn.core:node_features() then return true end
+  if not info.suspected or conn.core:is_guarded() then return true end
   if info.params > 0 and select("#", ...) == 0 then return true end
   local column, err = find(conn, info.text, ...)
   if err and err.fatal then return nil, err end

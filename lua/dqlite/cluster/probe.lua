@@ -76,7 +76,7 @@ end
 --- Returns a node's row of SHOW NODE, which is empty if it has no such command. A request like
 -- those of dqlite.protocol.requests.
 function probe.node_row(channel, deadline)
-  if not channel.core:node_features() then return {} end
+  if not channel.core:is_guarded() then return {} end
   local response, err =
     requests.request(channel, "QUERY_SQL", { db = 0, sql = "SHOW NODE" }, deadline)
   if not (response or err.code) then return nil, err end

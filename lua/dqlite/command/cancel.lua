@@ -63,7 +63,7 @@ local function begin_grace(info, channel)
     return core.now() + INTERRUPT_GRACE_SECONDS
   end
   local may_keep_lock = info.yields_rows and channel.core:transaction()
-    and not channel.core:node_features()
+    and not channel.core:is_guarded()
   return not may_keep_lock and core.now() + GRACE_SECONDS or nil
 end
 

@@ -129,7 +129,7 @@ end
 -- True if the node is faster with one connection per call. That applies to plain libdqlite 1.18
 -- (without lua-dqlite's extensions), which runs each connection's statements in a thread.
 local function prefers_many(self, session)
-  return not self.pool.loop.has_io_threads and not session:node_features()
+  return not self.pool.loop.has_io_threads and not session:is_guarded()
     and session:server_capabilities()
 end
 
@@ -155,7 +155,7 @@ function Reads:serve(exchange)
   conn.core:set_pipelined(true)
   send(self, exchange, yield_at)
   for entry in exchange.oldest, exchange do
-    if entry.state == "left" and conn.core:node_features() then return abandon(exchange) end
+    if entry.state == "left" and conn.core:is_guarded() then return abandon(exchange) end
     local expected_at = math.max(exchange.since, entry.sent_at + JITTER * self.round_trip)
     local value, err = exchange:receive(entry, entry.call.deadline)
     local now = exchange.since

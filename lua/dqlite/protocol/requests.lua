@@ -121,7 +121,7 @@ local function read_ids(channel, deadline, theirs)
     answers[i] = welcome and welcome.heartbeat
   end
   local heartbeat, cluster_id, id = answers[1], answers[2], answers[3]
-  theirs.is_guarded = channel.core:node_features() ~= nil
+  theirs.is_guarded = channel.core:is_guarded()
   theirs.cluster_id = tonumber(cluster_id or 0) >= MIN_CLUSTER_ID and addresses.id(cluster_id)
   if not heartbeat then return true end
   theirs.generation = theirs.is_guarded and math.max(tonumber(heartbeat) - HEARTBEAT_MS, 0) or 0

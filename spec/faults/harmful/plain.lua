@@ -16,7 +16,7 @@ local plain = {}
 function plain.open(server, database)
   local raw = assert(session.connect(server.address, { timeout = watchdog.SECONDS }))
   assert(raw:request("OPEN", { database = database or "test" }))
-  assert(raw.channel.core:node_features(), "the node is not guarded")
+  assert(raw.channel.core:is_guarded(), "the node is not guarded")
   return raw
 end
 

@@ -220,7 +220,7 @@ local initial
 function cells.check(cell, target, observer)
   local sqlite, ending, difference = oracle.open(), cell.context.ending, "nothing was run"
   initial = initial or contents(sqlite)
-  cell.is_guarded = state_of(observer).core:node_features() ~= nil
+  cell.is_guarded = state_of(observer).core:is_guarded()
   if ending then assert(sqlite:fetchall "BEGIN") end
   local ok, err = pcall(cell.route.enter, target, cell.context, function(inner)
     difference = run_steps(cell, inner, sqlite)

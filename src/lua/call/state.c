@@ -295,10 +295,15 @@ static int session_server_capabilities(lua_State *L)
   return 2;
 }
 
+/* is_guarded() -> true if the node runs this project's server fixes. That is
+ * unknown, and so false, before the first response. */
+static int session_is_guarded(lua_State *L)
+{
+  return push_bool(L, dqc_session_is_guarded(&dql_session_of(L)->core));
+}
+
 /* node_features() -> feature bits, libdqlite version code (both defined in
- * core/extensions.h). Only guarded nodes, which run this project's server fixes,
- * put these in their response headers. Returns nothing for other servers, or
- * before the first response. */
+ * core/extensions.h) | nothing unless is_guarded() */
 static int session_node_features(lua_State *L)
 {
   int extra = dql_session_of(L)->core.extra;
@@ -461,6 +466,7 @@ const luaL_Reg dql_state_methods[] = {
     {"is_unsent", session_is_unsent},
     {"use_old_schema", session_use_old_schema},
     {"server_capabilities", session_server_capabilities},
+    {"is_guarded", session_is_guarded},
     {"node_features", session_node_features},
     {"confirms_leadership", session_confirms_leadership},
     {"cursor_id", session_cursor_id},
