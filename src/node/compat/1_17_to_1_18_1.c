@@ -112,7 +112,10 @@ static void release(void *memory)
 }
 
 static const struct dqn_hook hooks[] = {
-    {"sqlite3_malloc64", allocate}, {"sqlite3_free", release}, {NULL, NULL}};
+    DQN_HOOK(sqlite3_malloc64, allocate),
+    DQN_HOOK(sqlite3_free, release),
+    {NULL, NULL},
+};
 
 const struct dqn_compat dqn_1_17_to_1_18_1 = {.hooks = hooks,
                                               .authorize = refuse_vacuum};

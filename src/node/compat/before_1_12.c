@@ -84,9 +84,11 @@ static void report_leader(void *raft, raft_number *id, const char **address)
 
 static int install(const void *library)
 {
-  static const struct dqn_hook hooks[] = {{"raft_state", note_state},
-                                          {"raft_leader", report_leader},
-                                          {NULL, NULL}};
+  static const struct dqn_hook hooks[] = {
+      DQN_HOOK(raft_state, note_state),
+      DQN_HOOK(raft_leader, report_leader),
+      {NULL, NULL},
+  };
   raft_state = dqn_find_import(library, "raft_state");
   raft_leader = dqn_find_import(library, "raft_leader");
   raft_last_index = dqn_find_import(library, "raft_last_index");

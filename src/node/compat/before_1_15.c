@@ -29,8 +29,10 @@ static int compare_whole_name(const char *a, const char *b, size_t n)
   return result == 0 ? a[strnlen(a, n)] != '\0' : result;
 }
 
-static const struct dqn_hook hooks[] = {{"strncmp", compare_whole_name},
-                                        {NULL, NULL}};
+static const struct dqn_hook hooks[] = {
+    DQN_HOOK(strncmp, compare_whole_name),
+    {NULL, NULL},
+};
 
 const struct dqn_compat dqn_before_1_15 = {.hooks = hooks,
                                            .on_prepare = check_rest};

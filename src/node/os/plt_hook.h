@@ -1,8 +1,8 @@
 /* Replaces functions that one shared library imports, for that library alone:
  * the rest of the process keeps calling the originals. One thread at a time
  * may replace functions. */
-#ifndef DQN_IMPORTS_H
-#define DQN_IMPORTS_H
+#ifndef DQN_PLT_HOOK_H
+#define DQN_PLT_HOOK_H
 
 #include <stddef.h>
 
@@ -12,6 +12,23 @@ struct dqn_hook {
   const char *name; /* of a function in another library */
   void *replacement;
 };
+
+/* clang-format off */
+
+/* Initializes a dqn_hook. It does not compile unless `original` is declared,
+ * as a function or a pointer to one, and `hook` has the same type. */
+#define DQN_HOOK(original, hook)                                              \
+  {#original, DQN_CHECK_TYPE(*original, hook) ? hook : NULL}
+#define DQN_CHECK_TYPE(a, b)                                                  \
+  sizeof(struct {                                                             \
+    unsigned hook_has_the_wrong_type                                          \
+        : __builtin_types_compatible_p(__typeof__(a), __typeof__(b));         \
+  })
+
+/* The same for a function whose declaration is not available */
+#define DQN_UNCHECKED_HOOK(original, hook) {#original, hook}
+
+/* clang-format on */
 
 /* Returns a function of the library or of its dependencies, or NULL. The
  * library then stays loaded: the thread of a node that failed to start, and a

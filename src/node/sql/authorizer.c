@@ -256,6 +256,6 @@ static int exec(sqlite3 *db, const char *sql,
 }
 
 const struct dqn_hook dqn_authorizer_hooks[] = {
-    {"sqlite3_exec", exec},
+    DQN_HOOK(sqlite3_exec, exec),
     {NULL, NULL},
 };

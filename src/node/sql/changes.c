@@ -118,6 +118,6 @@ static int changes(sqlite3 *db)
 }
 
 const struct dqn_hook dqn_change_hooks[] = {
-    {"sqlite3_changes", changes},
+    DQN_HOOK(sqlite3_changes, changes),
     {NULL, NULL},
 };

@@ -176,9 +176,9 @@ struct dqc_value dqn_column_value(sqlite3_stmt *stmt, int i)
 }
 
 const struct dqn_hook dqn_column_hooks[] = {
-    {"sqlite3_step", next_row},
-    {"sqlite3_column_count", column_count},
-    {"sqlite3_column_type", column_type},
-    {"sqlite3_column_decltype", column_decltype},
+    DQN_HOOK(sqlite3_step, next_row),
+    DQN_HOOK(sqlite3_column_count, column_count),
+    DQN_HOOK(sqlite3_column_type, column_type),
+    DQN_HOOK(sqlite3_column_decltype, column_decltype),
     {NULL, NULL},
 };

@@ -81,10 +81,12 @@ static void release(void *memory)
  * SQLite is linked into the same file as these hooks, they would call themselves. */
 int dqn_install_heap_limit(void)
 {
-  static const struct dqn_hook hooks[] = {{"malloc", allocate},
-                                          {"realloc", reallocate},
-                                          {"free", release},
-                                          {NULL, NULL}};
+  static const struct dqn_hook hooks[] = {
+      DQN_HOOK(malloc, allocate),
+      DQN_HOOK(realloc, reallocate),
+      DQN_HOOK(free, release),
+      {NULL, NULL},
+  };
   Dl_info sqlite, own;
   if (!dladdr(sqlite3_sourceid(), &sqlite) || !dladdr(hooks, &own) ||
       sqlite.dli_fbase == own.dli_fbase)

@@ -112,7 +112,10 @@ static size_t decompress(LZ4F_dctx *context, void *output, size_t *output_size,
   return is_too_long || is_too_short ? DQN_LZ4_GENERIC_ERROR : rc;
 }
 
+/* Only for DQN_HOOK: the node is not linked to liblz4. */
+extern __typeof__(*lz4.decompress) LZ4F_decompress;
+
 const struct dqn_hook dqn_compression_hooks[] = {
-    {"LZ4F_decompress", decompress},
+    DQN_HOOK(LZ4F_decompress, decompress),
     {NULL, NULL},
 };

@@ -1,0 +1,68 @@
+-- A hook for a function that libdqlite does not call is ignored without a word, since the versions
+-- differ. These specs notice when that happens by mistake.
+local scratch = require "spec.support.scratch"
+local subprocess = require "spec.support.subprocess"
+require "dqlite.node" -- loads libdqlite
+
+-- The files whose hooks are for older versions, or for SQLite's imports
+local OTHER_FILES = "--exclude='before_*' --exclude='*_to_*' --exclude=raft_0_15.c --exclude=heap.c"
+
+-- With these, libdqlite would get around a hook.
+local ALTERNATIVES = [[
+  sqlite3_open sqlite3_prepare sqlite3_prepare_v3 sqlite3_bind_blob64 sqlite3_changes64
+  sqlite3_wal_checkpoint uv_write2 uv_try_write fsync fdatasync fallocate unlink io_submit]]
+
+-- Unlike nm, this also finds the library's calls of its own exports.
+local function read_imports()
+  local path = scratch.read "/proc/self/maps":match " (/[^\n]*/libdqlite/libdqlite%.so%.0)\n"
+  if not path then return nil end
+  local imports = {}
+  for name in subprocess.output_of("objdump -R " .. subprocess.quote(path)):gmatch " ([%w_]+)" do
+    imports[name] = true
+  end
+  return imports
+end
+
+describe("the private copy of libdqlite", function()
+  local imports = read_imports()
+  if not imports then return pending "is not in use" end
+
+  it("imports every function that we hook", function()
+    local source = subprocess.output_of("grep -rh --exclude='*.h' " .. OTHER_FILES .. " _HOOK src")
+    local missing = {}
+    for name in source:gmatch "_HOOK%(([%w_]+)," do
+      missing[name] = not imports[name] or nil
+    end
+    -- Only older versions call sqlite3_limit, and a build uses one of the other function's names.
+    local unused = imports.posix_fallocate and "posix_fallocate64" or "posix_fallocate"
+    assert.same({ sqlite3_limit = true, [unused] = true }, missing)
+  end)
+
+  it("imports no alternative to them", function()
+    for name in ALTERNATIVES:gmatch "%S+" do assert.is_nil(imports[name], name) end
+  end)
+end)
+
+describe("DQN_HOOK", function()
+  local function compile(original, parameters)
+    local text = ([[
+      #include <stdlib.h>
+      #include "node/os/plt_hook.h"
+      void *hook(%s);
+      struct dqn_hook entry = DQN_HOOK(%s, hook);]]):format(parameters, original)
+    local command = "LC_ALL=C cc -std=c99 -w -Isrc -fsyntax-only -xc - 2>&1"
+    return (subprocess.output_of("echo " .. subprocess.quote(text) .. " | " .. command))
+  end
+
+  it("does not compile with a wrong name or type, even if warnings are ignored", function()
+    assert.equal("", compile("realloc", "void *, size_t"))
+    assert.matches("undeclared", compile("relaloc", "void *, size_t"))
+    assert.matches("error[^\n]*hook_has_the_wrong_type", compile("realloc", "size_t, void *"))
+  end)
+
+  it("is used in every table of hooks", function()
+    local source = subprocess.output_of "sed -n '/struct dqn_hook .*= {/,/};/p' $(find src -type f)"
+    assert.matches("DQN_HOOK", source)
+    assert.is_nil(source:match '"[%w_]+"')
+  end)
+end)
