@@ -95,6 +95,17 @@ downward() {
     }'
 }
 
+# local_names FILE...: prints the modules that have two local names, and the names of two modules
+local_names() {
+  uses '^\s*(local )?\w+ = (require|.*\bnative\W+load)\W+[\w.]+["\x27]\)?\s*$' "$@" |
+    tr "\"'()" ' ' | awk '
+      { name = $2 == "local" ? $3 : $2; place = $1 " " name " = " $NF }
+      $NF in name_of && name_of[$NF] != name { print place ", but " of_module[$NF] }
+      name in module_of && module_of[name] != $NF { print place ", but " of_name[name] }
+      { name_of[$NF] = name; module_of[name] = $NF; of_module[$NF] = of_name[name] = place }
+      END { if (NR < 2) print "no files to check" }'
+}
+
 # globals FILE...: prints where functions look up a global of Lua, by file and line
 globals() {
   local file
@@ -296,6 +307,7 @@ rule 'luadqlite.h includes nothing' \
   uses "$include" src/host/luadqlite.h
 rule 'a folder of lua/dqlite requires only itself and what is above it in the order' \
   downward lua/**/*.lua
+rule 'a module has one local name, which no other module has' local_names lua/**/*.lua
 rule 'only the file that makes an object writes its fields' \
   lua5.4 tools/foreign_fields.lua lua/**/*.lua
 # files that call nginx directly, other than its facade

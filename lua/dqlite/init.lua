@@ -22,7 +22,7 @@ local options = require "dqlite.config.options"
 local policy = require "dqlite.policy"
 local retry = require "dqlite.client.retry"
 local session = require "dqlite.session"
-local store = require "dqlite.store"
+local stores = require "dqlite.store"
 local tasks = require "dqlite.loop.task"
 local wire = require "dqlite.wire"
 
@@ -36,7 +36,7 @@ local dqlite = {
   int64 = core.int64,
   policy = policy,
   session = session,
-  store = store,
+  store = stores,
   wire = wire,
 }
 

@@ -19,11 +19,11 @@ local dqlite = require "dqlite"
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
-local connection_state = require "dqlite.lsqlite3.connection_state"
+local lsqlite3_state = require "dqlite.lsqlite3.connection_state"
 local new_pools = require "dqlite.lsqlite3.pools"
 local numbers = require "dqlite.util.number"
 local pool_options = require "dqlite.config.pool_options"
-local sql = require "dqlite.client.statement_info"
+local statement_info = require "dqlite.client.statement_info"
 local statements = require "dqlite.lsqlite3.statement"
 
 local ipairs, math, pairs, setmetatable = ipairs, math, pairs, setmetatable
@@ -93,12 +93,12 @@ end
 -- @param[opt] data
 -- @treturn int code
 function Database:exec(text, fn, data)
-  local state = connection_state.of(self)
+  local state = lsqlite3_state.of(self)
   if fn and type(fn) ~= "function" then
     errors.misuse("exec calls a function for each row, not a " .. type(fn))
   end
   state:note(lsqlite3.OK)
-  for _, info in ipairs(sql.split(text)) do
+  for _, info in ipairs(statement_info.split(text)) do
     local result = state:run(info.text, unpack({}, 1, info.params))
     if not result then return state:code() end
     if fn and call_for_rows(result, fn, data) then return state:note(ABORTED) end
@@ -112,7 +112,7 @@ local function check(self, info)
   local pool, err = self.pool, nil
   -- Skip the check where waiting is impossible, as while nginx loads a module.
   if not loops.can_wait(pool.loop or loops.select(pool.settings.loop)) then return lsqlite3.OK end
-  local state = connection_state.of(self)
+  local state = lsqlite3_state.of(self)
   if (info.preparable or info.kind == "unknown") and not self.accepted[info] then
     err = state:check(info.text)
     self.accepted[info] = not err
@@ -128,7 +128,7 @@ end
 -- @treturn string|int the rest of the text, or the error code
 function Database:prepare(text)
   local found = core.scan(text, 1)
-  local code = check(self, sql.examine(found.text))
+  local code = check(self, statement_info.examine(found.text))
   if code ~= lsqlite3.OK then return nil, code end
   local new = loops.is_nginx(self.pool.settings.loop) and statements.share or statements.new
   return new(self, found.text), text:sub(found.next)
@@ -175,38 +175,38 @@ end
 --- Returns how many rows the last INSERT, UPDATE or DELETE changed.
 -- @treturn int
 function Database:changes()
-  return connection_state.of(self).changes
+  return lsqlite3_state.of(self).changes
 end
 
 --- Returns the total number of rows changed by INSERT, UPDATE and DELETE statements.
 -- @treturn int
 function Database:total_changes()
-  return connection_state.of(self).total_changes
+  return lsqlite3_state.of(self).total_changes
 end
 
 --- Returns the rowid of the last inserted row. Raises if that is unknown, as after an upsert or an
 -- INSERT with RETURNING for which the node has reported no id.
 -- @treturn int
 function Database:last_insert_rowid()
-  return connection_state.of(self):last_insert_rowid()
+  return lsqlite3_state.of(self):last_insert_rowid()
 end
 
 --- Returns the error of the last statement, as a `dqlite` error value. lsqlite3 has no such method.
 -- @treturn dqlite.error|nil
 function Database:last_error()
-  return connection_state.of(self):error()
+  return lsqlite3_state.of(self):error()
 end
 
 --- Returns SQLite's result code for the last call. After a step, that may be ROW or DONE.
 -- @treturn int
 function Database:errcode()
-  return connection_state.of(self):code()
+  return lsqlite3_state.of(self):code()
 end
 
 --- Returns SQLite's message for the last call.
 -- @treturn string
 function Database:errmsg()
-  return connection_state.of(self):message()
+  return lsqlite3_state.of(self):message()
 end
 
 --- Does nothing: the `busy_timeout` option controls how long a statement waits for a lock.
@@ -233,7 +233,7 @@ local databases = {} -- database name -> its pools, and how many objects use the
 function Database:close()
   if self.closed then return lsqlite3.OK end
   local database = databases[self.name]
-  connection_state.of(self):release()
+  lsqlite3_state.of(self):release()
   self.closed = true
   self.settings:close()
   database.users = database.users - 1
@@ -330,7 +330,7 @@ end
 function lsqlite3.complete(text)
   -- The text is complete if an appended word is parsed as a separate statement.
   local prefix = core.scan(text).kind == "empty" and "a" or ""
-  local list = sql.split(prefix .. text .. "\nb")
+  local list = statement_info.split(prefix .. text .. "\nb")
   return list[#list].text == "b"
 end
 

@@ -32,8 +32,8 @@ local pool_calls = require "dqlite.pool.calls"
 local request = require "dqlite.client.request"
 local resty_options = require "resty.dqlite.options"
 local retry = require "dqlite.client.retry"
-local sql = require "dqlite.client.statement_info"
-local statement = require "resty.dqlite.statement"
+local statement_info = require "dqlite.client.statement_info"
+local resty_statement = require "resty.dqlite.statement"
 
 local pcall, select, setmetatable, tostring, type = pcall, select, setmetatable, tostring, type
 
@@ -42,7 +42,7 @@ resty.__name = "resty.dqlite"
 
 local unpack = table.unpack or rawget(_G, "unpack")
 local copy_arguments, number = options.copy_arguments, resty_options.number
-local examine, is_row_estimate = statement.examine, statement.is_row_estimate
+local examine, is_row_estimate = resty_statement.examine, resty_statement.is_row_estimate
 
 -- The states of an object. Their values appear in error messages.
 local NEW, CLOSED = "not initialized", "closed"
@@ -211,7 +211,7 @@ local function check(self, text, ...)
   if not info then return nil, bad end
   if info.problem then return nil, calls.refuse(info.problem, info.reason, info) end
   if info.depends_on and not (self.is_pinned and self.has_run[info.depends_on]) then
-    return nil, statement.NEEDS_OWN_WRITE
+    return nil, resty_statement.NEEDS_OWN_WRITE
   end
   if is_row_estimate(info, n, (...)) then return info, 0 end
   if n > 1 and type((...)) == "table" then
@@ -454,7 +454,7 @@ function resty:server_ver()
   local err = state_error(self, "ask for the version")
   if err then return fail(self, err) end
   self.state = READING
-  local info = sql.examine "SELECT sqlite_version()"
+  local info = statement_info.examine "SELECT sqlite_version()"
   return finish(self, "fetchval", info, protected(run, self, "fetchval", info))
 end
 

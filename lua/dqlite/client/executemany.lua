@@ -16,7 +16,7 @@ local preflight = require "dqlite.client.preflight"
 local request = require "dqlite.client.request"
 local savepoints = require "dqlite.client.savepoint"
 local server_features = require "dqlite.client.server_features"
-local sql = require "dqlite.client.statement_info"
+local statement_info = require "dqlite.client.statement_info"
 
 local math, pcall, rawget, setmetatable, type = math, pcall, rawget, setmetatable, type
 
@@ -218,7 +218,7 @@ end
 local function run_multi_row(self)
   local conn, insert = self.conn, self.insert
   local row = " (" .. ("?, "):rep(insert.params - 1) .. "?)"
-  local max_rows = math.floor(sql.MAX_PORTABLE_PARAMS / insert.params)
+  local max_rows = math.floor(statement_info.MAX_PORTABLE_PARAMS / insert.params)
   local done, rows_in_text, text = 0, 0, nil
   repeat
     local values, rows = read_batch(self, max_rows)
@@ -245,7 +245,7 @@ end
 -- Returns the parsed INSERT if it can safely be rewritten for many rows, otherwise nil.
 local function parse_multi_row_insert(conn, info)
   local insert = core.scan_insert(info.text)
-  if not insert.params or insert.params > sql.MAX_PORTABLE_PARAMS / 2 then return nil end
+  if not insert.params or insert.params > statement_info.MAX_PORTABLE_PARAMS / 2 then return nil end
   local changes_rows = insert.replaces or insert.updates
   local found, err = request.run_internal(conn, "fetchall", multi_row_hazards_sql(conn),
     insert.table, changes_rows)
@@ -299,7 +299,7 @@ end
 -- @tparam table|function list from `read`
 -- @tparam table settings those of the call
 function executemany.plan(text, list, settings)
-  local info = sql.examine(text)
+  local info = statement_info.examine(text)
   if type(list) ~= "table" or info.problem or not info.counts then return false end
   return atomic.plan_sets(text, info, list, settings, function(conn)
     if not conn.channel.stream then return nil, conn.channel:closed_error() end

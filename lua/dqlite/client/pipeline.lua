@@ -14,7 +14,7 @@ local request = require "dqlite.client.request"
 local retry = require "dqlite.client.retry"
 local savepoints = require "dqlite.client.savepoint"
 local server_features = require "dqlite.client.server_features"
-local sql = require "dqlite.client.statement_info"
+local statement_info = require "dqlite.client.statement_info"
 local typed_columns = require "dqlite.client.typed_columns"
 
 local ipairs, pairs, setmetatable = ipairs, pairs, setmetatable
@@ -22,7 +22,7 @@ local ipairs, pairs, setmetatable = ipairs, pairs, setmetatable
 local pipeline = {}
 
 -- A statement without parameters: the starting point when looking for the entry with the most.
-local NO_PARAMS = sql.examine "SELECT 1"
+local NO_PARAMS = statement_info.examine "SELECT 1"
 
 local params_of = entries.params_of
 

@@ -7,7 +7,7 @@ local errors = require "dqlite.error"
 local request = require "dqlite.client.request"
 local savepoints = require "dqlite.client.savepoint"
 local server_features = require "dqlite.client.server_features"
-local sql = require "dqlite.client.statement_info"
+local statement_info = require "dqlite.client.statement_info"
 local typed_columns = require "dqlite.client.typed_columns"
 
 local tonumber = tonumber
@@ -29,7 +29,7 @@ local function confirm_open(conn)
 end
 
 local function check_param_count(conn, info)
-  if info.params <= sql.MAX_PORTABLE_PARAMS then return true end
+  if info.params <= statement_info.MAX_PORTABLE_PARAMS then return true end
   local can, err = server_features.params_32bit(conn)
   if err then return nil, err end
   if can then return true end

@@ -8,7 +8,7 @@ local options = require "dqlite.config.options"
 local preflight = require "dqlite.client.preflight"
 local retry = require "dqlite.client.retry"
 local savepoints = require "dqlite.client.savepoint"
-local sql = require "dqlite.client.statement_info"
+local statement_info = require "dqlite.client.statement_info"
 
 local ipairs, type = ipairs, type
 
@@ -75,7 +75,7 @@ function script.read(text)
   if type(text) ~= "string" then
     errors.misuse("a script must be a string, not a " .. type(text))
   end
-  return sql.split(text)
+  return statement_info.split(text)
 end
 
 --- See Connection:script. `list` is from `read`.

@@ -9,7 +9,7 @@
 local extensions = require "dqlite.core".extensions
 local lifecycle = require "dqlite.client.lifecycle"
 local request = require "dqlite.client.request"
-local sql = require "dqlite.client.statement_info"
+local statement_info = require "dqlite.client.statement_info"
 
 local ipairs, setmetatable = ipairs, setmetatable
 
@@ -18,7 +18,7 @@ local server_features = {}
 local GROUP_COMMIT = extensions.GROUP_COMMIT -- the highest feature flag
 local SINCE_1_18_2 = extensions.SINCE_1_18_2
 
-local TRIVIAL = sql.examine "SELECT 1"
+local TRIVIAL = statement_info.examine "SELECT 1"
 
 local function prepare(conn)
   local statement = request.new_statement(conn, TRIVIAL)

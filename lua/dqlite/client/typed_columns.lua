@@ -8,7 +8,7 @@
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local request = require "dqlite.client.request"
-local sql = require "dqlite.client.statement_info"
+local statement_info = require "dqlite.client.statement_info"
 
 local ipairs, select, table = ipairs, select, table
 
@@ -54,7 +54,7 @@ end
 
 -- Runs a query that reads no table rows, with NULL for every parameter.
 local function query_metadata(conn, text)
-  return request.run_internal(conn, "query", text, { n = sql.examined[text].params })
+  return request.run_internal(conn, "query", text, { n = statement_info.examined[text].params })
 end
 
 -- Returns the name of a column with an invalid value, false if all values are valid, or nil if the
@@ -90,7 +90,7 @@ function typed_columns.check(conn, info, ...)
   local column, err = find(conn, info.text, ...)
   if err and err.fatal then return nil, err end
   local has_expired = info.suspected and core.now() > info.suspected + SUSPICION_SECONDS
-  if column == nil or not column and has_expired then sql.clear_suspicion(info) end
+  if column == nil or not column and has_expired then statement_info.clear_suspicion(info) end
   if not column and not (err and info.suspected) then return true end
   local message = column and INVALID_MESSAGE:format(errors.visible(column))
     or UNCHECKED_MESSAGE:format(err.message)

@@ -4,20 +4,20 @@
 -- @module dqlite.cluster.admin
 
 local capacity = require "dqlite.cluster.capacity"
-local checks = require "dqlite.cluster.admin_checks"
+local admin_checks = require "dqlite.cluster.admin_checks"
 local errors = require "dqlite.error"
 local health = require "dqlite.cluster.health"
 local identity = require "dqlite.leader.identity"
 local loops = require "dqlite.loop"
-local members = require "dqlite.util.node_list"
+local node_list = require "dqlite.util.node_list"
 local probe = require "dqlite.cluster.probe"
 local requests = require "dqlite.protocol.requests"
 local routes = require "dqlite.protocol.routes"
-local targets = require "dqlite.cluster.member"
+local cluster_member = require "dqlite.cluster.member"
 local views = require "dqlite.cluster.node"
 
 local math, ipairs = math, ipairs
-local find = members.find_id
+local find = node_list.find_id
 
 local admin = {}
 
@@ -55,12 +55,12 @@ end
 
 --- See Cluster:leader.
 function admin.leader(cluster)
-  return at_leader(cluster, targets.learning, cluster, requests.leader)
+  return at_leader(cluster, cluster_member.learning, cluster, requests.leader)
 end
 
 --- See Cluster:nodes.
 function admin.nodes(cluster)
-  return at_leader(cluster, targets.learning, cluster, requests.nodes)
+  return at_leader(cluster, cluster_member.learning, cluster, requests.nodes)
 end
 
 --- See Cluster:node.
@@ -81,7 +81,7 @@ end
 
 --- See Cluster:dump.
 function admin.dump(cluster, database, opts)
-  local size, path = checks.dump(database, opts)
+  local size, path = admin_checks.dump(database, opts)
   if not size then return nil, path end
   local view = at(cluster, opts and opts.address)
   if view then return view:dump(database, opts) end
@@ -141,7 +141,7 @@ local function ask_node(self, node, request)
   local settings, loop = self.cluster.settings, self.cluster.loop
   local timeout = math.min(settings.connect_timeout, (self.deadline - loop.now()) / 2)
   local target = { address = node.address, id = node.id, ours = node.id and self.ours }
-  return targets.ask(self.cluster, target, timeout, request)
+  return cluster_member.ask(self.cluster, target, timeout, request)
 end
 
 local function read_members_and_disk(channel, deadline)
@@ -196,7 +196,7 @@ local function may_lead(self, member)
   end
   local known, err = ask_candidate(self, member)
   if not known then return nil, err end
-  if members.equal(known, self.nodes) then return true end
+  if node_list.equal(known, self.nodes) then return true end
   return refuse("busy", member, "the node has not seen the latest membership change yet: try"
     .. " again")
 end
@@ -229,7 +229,7 @@ local function is_free(self, node)
     return refuse("value", node, "the address belongs to node %s (%s): if that node was replaced,"
       .. " remove it first", alias.id, errors.visible(alias.address))
   end
-  local ours, has_data = self.ours, members.is_cluster(theirs.members)
+  local ours, has_data = self.ours, node_list.is_cluster(theirs.members)
   if has_data and (theirs.leads or not identity.agree(ours, theirs, node.id))
     or ours.cluster_id and theirs.cluster_id and identity.differ(ours, theirs) then
     return refuse("value", node, "the node belongs to another cluster%s. To add that machine, move"
@@ -324,22 +324,22 @@ end
 
 --- See Cluster:assign.
 function admin.assign(cluster, id, role)
-  return assign(cluster, deadline_of(cluster), checks.id(id), checks.role(role))
+  return assign(cluster, deadline_of(cluster), admin_checks.id(id), admin_checks.role(role))
 end
 
 --- See Cluster:remove.
 function admin.remove(cluster, id)
-  return change(cluster, deadline_of(cluster), "REMOVE", { id = checks.id(id) }, may_leave)
+  return change(cluster, deadline_of(cluster), "REMOVE", { id = admin_checks.id(id) }, may_leave)
 end
 
 --- See Cluster:transfer.
 function admin.transfer(cluster, id)
-  return change(cluster, deadline_of(cluster), "TRANSFER", { id = checks.id(id) }, may_lead)
+  return change(cluster, deadline_of(cluster), "TRANSFER", { id = admin_checks.id(id) }, may_lead)
 end
 
 --- See Cluster:add.
 function admin.add(cluster, given)
-  local node, deadline = checks.added(given), deadline_of(cluster)
+  local node, deadline = admin_checks.added(given), deadline_of(cluster)
   local id, role = node.id, node.role
   local added, err = change(cluster, deadline, "ADD", { id = id, address = node.address }, may_join)
   if not added or role == "spare" then return added, err end
@@ -358,7 +358,7 @@ end
 
 --- See Cluster:set_weight.
 function admin.set_weight(cluster, weight, address)
-  checks.weight(weight)
+  admin_checks.weight(weight)
   local view = at(cluster, address)
   if view then return view:set_weight(weight) end
   return at_leader(cluster, requests.set_weight, weight)

@@ -49,13 +49,13 @@ local addresses = require "dqlite.util.address"
 local pool_options = require "dqlite.config.pool_options"
 local options = require "dqlite.config.options"
 local pools = require "dqlite.pool"
-local state = require "dqlite.cluster.state"
+local cluster_state = require "dqlite.cluster.state"
 
 local getmetatable, ipairs, require, type = getmetatable, ipairs, require, type
 
 local clusters = {}
 
-local Cluster, new = state.class, state.new
+local Cluster, new = cluster_state.class, cluster_state.new
 
 local in_nginx = loops.is_nginx()
 
@@ -96,7 +96,7 @@ local function cluster_of(where, settings)
   if getmetatable(where) == Cluster.__name then return where end
   if not settings.direct then return endpoints.cluster(where, settings, new) end
   check_direct(where)
-  return state.new_direct(where, settings)
+  return cluster_state.new_direct(where, settings)
 end
 
 local function new_keepalive_pool(where, settings, key, has_objects)
@@ -169,7 +169,7 @@ function clusters.connect(where, opts)
   if settings.direct then return connect_direct(where, settings) end
   local cluster, loop = endpoints.cluster(where, settings, new)
   if not cluster then return nil, loop end
-  state.use_loop(cluster, settings, loop)
+  cluster_state.use_loop(cluster, settings, loop)
   return connect(cluster, settings)
 end
 
@@ -374,7 +374,7 @@ end
 function clusters.health(cluster, ask)
   cluster:bind(cluster.settings)
   local deadline = cluster.loop.now() + cluster.settings.timeout
-  local list, err = state.members(cluster)
+  local list, err = cluster_state.members(cluster)
   if not list then return nil, err end
   return health(cluster, deadline, list, ask)
 end

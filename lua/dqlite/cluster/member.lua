@@ -7,7 +7,7 @@ local channels = require "dqlite.protocol.channel"
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local identity = require "dqlite.leader.identity"
-local lists = require "dqlite.util.node_list"
+local node_list = require "dqlite.util.node_list"
 local loops = require "dqlite.loop"
 local requests = require "dqlite.protocol.requests"
 local routes = require "dqlite.protocol.routes"
@@ -44,7 +44,7 @@ local sources = setmetatable({}, { __mode = "k" }) -- cluster -> address -> iden
 -- @tparam[opt] boolean is_tentative true if the node may be a stray one, which overrides nothing
 function member.expect(cluster, ours, is_tentative)
   sources[cluster] = sources[cluster] or {}
-  for _, each in ipairs(lists.is_cluster(ours.members) and ours.members or {}) do
+  for _, each in ipairs(node_list.is_cluster(ours.members) and ours.members or {}) do
     if not (is_tentative and member.at(cluster, each.address).ours) then
       sources[cluster][addresses.canonical(each.address)] = ours
     end
@@ -55,13 +55,13 @@ end
 -- the identity of its cluster. A target without these stands for whichever node responds.
 function member.at(cluster, address)
   local ours = (sources[cluster] or {})[addresses.canonical(address)] or cluster.trusted
-  local listed = ours and lists.find_address(ours.members, address)
+  local listed = ours and node_list.find_address(ours.members, address)
   return { address = address, id = listed and listed.id, ours = listed and ours }
 end
 
 --- Like `at`, for an address from the user, who decides where the cluster's given addresses lead.
 function member.named(cluster, address)
-  if lists.find_address(cluster.listed or {}, address) then return { address = address } end
+  if node_list.find_address(cluster.listed or {}, address) then return { address = address } end
   return member.at(cluster, address)
 end
 
@@ -71,7 +71,7 @@ end
 function member.mismatch(target, theirs, name)
   if identity.differ(target.ours, theirs) then return "foreign" end
   if theirs.id == target.id and addresses.same(theirs.address or target.address, target.address)
-    or name == target.address and not lists.find_id(target.ours.members, theirs.id) then
+    or name == target.address and not node_list.find_id(target.ours.members, theirs.id) then
     return nil
   end
   return "mismatched"
@@ -134,8 +134,8 @@ local function candidates(cluster, target, alias)
   local names = { alias or target.address, alias and target.address or nil }
   for _, each in ipairs(cluster.listed or {}) do
     local is_new = each.address ~= alias and each.address ~= target.address
-      and not lists.find_address(target.ours.members, each.address)
-    if is_new and #names < lists.MAX_QUERIED then names[#names + 1] = each.address end
+      and not node_list.find_address(target.ours.members, each.address)
+    if is_new and #names < node_list.MAX_QUERIED then names[#names + 1] = each.address end
   end
   return names
 end

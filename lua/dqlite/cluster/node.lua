@@ -4,11 +4,11 @@
 -- @classmod dqlite.view
 -- @tfield string address the node's address
 
-local checks = require "dqlite.cluster.admin_checks"
+local admin_checks = require "dqlite.cluster.admin_checks"
 local classes = require "dqlite.util.class"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
-local member = require "dqlite.cluster.member"
+local cluster_member = require "dqlite.cluster.member"
 local requests = require "dqlite.protocol.requests"
 
 local setmetatable = setmetatable
@@ -24,7 +24,7 @@ View.__name = "dqlite.cluster.node"
 -- @treturn table
 -- @local
 function views.new(cluster, name)
-  local address, reason = checks.address(name)
+  local address, reason = admin_checks.address(name)
   if not address then errors.misuse(reason) end
   return setmetatable({ cluster = cluster, address = name }, View)
 end
@@ -32,15 +32,15 @@ end
 local function call(self, request, ...)
   local cluster = self.cluster
   loops.check_wait(cluster.loop)
-  return member.ask(cluster, member.named(cluster, self.address), cluster.settings.timeout, request,
-    ...)
+  local target = cluster_member.named(cluster, self.address)
+  return cluster_member.ask(cluster, target, cluster.settings.timeout, request, ...)
 end
 
 --- Returns the leader according to this node. Only voters know the leader.
 -- @treturn Leader|nil
 -- @treturn dqlite.error|nil the error; "no_leader" if the node knows of no leader
 function View:leader()
-  return call(self, member.learning, self.cluster, requests.leader, true)
+  return call(self, cluster_member.learning, self.cluster, requests.leader, true)
 end
 
 --- Returns the nodes of the cluster as this node lists them. A follower's list may be out of date.
@@ -48,7 +48,7 @@ end
 -- @treturn {Member,...}|nil
 -- @treturn dqlite.error|nil the error
 function View:nodes()
-  return call(self, member.learning, self.cluster, requests.nodes, true)
+  return call(self, cluster_member.learning, self.cluster, requests.nodes, true)
 end
 
 --- Returns the node's failure domain and weight.
@@ -63,7 +63,7 @@ end
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error
 function View:set_weight(weight)
-  return call(self, requests.set_weight, checks.weight(weight))
+  return call(self, requests.set_weight, admin_checks.weight(weight))
 end
 
 --- Dumps this node's copy of a database. See `cluster:dump`.
@@ -75,7 +75,7 @@ end
 -- @treturn {[string]=string|int}|nil the files by name; with `to`, the size of the one file
 -- @treturn dqlite.error|nil the error
 function View:dump(database, opts)
-  local size, path = checks.dump(database, opts)
+  local size, path = admin_checks.dump(database, opts)
   if not size then return nil, path end
   return call(self, requests.dump, database, size, path)
 end

@@ -4,7 +4,7 @@
 local contents = require "dqlite.cluster.database"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local member = require "dqlite.cluster.member"
+local cluster_member = require "dqlite.cluster.member"
 local node_status = require "dqlite.cluster.node_status"
 
 local ipairs, math, pairs = ipairs, math, pairs
@@ -88,7 +88,7 @@ end
 local function ask_leader(cluster)
   local leader, err = cluster:leader()
   if not leader then return nil, err end
-  local reader = node_status.reader(cluster, member.at(cluster, leader.address))
+  local reader = node_status.reader(cluster, cluster_member.at(cluster, leader.address))
   local rows, failed = reader:show "NODE"
   reader:close()
   if not rows and failed.kind ~= "unsupported" and failed.name ~= "SQLITE_PERM" then

@@ -7,7 +7,7 @@ local database_files = require "dqlite.util.database_files"
 local errors = require "dqlite.error"
 local file_check = require "dqlite.cluster.file_check"
 local native = require "dqlite.util.native"
-local sql = require "dqlite.client.statement_info"
+local statement_info = require "dqlite.client.statement_info"
 local typed_columns = require "dqlite.client.typed_columns"
 
 local math, os, table, ipairs, pairs = math, os, table, ipairs, pairs
@@ -171,7 +171,7 @@ local function find_columns(self, name, quoted, text)
         table = name,
         name = column,
         type = kind,
-        is_checked = sql.contains(text, "typeof", "(", column:lower(), ")"),
+        is_checked = statement_info.contains(text, "typeof", "(", column:lower(), ")"),
         condition = condition,
         search = ("SELECT quote(%s) FROM %s WHERE %s;"):format(identifier, quoted, condition),
         wrong = 0, -- the number of invalid values

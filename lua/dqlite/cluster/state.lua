@@ -12,7 +12,7 @@ local events = require "dqlite.config.events"
 local failovers = require "dqlite.leader.failover"
 local fork = require "dqlite.util.fork"
 local identity = require "dqlite.leader.identity"
-local lists = require "dqlite.util.node_list"
+local node_list = require "dqlite.util.node_list"
 local loops = require "dqlite.loop"
 local shared_leader = require "dqlite.nginx.shared_leader"
 local no_leader = require "dqlite.leader.no_leader_error"
@@ -80,9 +80,9 @@ end
 local function read_store(self, settings)
   local list, err = endpoints.read_store(self.store, self.loop, settings.connect_timeout)
   if not list then return err end
-  self.listed, self.known = list, lists.merge(list, self.members)
+  self.listed, self.known = list, node_list.merge(list, self.members)
   for name in pairs(self.heard) do
-    if not lists.find_address(list, name) then self.heard[name] = nil end
+    if not node_list.find_address(list, name) then self.heard[name] = nil end
   end
 end
 
@@ -112,7 +112,7 @@ end
 
 -- Returns the entry of a list with this address, whether that is the advertised or the dialed one.
 local function find_node(self, list, name)
-  local found, settings = lists.find_address(list, name), self.settings
+  local found, settings = node_list.find_address(list, name), self.settings
   for _, each in ipairs(not found and settings.translate and list or {}) do
     if routes.find(settings, each.address) == routes.find(settings, name) then return each end
   end
@@ -201,7 +201,7 @@ end
 function Cluster:observe(theirs)
   local given, known = find_node(self, self.listed or {}, theirs.name), self.trusted or self.own
   if known then split.recognize(self.polls.rivals, known, theirs) end
-  if given and (theirs.cluster_id or theirs.leader or lists.is_cluster(theirs.members)) then
+  if given and (theirs.cluster_id or theirs.leader or node_list.is_cluster(theirs.members)) then
     self.heard[given.address] = theirs
   end
   if given or known and identity.may_lead_to(known, theirs) then return true end
@@ -216,8 +216,8 @@ end
 -- @tparam table members list of id, address, role
 -- @local
 function Cluster:learn(members)
-  if not lists.is_cluster(members) or lists.equal(self.members, members) then return end
-  self.members, self.known = members, lists.merge(self.listed, members)
+  if not node_list.is_cluster(members) or node_list.equal(self.members, members) then return end
+  self.members, self.known = members, node_list.merge(self.listed, members)
   self.unsaved = self.store and self.settings.refresh or false
 end
 

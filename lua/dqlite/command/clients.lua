@@ -2,7 +2,7 @@
 -- @module dqlite.command.clients
 
 local clusters = require "dqlite.cluster"
-local member = require "dqlite.cluster.member"
+local cluster_member = require "dqlite.cluster.member"
 local node_list = require "dqlite.util.node_list"
 local node_status = require "dqlite.cluster.node_status"
 local output = require "dqlite.command.output"
@@ -21,7 +21,7 @@ local function open_named(address, context)
   if context:has_cluster() then cluster = context:cluster() end
   -- The address may be one that a member advertises, as printed by `status`.
   if not node_list.find_address(cluster.listed, address) then cluster:health() end
-  return node_status.reader(cluster, member.named(cluster, address))
+  return node_status.reader(cluster, cluster_member.named(cluster, address))
 end
 
 -- Returns a reader for the node that the arguments select.
@@ -29,7 +29,7 @@ local function open_node(args, context)
   if args.node then return open_named(args.node, context) end
   local cluster = context:cluster()
   local leader, err = cluster:leader()
-  return leader and node_status.reader(cluster, member.at(cluster, leader.address)), err
+  return leader and node_status.reader(cluster, cluster_member.at(cluster, leader.address)), err
 end
 
 local function print_clients(list, context)

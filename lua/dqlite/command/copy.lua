@@ -9,7 +9,7 @@ local clean_copy = require "dqlite.command.clean_copy"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local file_check = require "dqlite.cluster.file_check"
-local member = require "dqlite.cluster.member"
+local cluster_member = require "dqlite.cluster.member"
 local output = require "dqlite.command.output"
 local requests = require "dqlite.protocol.requests"
 local schemas = require "dqlite.cluster.restore_schema"
@@ -102,8 +102,8 @@ end
 -- @treturn number|nil its size in bytes
 -- @return the error
 function copy.from_node(cluster, address, database, path, hooks)
-  local sizes, err = member.ask(cluster, member.at(cluster, address), cluster.settings.timeout,
-    requests.dump, database, math.huge, path, hooks)
+  local sizes, err = cluster_member.ask(cluster, cluster_member.at(cluster, address),
+    cluster.settings.timeout, requests.dump, database, math.huge, path, hooks)
   return sizes and sizes[database], err
 end
 

@@ -8,7 +8,7 @@ local dot_commands = require "dqlite.command.dot_commands"
 local editor = require "dqlite.command.editor"
 local output = require "dqlite.command.output"
 local prompt_session = require "dqlite.command.prompt_session"
-local statement = require "dqlite.command.statement"
+local shell_statement = require "dqlite.command.statement"
 
 local table, error, ipairs, pcall = table, error, ipairs, pcall
 
@@ -48,7 +48,7 @@ end
 local function handle_sql(self, line)
   local ended = {}
   self.lines[#self.lines + 1] = line
-  self.pending = statement.each_ended(self.pending .. line .. "\n", function(text)
+  self.pending = shell_statement.each_ended(self.pending .. line .. "\n", function(text)
     ended[#ended + 1] = text
   end)
   if is_blank(self.pending) then end_input(self) end
@@ -108,7 +108,7 @@ return function(context, args, format)
   if context.is_terminal then output.write "Enter .help for help.\n" end
   local ok, err = pcall(read_and_run, self)
   cancel.release()
-  statement.disconnect(context, self.session.conn, ok)
+  shell_statement.disconnect(context, self.session.conn, ok)
   if not ok then error(err, 0) end
   return true
 end

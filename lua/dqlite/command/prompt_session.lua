@@ -7,7 +7,7 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local failures = require "dqlite.client.failure"
 local output = require "dqlite.command.output"
-local statement = require "dqlite.command.statement"
+local shell_statement = require "dqlite.command.statement"
 local statement_info = require "dqlite.client.statement_info"
 
 local io, error, pcall, setmetatable = io, error, pcall, setmetatable
@@ -46,7 +46,7 @@ local function connect(self, is_quiet)
   if self.conn then self.conn:close() end
   if not is_quiet then self.context:progress "looking for the leader" end
   self.conn = cancel.wait_for(function()
-    return statement.connect(self.context, self.database, true)
+    return shell_statement.connect(self.context, self.database, true)
   end)
   self.context:progress()
 end
@@ -157,8 +157,8 @@ end
 -- Runs one write between BEGIN and COMMIT, or rolls it back after Ctrl-C. COMMIT is sent even if
 -- the statement fails, because INSERT OR FAIL must keep the rows written before the conflict.
 local function execute_in_transaction(conn, text, params)
-  statement.execute(conn, "BEGIN IMMEDIATE", {})
-  local ok, result = pcall(statement.execute, conn, text, params)
+  shell_statement.execute(conn, "BEGIN IMMEDIATE", {})
+  local ok, result = pcall(shell_statement.execute, conn, text, params)
   local committed, err = nil, cancel.RAISED
   if not cancel.is_requested() then committed, err = conn:execute "COMMIT" end
   if not committed then conn:execute "ROLLBACK" end
@@ -189,8 +189,8 @@ end
 
 local function execute(self, text, info, job)
   local conn = self.conn
-  local run = needs_transaction(conn, info) and execute_in_transaction or statement.execute
-  statement.with_name_check(conn, text, function()
+  local run = needs_transaction(conn, info) and execute_in_transaction or shell_statement.execute
+  shell_statement.with_name_check(conn, text, function()
     local result = run(conn, text, self.params)
     job.is_applied = info.writes or info.control
     if info.alters then self.has_settings = true end

@@ -2,7 +2,7 @@
 -- @module dqlite.command.revocations
 
 local native = require "dqlite.util.native"
-local tls = require "dqlite.loop.tls"
+local loop_tls = require "dqlite.loop.tls"
 
 local ipairs, table = ipairs, table
 
@@ -22,7 +22,7 @@ local function find_longest(nodes, tls_option)
       longest, owner = node.revoked, node.address
     end
   end
-  local text = tls_option and tls.text(tls_option, "ca")
+  local text = tls_option and loop_tls.text(tls_option, "ca")
   if not text then return longest, owner end
   local count, checksum = native.load "dqlite.tls_core".count_revoked(text)
   if count < longest.count or checksum == longest.checksum then return longest, owner end

@@ -6,7 +6,7 @@ local dot_commands = require "dqlite.command.dot_commands"
 local errors = require "dqlite.error"
 local output = require "dqlite.command.output"
 local prompt_session = require "dqlite.command.prompt_session"
-local statement = require "dqlite.command.statement"
+local shell_statement = require "dqlite.command.statement"
 local statement_info = require "dqlite.client.statement_info"
 
 local io, table, error, pcall, require = io, table, error, pcall, require
@@ -40,7 +40,7 @@ end
 -- Runs a statement, and prints its rows. Raises its error.
 local function run_statement(self, text)
   if statement_info.examine(text).yields_rows then self.context:progress() end
-  local result = statement.execute(self.conn, text, self.params)
+  local result = shell_statement.execute(self.conn, text, self.params)
   if not result.columns then return end
   local writer = output.writer(self.format, result.columns)
   for row in result.next_row do writer:row(row) end
@@ -73,7 +73,7 @@ local function adapt_dump(self, text, message)
 end
 
 local function run_one(self, text)
-  statement.with_name_check(self.conn, text, function()
+  shell_statement.with_name_check(self.conn, text, function()
     local ok, err = pcall(run_statement, self, text)
     if ok or self.is_import and errors.is_error(err) and adapt_dump(self, text, err.message) then
       return
@@ -89,7 +89,7 @@ local function run_lines(read, run)
   local pending = ""
   for line in read do
     pending = pending .. line .. "\n"
-    if line:find(";", 1, true) then pending = statement.each_ended(pending, run) end
+    if line:find(";", 1, true) then pending = shell_statement.each_ended(pending, run) end
   end
   if core.scan(pending, 1).kind ~= "empty" then run(pending) end
 end
@@ -153,7 +153,7 @@ end
 local function run_dot_command(args, context, format)
   local session = prompt_session.new(context, args, format)
   local ok, err = pcall(dot_commands.run, session, args.sql)
-  statement.disconnect(context, session.conn, true)
+  shell_statement.disconnect(context, session.conn, true)
   return ok or error(err, 0)
 end
 
@@ -165,7 +165,7 @@ function sql.run(args, context)
     return run_dot_command(args, context, format)
   end
   context:progress "looking for the leader"
-  local conn, failed = statement.connect(context, args.database, not args.insert_into)
+  local conn, failed = shell_statement.connect(context, args.database, not args.insert_into)
   context:progress()
   if not conn then error(failed, 0) end
   local self = {
@@ -176,7 +176,7 @@ function sql.run(args, context)
     is_import = false, -- the statements come from a file or a pipe
   }
   local ok, err = pcall(run, self, args, context)
-  statement.disconnect(context, conn, ok)
+  shell_statement.disconnect(context, conn, ok)
   if not ok then error(err, 0) end
   return true
 end

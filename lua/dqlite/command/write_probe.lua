@@ -6,12 +6,12 @@
 -- @module dqlite.command.write_probe
 
 local core = require "dqlite.core"
-local member = require "dqlite.cluster.member"
+local cluster_member = require "dqlite.cluster.member"
 local node_list = require "dqlite.util.node_list"
 local node_status = require "dqlite.cluster.node_status"
 local probe = require "dqlite.cluster.probe"
 local server_version = require "dqlite.command.server_version"
-local state = require "dqlite.cluster.state"
+local cluster_state = require "dqlite.cluster.state"
 
 local ipairs = ipairs
 
@@ -30,8 +30,8 @@ local PAGE_BYTES = 4096
 function write_probe.client(cluster, health)
   local leader = health.leader
   local node = node_list.find_address(health.nodes, leader) or {}
-  local client = state.new(node.reached_at or leader, cluster.settings)
-  client:commit_to(member.at(cluster, leader).ours or { members = {} })
+  local client = cluster_state.new(node.reached_at or leader, cluster.settings)
+  client:commit_to(cluster_member.at(cluster, leader).ours or { members = {} })
   return client
 end
 
@@ -102,7 +102,7 @@ end
 
 --- Like `await`, on a new connection to the member with this address.
 function write_probe.await_at(cluster, address, number, deadline)
-  local reader = node_status.reader(cluster, member.at(cluster, address))
+  local reader = node_status.reader(cluster, cluster_member.at(cluster, address))
   local has_applied = write_probe.await(reader, number, deadline)
   reader:close()
   return has_applied

@@ -6,7 +6,7 @@ local addresses = require "dqlite.util.address"
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local identity = require "dqlite.leader.identity"
-local lists = require "dqlite.util.node_list"
+local node_list = require "dqlite.util.node_list"
 local loops = require "dqlite.loop"
 local probes = require "dqlite.leader.probe"
 local routes = require "dqlite.protocol.routes"
@@ -49,7 +49,7 @@ end
 local function ask(cluster, node, deadline, responded)
   local ok, theirs = coroutines.pcall(node.probe.ask, node.probe, deadline)
   if node.probe.closed then return end
-  node.identity = ok and theirs and cluster:observe(theirs) and lists.is_cluster(theirs.members)
+  node.identity = ok and theirs and cluster:observe(theirs) and node_list.is_cluster(theirs.members)
     and theirs
   node.is_pending = false
   node.probe:close()
@@ -59,7 +59,7 @@ end
 -- True if a list also has the forwarded address of a member, whose advertised one may hang.
 local function is_duplicate(cluster, nodes, name)
   local alias = cluster:is_bypassed(name) and cluster:alias_of(name)
-  return alias and lists.find_address(nodes, alias)
+  return alias and node_list.find_address(nodes, alias)
 end
 
 -- Asks the nodes concurrently, until all have responded or `is_decided(asked)` is true. Returns
@@ -73,7 +73,7 @@ local function poll(cluster, nodes, leader, deadline, is_decided)
   local wanted = POLL_SECONDS + POLL_ROUND_TRIPS * leader.round_trip
   local seconds = math.min(wanted, (deadline - now) / 2)
   deadline = now + seconds
-  for i = 1, math.min(#nodes, lists.MAX_QUERIED) do
+  for i = 1, math.min(#nodes, node_list.MAX_QUERIED) do
     local name = nodes[i].address
     local is_leader = leader.name and addresses.same(name, leader.name)
     local address = not (is_leader or is_duplicate(cluster, nodes, name))
@@ -122,8 +122,8 @@ local function poll_sides(cluster, nodes, leader, deadline, is_decided)
   end)
   local suspects = split.suspects(asked, leader)
   if not suspects[1] then return asked end
-  local all = lists.merge(lists.merge(nodes, { { address = leader.name } }), leader.members)
-  for _, suspect in ipairs(suspects) do all = lists.merge(all, suspect.members) end
+  local all = node_list.merge(node_list.merge(nodes, { { address = leader.name } }), leader.members)
+  for _, suspect in ipairs(suspects) do all = node_list.merge(all, suspect.members) end
   local again = poll(cluster, all, { round_trip = leader.round_trip }, deadline)
   local sides = split.mark(again, leader)
   if not sides[1] then
@@ -263,8 +263,8 @@ local function refuse_move(cluster, theirs, known, deadline)
   if err or asked.cut_at then return err or refuse_late(cluster, theirs) end
   local function is_joined(members) return do_two_agree(members, theirs) end
   -- Without cluster ids, a first node that has outlived all other members looks like a new cluster.
-  local before = lists.find_address(known.members, theirs.name)
-  local now = before and lists.find_address(theirs.members, theirs.name)
+  local before = node_list.find_address(known.members, theirs.name)
+  local now = before and node_list.find_address(theirs.members, theirs.name)
   local may_be_same = now and now.id == before.id and not (known.cluster_id and theirs.cluster_id)
   local witnesses = may_be_same and theirs.members or cluster.listed
   if not (cluster.listed and cluster.listed[2]) or is_joined(asked)
@@ -323,7 +323,7 @@ end
 
 -- Decides about a leader that cannot report a generation, since it is not guarded.
 local function has_joined_recovery(cluster, theirs)
-  local recovery, itself = cluster.recovery, lists.find_address(theirs.members, theirs.leader)
+  local recovery, itself = cluster.recovery, node_list.find_address(theirs.members, theirs.leader)
   if not itself or identity.is_listed(recovery.members, itself) then return itself ~= nil end
   for _, each in ipairs(recovery.members) do
     local other = admission.identity_at(cluster, each.address)

@@ -9,7 +9,7 @@ local errors = require "dqlite.error"
 local fork = require "dqlite.util.fork"
 local loops = require "dqlite.loop"
 local addresses = require "dqlite.util.address"
-local members = require "dqlite.util.node_list"
+local node_list = require "dqlite.util.node_list"
 local numbers = require "dqlite.util.number"
 local stores = require "dqlite.store"
 local tls = require "dqlite.config.tls"
@@ -51,7 +51,7 @@ function endpoints.read(where)
     local refusal = addresses.refusal(address)
     if refusal then return nil, refusal end
   end
-  local nodes, err = members.read(list)
+  local nodes, err = node_list.read(list)
   if not nodes then errors.misuse("the list of addresses: " .. err) end
   return { nodes = nodes }
 end
@@ -140,7 +140,7 @@ end
 -- @treturn string|nil nil for a store, or for anything but a list of strings
 function endpoints.key(where)
   local list = list_of(where)
-  if not (list and members.count(list)) then return nil end
+  if not (list and node_list.count(list)) then return nil end
   for _, address in ipairs(list) do
     if type(address) ~= "string" then return nil end
   end

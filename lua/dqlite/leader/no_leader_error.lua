@@ -3,7 +3,7 @@
 -- @module dqlite.leader.no_leader_error
 
 local errors = require "dqlite.error"
-local lists = require "dqlite.util.node_list"
+local node_list = require "dqlite.util.node_list"
 local numbers = require "dqlite.util.number"
 
 local math, table, ipairs, pairs = math, table, ipairs, pairs
@@ -50,7 +50,7 @@ local function responding(search, now)
   local nodes = {}
   for _, node in ipairs(search.nodes) do
     local theirs = node.identity
-    local waits = theirs and theirs.members[1] and not lists.is_cluster(theirs.members)
+    local waits = theirs and theirs.members[1] and not node_list.is_cluster(theirs.members)
     if node.responds and not (is_silent(node, now) or waits or node.is_foreign) then
       nodes[theirs and theirs.is_forwarded and theirs.address or node.name] = node
     end

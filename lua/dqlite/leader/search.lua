@@ -13,7 +13,7 @@ local addresses = require "dqlite.util.address"
 local cleanup = require "dqlite.util.cleanup"
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
-local lists = require "dqlite.util.node_list"
+local node_list = require "dqlite.util.node_list"
 local loops = require "dqlite.loop"
 local no_leader = require "dqlite.leader.no_leader_error"
 local probes = require "dqlite.leader.probe"
@@ -96,7 +96,7 @@ end
 
 -- Returns the node with this name or address, adding it if it is new; nil if there are too many.
 local function node_of(self, name, role)
-  if self.by_name[name] or #self.nodes >= lists.MAX_QUERIED then return self.by_name[name] end
+  if self.by_name[name] or #self.nodes >= node_list.MAX_QUERIED then return self.by_name[name] end
   local address, refusal = routes.find(self.settings, name)
   for _, alias in ipairs(self.nodes) do
     if address and alias.address == address then return alias end
@@ -169,7 +169,7 @@ local function record_identity(self, node, theirs)
   local named = theirs and theirs.leader
   if named and not theirs.leads then follow_redirect(self, node, named) end
   local is_news = theirs and theirs ~= node.identity and not node.is_foreign
-  if is_news and lists.is_cluster(theirs.members) then add_all(self, theirs.members) end
+  if is_news and node_list.is_cluster(theirs.members) then add_all(self, theirs.members) end
   node.identity, node.named = theirs, named
 end
 

@@ -7,7 +7,7 @@
 -- @module dqlite.leader.split
 
 local identity = require "dqlite.leader.identity"
-local lists = require "dqlite.util.node_list"
+local node_list = require "dqlite.util.node_list"
 
 local ipairs, pairs = ipairs, pairs
 
@@ -36,7 +36,7 @@ local function has_quorum(nodes, self, rival)
   for _, member in ipairs(self.members) do
     if member.role == "voter" then
       local theirs = response_of(nodes, member, self)
-      local agrees = theirs and lists.equal(theirs.members, self.members)
+      local agrees = theirs and node_list.equal(theirs.members, self.members)
         or not theirs and rival and not identity.is_listed(rival.members, member)
       margin = margin + (agrees and 1 or -1)
     end
@@ -55,7 +55,7 @@ function split.suspects(nodes, ours)
   for _, node in ipairs(nodes) do
     local theirs = node.identity
     local is_apart = split.is_possible(theirs, ours) and not list_each_other(theirs, ours)
-    if is_apart and not lists.equal(theirs.members, ours.members)
+    if is_apart and not node_list.equal(theirs.members, ours.members)
       and has_quorum(nodes, theirs, ours) then
       suspects[#suspects + 1] = theirs
     end
@@ -72,7 +72,7 @@ function split.mark(nodes, ours)
       sides[#sides + 1] = suspect
       for _, node in ipairs(nodes) do
         local theirs = node.identity
-        if split.is_possible(theirs, ours) and lists.equal(theirs.members, suspect.members) then
+        if split.is_possible(theirs, ours) and node_list.equal(theirs.members, suspect.members) then
           identity.set_side(theirs, #sides)
         end
       end

@@ -1,7 +1,7 @@
 --- The defaults of a loop's optional members, which docs/internals/loops.md describes.
 -- @module dqlite.loop.defaults
 
-local Holder = require "dqlite.loop.holder"
+local LoopHolder = require "dqlite.loop.holder"
 
 local huge, pairs, rawset = math.huge, pairs, rawset
 
@@ -29,7 +29,7 @@ local DEFAULTS = {
   lacks_timer = never,
   is_per_request = never,
   every_tick = never,
-  Holder = Holder,
+  Holder = LoopHolder,
   start = false,
   cond = false,
   background = false,

@@ -13,7 +13,7 @@ local loops = require "dqlite.loop"
 local ngx = require "dqlite.util.platform".ngx
 local pool_slots = require "dqlite.pool.slots"
 local pragmas = require "dqlite.lsqlite3.pragmas"
-local sql = require "dqlite.client.statement_info"
+local statement_info = require "dqlite.client.statement_info"
 local unknown_ids = require "dqlite.client.last_insert_id".unknown
 
 local tostring = tostring
@@ -243,7 +243,7 @@ end
 -- @param ... parameters
 -- @treturn table|nil as for Connection:query, but without dqlite.null and booleans
 function State:run(text, ...)
-  local info, settings = sql.examine(text), self.settings
+  local info, settings = statement_info.examine(text), self.settings
   local is_setting = info.is_stateful and info.kind == "pragma" and not info.lasts_for_transaction
   local result, err
   self.runs = self.runs + 1
@@ -259,7 +259,8 @@ function State:run(text, ...)
   elseif info.depends_on and not info.problem then
     result, err = call_pinned(self, info, query_with_own_counters, info, self, ...)
   elseif self.conn or info.is_stateful then
-    result, err = call_pinned(self, info, Connection.query, sql.locking_begin(info) or text, ...)
+    result, err = call_pinned(self, info, Connection.query,
+      statement_info.locking_begin(info) or text, ...)
   else
     result, err = settings.pool:query(text, ...)
   end

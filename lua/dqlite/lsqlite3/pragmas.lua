@@ -4,7 +4,7 @@
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local sql = require "dqlite.client.statement_info"
+local statement_info = require "dqlite.client.statement_info"
 
 local table, ipairs, pairs, tonumber = table, ipairs, pairs, tonumber
 
@@ -35,7 +35,7 @@ local REFUSAL = "this PRAGMA cannot be repeated on the database object's other c
   .. " it, or run it in the `init` option of `configure`"
 
 local function normalize(kind, value)
-  if kind == "flag" then return sql.is_on(value) and "ON" or "OFF" end
+  if kind == "flag" then return statement_info.is_on(value) and "ON" or "OFF" end
   return "'" .. value:gsub("'", "''"):gsub("^utf8$", "utf-8") .. "'"
 end
 

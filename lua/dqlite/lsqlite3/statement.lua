@@ -4,8 +4,8 @@
 local classes = require "dqlite.util.class"
 local dqlite = require "dqlite"
 local errors = require "dqlite.error"
-local connection_state = require "dqlite.lsqlite3.connection_state"
-local sql = require "dqlite.client.statement_info"
+local lsqlite3_state = require "dqlite.lsqlite3.connection_state"
+local statement_info = require "dqlite.client.statement_info"
 
 local error, ipairs, math, pairs, select = error, ipairs, math, pairs, select
 local setmetatable, type = setmetatable, type
@@ -21,7 +21,7 @@ local OK, ROW, DONE = 0, 100, 101
 --- Makes a statement.
 -- @local
 function statements.new(db, text, temporary)
-  local info = sql.examine(text)
+  local info = statement_info.examine(text)
   return setmetatable({
     db = info.kind ~= "empty" and db, -- false once it is finalized
     temporary = temporary or false, -- if true, iterating to the end finalizes the statement
@@ -44,7 +44,7 @@ local function check(self)
 end
 
 local function run(self)
-  local state = connection_state.of(self.db)
+  local state = lsqlite3_state.of(self.db)
   local result = state:run(self.text, unpack(self.bound, 1, self.info.params))
   self.state, self.status, self.runs = state, state.status, state.runs
   self.result, self.at = result or false, 0
@@ -340,7 +340,7 @@ Statement.__close = Statement.finalize
 local Shared = {} -- the metatable of a statement shared by nginx requests, see statements.share
 for name, method in pairs(Statement) do
   Shared[name] = type(method) == "function" and function(self, ...)
-    local own = connection_state.of(self.db).statements
+    local own = lsqlite3_state.of(self.db).statements
     own[self] = own[self] or statements.new(self.db, self.text)
     return method(own[self], ...)
   end or method

@@ -8,7 +8,7 @@ local copy_arguments = require "dqlite.config.options".copy_arguments
 local cursors = require "dqlite.luasql.cursor"
 local drop_table = require "dqlite.client.drop_table"
 local object = require "dqlite.luasql.class"
-local sql = require "dqlite.client.statement_info"
+local statement_info = require "dqlite.client.statement_info"
 
 local next, setmetatable, type = next, setmetatable, type
 
@@ -61,7 +61,7 @@ local function run(self, info, text, ...)
   end
   if info.kind == "change" then self.last_id = nil end
   local query = info.drops_table and not self.foreign_keys and drop_table.run or self.handle.query
-  local result, err = query(self.handle, sql.locking_begin(info) or text, ...)
+  local result, err = query(self.handle, statement_info.locking_begin(info) or text, ...)
   if not result then return object.failed(err) end
   if info.sets_foreign_keys and not self.handle:in_transaction() then
     self.foreign_keys = not info.disables_foreign_keys
@@ -85,7 +85,7 @@ end
 function Connection:execute(text, ...)
   object.check(Connection, self, "execute")
   text = object.text(text, 1, "execute")
-  local info = sql.examine(text)
+  local info = statement_info.examine(text)
   -- Extra arguments are ignored because `execute(text:gsub(...))` passes a count after the text.
   if info.params == 0 and type((...)) ~= "table" then return run(self, info, text) end
   return run(self, info, copy_arguments(text, ...))

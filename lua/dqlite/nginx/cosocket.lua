@@ -5,7 +5,7 @@
 
 local core = require "dqlite.core"
 local base = require "resty.core.base"
-local requests = require "dqlite.nginx.request"
+local nginx_request = require "dqlite.nginx.request"
 local semaphore = require "ngx.semaphore"
 
 local math, pcall, setmetatable = math, pcall, setmetatable
@@ -58,7 +58,7 @@ function cosocket.stream(sock, close_hint)
   return setmetatable({
     sock = sock,
     request = get_request(), -- the nginx request or timer that owns the socket
-    pcall_as_owner = requests.bound_pcall(), -- safe while the socket is open
+    pcall_as_owner = nginx_request.bound_pcall(), -- safe while the socket is open
     close_hint = close_hint or false, -- appended to errors until the first byte arrives
     just_sent = true, -- nothing was received since the last send
     is_full = false, -- the last read filled nginx's buffer

@@ -2,7 +2,7 @@
 -- status does not show that its request has ended, so this looks for other signs as well.
 -- @module dqlite.nginx.holder
 
-local Base = require "dqlite.loop.holder"
+local LoopHolder = require "dqlite.loop.holder"
 local NO_SOCKET = require "dqlite.nginx.request".NO_SOCKET
 local errors = require "dqlite.error"
 local jobs = require "dqlite.nginx.jobs"
@@ -55,7 +55,7 @@ function Holder:is_gone(channel, is_reserved)
   -- A socket that closed with the previous holder's request says nothing about this one.
   local is_relevant = channel and (not is_reserved or channel.stream and channel:is_shareable())
   if is_relevant and channel:was_left() then return true end
-  return Base.is_gone(self)
+  return LoopHolder.is_gone(self)
 end
 
 return Holder

@@ -5,7 +5,7 @@
 
 local jobs = require "dqlite.nginx.jobs"
 local nginx = require "dqlite.nginx.primitives"
-local requests = require "dqlite.nginx.request"
+local nginx_request = require "dqlite.nginx.request"
 local transactions = require "dqlite.nginx.transactions"
 local worker_stream = require "dqlite.nginx.worker_stream"
 
@@ -17,10 +17,10 @@ local worker = setmetatable({
   later_finalize = jobs.later_finalize,
   every_tick = jobs.every_tick,
   every_tick_soon = jobs.every_tick_soon,
-  watch_request = requests.watch,
+  watch_request = nginx_request.watch,
   monitor_transaction = transactions.monitor,
   monitor_function = transactions.monitor_function,
-  context = requests.context,
+  context = nginx_request.context,
 }, { __index = nginx })
 
 -- `sleep_detached` is a sleep that does not keep the event loop alive. An nginx worker keeps

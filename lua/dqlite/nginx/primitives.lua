@@ -4,21 +4,21 @@
 -- A context is a request or a timer. Only the context that has opened a socket can use it.
 -- @module dqlite.nginx.primitives
 
-local Holder = require "dqlite.nginx.holder"
+local NginxHolder = require "dqlite.nginx.holder"
 local core = require "dqlite.core"
 local cosocket = require "dqlite.nginx.cosocket"
-local handshake = require "dqlite.nginx.tls"
+local nginx_handshake = require "dqlite.nginx.tls"
 local suspend = require "dqlite.loop.suspend"
 local phases = require "dqlite.nginx.phases"
 local loop_tls = require "dqlite.loop.tls"
-local requests = require "dqlite.nginx.request"
+local nginx_request = require "dqlite.nginx.request"
 local semaphore = require "ngx.semaphore"
 
 local math, setmetatable = math, setmetatable
 local ngx = require "dqlite.util.platform".ngx
 local now = core.now
 
-local nginx = { name = "nginx", speaks_tls = true, Holder = Holder }
+local nginx = { name = "nginx", speaks_tls = true, Holder = NginxHolder }
 
 local MAX_WAIT_SECONDS = 86400
 local SHUTDOWN_WAIT_SECONDS = 5 -- enough for most failovers, and a lock's default timeout
@@ -93,8 +93,10 @@ local function connect_error(err, host)
       .. " `%s` block, or give the IP address of %s"):format(ngx.config.subsystem, host)
   end
   -- If nginx has run out of connections, it reports whatever errno happens to be.
-  if err == "connection refused" or requests.has_free_socket() then return nil, "connect", err end
-  return nil, "pool", requests.NO_SOCKET
+  if err == "connection refused" or nginx_request.has_free_socket() then
+    return nil, "connect", err
+  end
+  return nil, "pool", nginx_request.NO_SOCKET
 end
 
 -- Returns the arguments of the cosocket's `connect`, or nothing for an abstract socket.
@@ -129,7 +131,7 @@ function nginx.connect(address, deadline, tls)
   if not connected then return connect_error(err, host) end
   local close_hint
   if tls then
-    local ok, kind, reason = handshake.run(sock, tls, deadline)
+    local ok, kind, reason = nginx_handshake.run(sock, tls, deadline)
     if not ok then
       sock:close()
       return nil, kind, reason

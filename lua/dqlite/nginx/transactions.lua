@@ -5,7 +5,7 @@
 
 local errors = require "dqlite.error"
 local jobs = require "dqlite.nginx.jobs"
-local requests = require "dqlite.nginx.request"
+local nginx_request = require "dqlite.nginx.request"
 
 local next, pairs, pcall, select, setmetatable = next, pairs, pcall, select, setmetatable
 local ngx = require "dqlite.util.platform".ngx
@@ -132,7 +132,7 @@ end
 
 -- Monitors the running coroutine. `watched` is its request, if that is being watched already.
 local function start(class, fields, watched)
-  local request = watched or requests.watch()
+  local request = watched or nginx_request.watch()
   if not request then return false end
   local self = setmetatable(fields, class)
   self.request, self.owns_request = request, not watched

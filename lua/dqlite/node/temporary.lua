@@ -4,7 +4,7 @@
 
 local errors = require "dqlite.error"
 local node_core = require "dqlite.node_core"
-local nodes = require "dqlite.node"
+local embedded_node = require "dqlite.node"
 
 local collectgarbage, next = collectgarbage, next
 
@@ -24,7 +24,8 @@ function temporary.start()
   if not directory then
     return errors.refuse("cannot create a temporary directory: %s", errors.visible(path))
   end
-  local node, err = nodes.new { address = "@temporary-" .. nodes.generate_id(path), dir = path }
+  local address = "@temporary-" .. embedded_node.generate_id(path)
+  local node, err = embedded_node.new { address = address, dir = path }
   local started
   if node then started, err = node:start() end
   if not started then

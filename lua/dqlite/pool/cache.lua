@@ -16,7 +16,7 @@ local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
 local may_inherit = require "dqlite.util.check".may_inherit
 local new_dedicated = require "dqlite.pool.dedicated"
-local options = require "dqlite.config.pool_options"
+local pool_options = require "dqlite.config.pool_options"
 local outages = require "dqlite.pool.outage"
 local records = require "dqlite.pool.call_record"
 local retry = require "dqlite.client.retry"
@@ -27,7 +27,7 @@ local pcall, setmetatable, tostring, type = pcall, setmetatable, tostring, type
 local math_type = math.type -- nil before Lua 5.3
 
 local LEADER_READ, NO_PARAMS = require "dqlite.config.options".LEADER_READ, {}
-local until_commit = options.until_commit
+local until_commit = pool_options.until_commit
 
 local caches = {}
 
@@ -436,7 +436,7 @@ end
 -- @treturn dqlite.error|nil the error
 function Cache:call(name, text, params, opts)
   local pool, max_age = self.pool, opts.max_age
-  local others, stale, shape = options.cached(opts, pool.settings)
+  local others, stale, shape = pool_options.cached(opts, pool.settings)
   if others.consistency == "linearizable" or not pool:is_open() then
     return pool[name](pool, text, params, others)
   end

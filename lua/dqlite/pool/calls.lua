@@ -6,7 +6,7 @@
 local cache_of = require "dqlite.pool.lifecycle".cache_of
 local atomic = require "dqlite.client.atomic"
 local calls = require "dqlite.client.calls"
-local call_options = require "dqlite.config.options"
+local options = require "dqlite.config.options"
 local checkout = require "dqlite.pool.checkout"
 local connection = require "dqlite.client.connection"
 local core = require "dqlite.core"
@@ -14,7 +14,7 @@ local errors = require "dqlite.error"
 local executemany = require "dqlite.client.executemany"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
-local options = require "dqlite.config.pool_options"
+local pool_options = require "dqlite.config.pool_options"
 local pipeline = require "dqlite.client.pipeline"
 local pool_slots = require "dqlite.pool.slots"
 local records = require "dqlite.pool.call_record"
@@ -32,7 +32,7 @@ local BEGIN = core.wants.BEGIN -- returned by a C call that needs Lua's setup be
 
 local Connection = connection.Connection
 local check_independent, examined = statement_info.check_independent, statement_info.examined
-local copy_arguments, split = call_options.copy_arguments, call_options.split
+local copy_arguments, split = options.copy_arguments, options.split
 local go_on, give_ready = calls.resume, checkout.give_ready
 local take_ready, put_ready = pool_slots.take_ready, pool_slots.put_ready
 
@@ -283,10 +283,10 @@ end
 function shortcuts.executemany(self, text, list, opts)
   errors.check_self(self)
   check_independent { examined[text] }
-  list, opts = executemany.read(list), call_options.copy(opts)
+  list, opts = executemany.read(list), options.copy(opts)
   local call = new_call(self, opts)
   local plan = self.writes:accepts() and executemany.plan(text, list,
-    opts == nil and self.settings or call_options.call(opts, self.settings))
+    opts == nil and self.settings or options.call(opts, self.settings))
   if plan then
     return executemany.total(
       run_shared(self, self.writes, call, "atomic", text, plan, plan.settings))
@@ -376,7 +376,7 @@ function shortcuts.script(self, text, opts)
   local call = with_retries(new_call(self, opts), opts)
   call.may_repeat = call.once_more
   classify(self, call, list, opts)
-  return run(self, call, nil, run_script, text, list, call_options.copy(opts))
+  return run(self, call, nil, run_script, text, list, options.copy(opts))
 end
 
 function shortcuts.ping(self)
@@ -427,7 +427,8 @@ function pool_calls.transaction(pool, fn, opts)
   if type(fn) ~= "function" then
     errors.misuse("a transaction requires a function, not a " .. type(fn))
   end
-  local conn_opts, plan = options.transaction(opts, pool.settings.timeout, pool.options.retries)
+  local conn_opts, plan =
+    pool_options.transaction(opts, pool.settings.timeout, pool.options.retries)
   local call = { once_more = plan.idempotent }
   local function should_retry(problem, is_rejected)
     return not is_rejected and (retry.is_undone(problem) or use_once_more(call, problem))

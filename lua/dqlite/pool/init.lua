@@ -14,11 +14,11 @@ local dict = require "dqlite.shared.dict"
 local errors = require "dqlite.error"
 local exactly_once = require "dqlite.shared.exactly_once"
 local fork = require "dqlite.util.fork"
-local lifecycle = require "dqlite.pool.lifecycle"
-local lock = require "dqlite.shared.lock"
+local pool_lifecycle = require "dqlite.pool.lifecycle"
+local locks = require "dqlite.shared.lock"
 local mark_acquired = require "dqlite.pool.slots".mark_acquired
 local metrics = require "dqlite.pool.metrics"
-local options = require "dqlite.config.pool_options"
+local pool_options = require "dqlite.config.pool_options"
 local pool_calls = require "dqlite.pool.calls"
 local strict = require "dqlite.client.strict"
 local watch = require "dqlite.shared.watch"
@@ -34,27 +34,28 @@ local pools = {}
 --- Creates a pool (see dqlite.create_pool).
 -- @tparam table cluster
 -- @tparam table settings connection settings, from dqlite.config.options
--- @tparam table pool_options from dqlite.config.pool_options
+-- @tparam table opts from dqlite.config.pool_options
 -- @tparam[opt] table manager for a pool that the application never sees. `manager.give(pool, conn)`
 -- takes its connections back, and `manager.trim(pool, now)` is part of its maintenance
 -- @treturn table|nil
 -- @treturn dqlite.error|nil the error if the initial connections could not be opened
 -- @local
-function pools.new(cluster, settings, pool_options, manager)
-  return lifecycle.open(Pool, cluster, settings, pool_options, manager)
+function pools.new(cluster, settings, opts, manager)
+  return pool_lifecycle.open(Pool, cluster, settings, opts, manager)
 end
 
 --- Binds the pool to the event loop named in its options, or else to the running one. Raises if the
 -- caller cannot wait for I/O in its current context, or if connections are in use in another loop.
 -- @local
 function Pool:bind()
-  lifecycle.bind(self)
+  pool_lifecycle.bind(self)
 end
 
 -- ---- connections ----
 
 local function acquire(self, opts)
-  local conn, err = pool_calls.acquire(self, options.acquire(opts).timeout or self.acquire_timeout)
+  local timeout = pool_options.acquire(opts).timeout or self.acquire_timeout
+  local conn, err = pool_calls.acquire(self, timeout)
   if not conn then return nil, err end
   mark_acquired(conn.lease, not self.options.debug or traceback("", 3))
   return conn
@@ -186,7 +187,7 @@ end
 function Pool:lock(name, fn, opts)
   errors.check_self(self)
   self:bind()
-  return lock.take(self, name, fn, opts)
+  return locks.take(self, name, fn, opts)
 end
 
 --- Returns an iterator that yields the rows of a query at once, and again whenever they change. It
@@ -377,7 +378,7 @@ function Pool:close(timeout)
   if timeout ~= nil and (type(timeout) ~= "number" or not (timeout >= 0)) then
     errors.misuse("close takes a number of seconds")
   end
-  lifecycle.close(self, timeout)
+  pool_lifecycle.close(self, timeout)
   return true
 end
 

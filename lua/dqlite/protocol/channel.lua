@@ -14,7 +14,7 @@ local liveness = require "dqlite.protocol.liveness"
 local loops = require "dqlite.loop"
 local ownership = require "dqlite.protocol.ownership"
 local tls = require "dqlite.config.tls"
-local tls_filter = require "dqlite.loop.tls"
+local loop_tls = require "dqlite.loop.tls"
 
 local math, pairs, setmetatable = math, pairs, setmetatable
 
@@ -115,7 +115,7 @@ function Channel:dial(deadline)
   if self.tls and not self.loop.speaks_tls then
     local filter
     filter, kind, reason, cause =
-      tls_filter.handshake(self.loop, stream, self.core, self.tls, deadline)
+      loop_tls.handshake(self.loop, stream, self.core, self.tls, deadline)
     if not self.stream then return nil, self:closed_error() end -- closed by another coroutine
     if not filter then return dial_failed(self, kind, reason, cause) end
     self.filter = filter
@@ -158,7 +158,7 @@ end
 function Channel:fail(kind, reason, about, cause)
   self.unsent = self.core:is_unsent()
   if self.filter and kind == "closed" then
-    reason, cause = tls_filter.explain(self.filter, self.tls, reason)
+    reason, cause = loop_tls.explain(self.filter, self.tls, reason)
   end
   if self.new_leader and kind == "closed" then kind = "not_leader" end
   local write = about and about.write and not self.unsent or false

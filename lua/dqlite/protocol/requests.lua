@@ -7,7 +7,7 @@ local core = require "dqlite.core"
 local database_files = require "dqlite.util.database_files"
 local errors = require "dqlite.error"
 local extensions = require "dqlite.core".extensions
-local lists = require "dqlite.util.node_list"
+local node_list = require "dqlite.util.node_list"
 local routes = require "dqlite.protocol.routes"
 
 local ipairs, pairs, setmetatable, table = ipairs, pairs, setmetatable, table
@@ -147,7 +147,7 @@ function requests.read_identity(channel, deadline, settings)
   local theirs = { name = channel.name, members = members or {}, round_trip = channel.round_trip }
   local is_complete, err = read_ids(channel, deadline, theirs)
   if not is_complete then return nil, err end
-  local itself = theirs.id and lists.find_id(theirs.members, theirs.id)
+  local itself = theirs.id and node_list.find_id(theirs.members, theirs.id)
   theirs.address = itself and itself.address
   theirs.is_forwarded = itself and not routes.is_at(channel, settings, itself.address)
   return set_leader(channel, settings, theirs, leader, leader_id)
@@ -167,7 +167,7 @@ end
 --- Like `identity`, but asks only for the leader if the node has already reported its members.
 function requests.update_identity(channel, deadline, settings)
   local theirs = channel.identity
-  if not (theirs and lists.is_cluster(theirs.members)) then
+  if not (theirs and node_list.is_cluster(theirs.members)) then
     return requests.identity(channel, deadline, settings)
   end
   requests.send(channel, "LEADER", NO_FIELDS)

@@ -10,7 +10,7 @@
 local check = require "dqlite.util.check"
 local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
-local entries = require "dqlite.shared.dict_table"
+local dict_table = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
 local limits = require "dqlite.shared.limits"
 local numbers = require "dqlite.util.number"
@@ -19,7 +19,7 @@ local retry = require "dqlite.client.retry"
 local until_commit = require "dqlite.config.pool_options".until_commit
 
 local math, setmetatable, tonumber, tostring, type = math, setmetatable, tonumber, tostring, type
-local now, random, sql = core.now, core.random, entries.sql
+local now, random, sql = core.now, core.random, dict_table.sql
 
 local Dict = {}
 Dict.__name = "dqlite.dict"
@@ -35,7 +35,7 @@ local NEVER, WEAK = math.huge, { __mode = "v" }
 local GET = sql [[SELECT value, type, flags, iif(expires IS NULL, 9e999, expires - NOW) AS ttl
   FROM dqlite_dict WHERE dict = '%s' AND key = ?]]
 local KEYS = sql "SELECT key FROM dqlite_dict WHERE dict = ? AND LIVE LIMIT ?"
-local ADD = entries.SET .. sql " WHERE NOT LIVE"
+local ADD = dict_table.SET .. sql " WHERE NOT LIVE"
 local HAS_MARK = "SELECT 1 FROM dqlite_dict WHERE dict = ? AND key = ? AND mark = ?"
 local REPLACE = sql [[UPDATE dqlite_dict SET (value, type, flags, expires, mark)
   = (?3, ?4, ?5, iif(?6 > 0, NOW + ?6, NULL), ?7) WHERE dict = ?1 AND key = ?2 AND LIVE]]
@@ -67,7 +67,7 @@ function dicts.new(pool, name, opts)
     name = name,
     select = GET:format((name:gsub("'", "''"))), -- the statement that reads an entry
     read_options = opts.max_age and options.new { max_age = opts.max_age, stale = opts.stale },
-    write_options = opts.idempotent and entries.IDEMPOTENT or nil,
+    write_options = opts.idempotent and dict_table.IDEMPOTENT or nil,
     params = setmetatable({}, WEAK), -- key -> parameter table, to save allocations on hot keys
   }, Dict)
   if opts.max_age then until_commit[self.read_options] = true end
@@ -83,7 +83,7 @@ local function key_of(self, key)
   if type(key) ~= "string" then key = numbers.tostring(key) end
   if key == "" then return nil, "empty key" end
   if #key > 65535 then return nil, "key too long" end
-  return entries.string(key)
+  return dict_table.string(key)
 end
 
 local function check_number(name, value, least)
@@ -95,7 +95,7 @@ end
 -- Converts a value to a statement parameter. Before Lua 5.3, which added integers, a number of 2^53
 -- or more must be marked explicitly to be bound as REAL.
 local function param_of(value)
-  if type(value) == "string" then return entries.string(value) end
+  if type(value) == "string" then return dict_table.string(value) end
   local is_large = type(value) == "number" and not math.type and math.abs(value) >= 2 ^ 53
   return is_large and core.real(value) or value
 end
@@ -136,10 +136,10 @@ end
 local function read_first(self, params)
   local slots = self.pool.slots
   if not slots:has_free() and slots:blocked_since() < math.huge then return nil end
-  entries.create(self.pool, 0)
+  dict_table.create(self.pool, 0)
   local opts = self.read_options and LEADER_READ or NO_OPTIONS
   local row, err = self.pool:fetchone(self.select, params, opts)
-  return row, not entries.is_missing(err) and err or nil
+  return row, not dict_table.is_missing(err) and err or nil
 end
 
 -- Converts a freshly read row in place. `value` gets its original Lua type, whatever the pool's
@@ -166,7 +166,7 @@ local function read(self, key)
   else
     row, err = self.pool:fetchone(self.select, params[1])
   end
-  if err and entries.is_missing(err) then row, err = read_first(self, params) end
+  if err and dict_table.is_missing(err) then row, err = read_first(self, params) end
   if not row then return nil, err end
   if row.type then convert(row) end
   return row, row.ttl and row.ttl - now() or NEVER
@@ -221,7 +221,7 @@ function Dict:get_keys(max_count)
   errors.check_self(self)
   local keys, err = self.pool:fetchcol(KEYS, { self.name, limit_of(max_count or 1024) },
     options.new { blobs = "string" })
-  if entries.is_missing(err) then return setmetatable({}, self.pool.settings.array_mt or nil) end
+  if dict_table.is_missing(err) then return setmetatable({}, self.pool.settings.array_mt or nil) end
   if not keys then return nil, err end
   return keys
 end
@@ -234,10 +234,10 @@ local LINEARIZABLE = options.new { consistency = "linearizable" }
 -- report success while missing newer entries. If no row matched, a linearizable read therefore
 -- confirms the leadership, and the DELETE runs again. Guarded nodes confirm it themselves.
 local function remove(self, text, params)
-  local count, err = entries.write(self.pool, text, params, self.write_options)
+  local count, err = dict_table.write(self.pool, text, params, self.write_options)
   if count == 0 and not self.pool.slots.all_confirm then
     count, err = self.pool:fetchval("SELECT 1", LINEARIZABLE)
-    if count then count, err = entries.write(self.pool, text, params, self.write_options) end
+    if count then count, err = dict_table.write(self.pool, text, params, self.write_options) end
     -- If the first DELETE was retried, an attempt whose response was lost may have been applied.
     err = retry.final_error(err, self.write_options and err)
   end
@@ -258,7 +258,7 @@ local function add(self, params)
   local pool = self.pool
   pool:bind()
   local deadline = pool.loop.now() + pool.settings.timeout
-  local count, err = entries.write(pool, ADD, params)
+  local count, err = dict_table.write(pool, ADD, params)
   if not (err and err.ambiguous) then return count, err end
   local function find()
     local seconds = deadline - pool.loop.now()
@@ -287,7 +287,7 @@ local function store(self, text, refusal, key, value, exptime, flags)
     if text == ADD then
       count, err = add(self, params)
     else
-      count, err = entries.write(self.pool, text, params, self.write_options)
+      count, err = dict_table.write(self.pool, text, params, self.write_options)
     end
   else
     err = "bad value type"
@@ -306,7 +306,7 @@ end
 -- @treturn string|dqlite.error|nil the error
 -- @treturn false ngx.shared.DICT's `forcible`; always false, as no entries are evicted to make room
 function Dict:set(key, value, exptime, flags)
-  return store(self, entries.SET, nil, key, value, exptime, flags)
+  return store(self, dict_table.SET, nil, key, value, exptime, flags)
 end
 
 --- Sets the value of a key only if it has none. If there are several concurrent callers, only one
@@ -348,7 +348,7 @@ local function increment(self, conn, key, value, init, init_ttl)
     if row.type ~= "number" then return nil, "not a number" end
     conn:execute(INCR, self.name, key, param_of(value), random())
   elseif init then
-    conn:execute(entries.SET, self.name, key, param_of(init + value), "number", 0, init_ttl,
+    conn:execute(dict_table.SET, self.name, key, param_of(init + value), "number", 0, init_ttl,
       random())
   else
     return nil, "not found"
@@ -366,8 +366,8 @@ local NO_LIMITS = options.new { max_rows = MAX_RESULT, max_result_bytes = MAX_RE
 local function increment_in_one_statement(self, key, value, init, init_ttl)
   local params = { self.name, key, param_of(value), random() }
   if init then params[5], params[6] = param_of(init + value), param_of(init_ttl) end
-  local sum, err = entries.call(self.pool, "fetchval", init and INCR_OR_INIT or INCR_LIVE, params,
-    NO_LIMITS)
+  local sum, err = dict_table.call(self.pool, "fetchval", init and INCR_OR_INIT or INCR_LIVE,
+    params, NO_LIMITS)
   if err and err.kind ~= "unsupported" then return nil, err end
   return sum and tonumber(sum)
 end
@@ -388,7 +388,7 @@ function Dict:incr(key, value, init, init_ttl)
   if init_ttl and not init then errors.misuse 'must provide "init" when providing "init_ttl"' end
   local sum, failed = increment_in_one_statement(self, param, value, init, ttl)
   if not sum and not failed then
-    sum, failed = entries.call(self.pool, "transaction", function(conn)
+    sum, failed = dict_table.call(self.pool, "transaction", function(conn)
       return increment(self, conn, param, value, init, ttl)
     end)
   end
@@ -406,7 +406,7 @@ function Dict:expire(key, exptime)
   local param, err = key_of(self, key)
   local params = { self.name, param, check_number("exptime", exptime, -NEVER), random() }
   if err then return nil, err end
-  local count, failed = entries.write(self.pool, EXPIRE, params, self.write_options)
+  local count, failed = dict_table.write(self.pool, EXPIRE, params, self.write_options)
   if count ~= 1 then return nil, failed or "not found" end
   return true
 end
@@ -417,7 +417,7 @@ end
 function Dict:flush_all()
   errors.check_self(self)
   local done, err = remove(self, FLUSH_ALL, { self.name })
-  if limits.is_too_large(err) then return entries.rebuild_without(self.pool, self.name) end
+  if limits.is_too_large(err) then return dict_table.rebuild_without(self.pool, self.name) end
   if not done then return nil, err end
   return true
 end
@@ -429,9 +429,9 @@ end
 function Dict:flush_expired(max_count)
   errors.check_self(self)
   local limit = limit_of(max_count or 0)
-  local count, err = limits.delete_in_batches(self.pool, FLUSH_EXPIRED, entries.IDEMPOTENT,
+  local count, err = limits.delete_in_batches(self.pool, FLUSH_EXPIRED, dict_table.IDEMPOTENT,
     limit < 0 and math.huge or limit, self.name)
-  if count or entries.is_missing(err) then return count or 0 end
+  if count or dict_table.is_missing(err) then return count or 0 end
   return nil, err
 end
 

@@ -11,7 +11,7 @@ local check_independent = require "dqlite.client.statement_info".check_independe
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local limits = require "dqlite.shared.limits"
-local options = require "dqlite.config.pool_options"
+local pool_options = require "dqlite.config.pool_options"
 local retry = require "dqlite.client.retry"
 
 local math, ipairs, rawequal, table, type = math, ipairs, rawequal, table, type
@@ -168,7 +168,7 @@ function exactly_once.run(pool, id, fn, opts)
     errors.misuse("a request id must be a string, not a " .. type(id))
   end
   if id == "" then errors.misuse "a request id cannot be empty: give each request its own" end
-  local seconds = options.acquire(opts).timeout or pool.settings.timeout
+  local seconds = pool_options.acquire(opts).timeout or pool.settings.timeout
   if type(fn) == "table" then return run_list(pool, id, fn, seconds) end
   if type(fn) ~= "function" then
     errors.misuse("once requires a function or a list of statements, not a " .. type(fn))

@@ -20,7 +20,7 @@ local classes = require "dqlite.util.class"
 local cleanup = require "dqlite.util.cleanup"
 local core = require "dqlite.core"
 local coroutines = require "dqlite.util.coroutine"
-local entries = require "dqlite.shared.dict_table"
+local dict_table = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
 local limits = require "dqlite.shared.limits"
 local loops = require "dqlite.loop"
@@ -50,7 +50,7 @@ local SHORT_TIMEOUT = options.new { timeout = 1 }
 local RESERVE_AFTER_SECONDS, RESERVE_AGAIN_SECONDS = 0.1, 0.3
 local ABANDONED_SECONDS = 1 -- a waiter that is inactive for longer is removed from the queue
 
-local TAKE = limits.with_reserve(entries.sql [[
+local TAKE = limits.with_reserve(dict_table.sql [[
 INSERT INTO dqlite_dict SELECT 'dqlite.locks', ?1, ?3, 'number', 0, NOW + ?4, ?2
   WHERE NOT EXISTS (SELECT 1 FROM dqlite_dict
       WHERE dict = 'dqlite.turns' AND key = ?1 AND mark <> ?2 AND LIVE)
@@ -60,11 +60,11 @@ ON CONFLICT DO UPDATE SET (value, expires, mark) = (?3, excluded.expires, ?2)
 -- Reserves the next turn at a lock. The row's value is the time at which the caller began to wait,
 -- so a longer waiter displaces a shorter one. A reservation expires after a second, in case its
 -- caller has died.
-local RESERVE = limits.with_reserve(entries.sql [[
+local RESERVE = limits.with_reserve(dict_table.sql [[
 INSERT INTO dqlite_dict VALUES ('dqlite.turns', ?1, NOW - ?3, 'number', 0, NOW + 1, ?2)
 ON CONFLICT DO UPDATE SET (value, expires, mark) = (excluded.value, excluded.expires, ?2)
   WHERE NOT LIVE OR mark = ?2 OR value > excluded.value]])
-local RENEW = entries.sql [[UPDATE dqlite_dict SET expires = NOW + ?4
+local RENEW = dict_table.sql [[UPDATE dqlite_dict SET expires = NOW + ?4
   WHERE dict = 'dqlite.locks' AND key = ?1 AND mark = ?2 AND value = ?3]]
 local DELETE = "DELETE FROM dqlite_dict WHERE dict = ?3 AND key = ?1 AND mark = ?2"
 
@@ -76,10 +76,11 @@ end
 local function try(self, began, deadline)
   local opts = options.new { timeout = math.max(deadline - self.loop.now(), MIN_TRY_SECONDS) }
   self.tries = self.tries + 1
-  local count, err = entries.write(self.pool, TAKE, params_of(self), opts)
+  local count, err = dict_table.write(self.pool, TAKE, params_of(self), opts)
   local now = self.loop.now()
   if count == 0 and now > self.reserve_at and now < deadline then
-    local reserved = entries.write(self.pool, RESERVE, { self.key, self.mark, now - began }, opts)
+    local reserved =
+      dict_table.write(self.pool, RESERVE, { self.key, self.mark, now - began }, opts)
     self.has_reservation, self.is_behind = reserved ~= 0, reserved == 0
     self.reserve_at = self.has_reservation and now + RESERVE_AGAIN_SECONDS or now
   end
@@ -172,7 +173,7 @@ local function new_lock(pool, name, opts)
     pool = pool,
     loop = pool.loop,
     name = name,
-    key = entries.string(name),
+    key = dict_table.string(name),
     ttl = opts.ttl or 30,
     timeout = opts.timeout or 5,
     mark = core.random(),
@@ -217,7 +218,7 @@ local function release(self)
     is_first, done, err = false, pool:execute(DELETE, params, options.new { timeout = left })
     err = err and retry.final_error(err, doubt)
   end
-  if not (done or entries.is_missing(err)) then return nil, err end
+  if not (done or dict_table.is_missing(err)) then return nil, err end
   self.state = "unlocked"
   return is_first and not (done and done.rows_affected > 0)
 end
@@ -286,7 +287,7 @@ end
 -- Takes the results of RENEW; returns nil and "lost" if the row is no longer this holder's. A
 -- restore may have removed the whole table.
 local function check_renewed(done, err)
-  if not done then return nil, entries.is_missing(err) and "lost" or err end
+  if not done then return nil, dict_table.is_missing(err) and "lost" or err end
   if done.rows_affected == 0 then return nil, "lost" end
   return true
 end
@@ -297,8 +298,8 @@ end
 function Lock:renew()
   errors.check_self(self)
   self.pool.lock_holders:add_user(self)
-  return check_renewed(entries.call_with_room(self.pool, "execute", limits.with_reserve(RENEW),
-    params_of(self), entries.IDEMPOTENT))
+  return check_renewed(dict_table.call_with_room(self.pool, "execute", limits.with_reserve(RENEW),
+    params_of(self), dict_table.IDEMPOTENT))
 end
 
 --- Runs a function in a transaction, like `pool:transaction`, but only if nobody else has held the
@@ -321,7 +322,7 @@ function Lock:transaction(fn, opts)
   end
   local results = pack(self.pool:transaction(run, opts))
   -- Without the table, the transaction has returned the statement's error instead.
-  if is_lost and entries.is_missing(results[2]) then return nil, "lost" end
+  if is_lost and dict_table.is_missing(results[2]) then return nil, "lost" end
   return unpack(results, 1, results.n)
 end
 

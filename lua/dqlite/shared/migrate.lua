@@ -2,14 +2,14 @@
 -- whole history, so that concurrent callers and retries never apply one twice.
 -- @module dqlite.shared.migrate
 
-local checks = require "dqlite.shared.migration_checks"
+local migration_checks = require "dqlite.shared.migration_checks"
 local classes = require "dqlite.util.class"
 local errors = require "dqlite.error"
 local exactly_once = require "dqlite.shared.exactly_once"
 local histories = require "dqlite.shared.migration_history"
 local migration_list = require "dqlite.shared.migration_list"
 local migration_text = require "dqlite.shared.migration_text"
-local options = require "dqlite.config.pool_options"
+local pool_options = require "dqlite.config.pool_options"
 local report = require "dqlite.loop.suspend".report
 local request = require "dqlite.client.request"
 local strict = require "dqlite.client.strict"
@@ -95,17 +95,17 @@ function Step:prepare(conn)
   if not self.needs_no_keys then return true end
   local done, err = conn:execute "PRAGMA foreign_keys = OFF"
   if not done then return nil, err end
-  self.orphans, err = checks.count_orphans(conn)
+  self.orphans, err = migration_checks.count_orphans(conn)
   -- Tolerate foreign keys that cannot be checked because their parent key is missing: the migration
   -- may fix that.
-  if err and err.kind == "sql" then self.orphans = checks.NO_VIOLATIONS end
+  if err and err.kind == "sql" then self.orphans = migration_checks.NO_VIOLATIONS end
   return self.orphans, err
 end
 
 -- Fails if foreign keys are on, and the statement needs them off.
 function Step:require_keys(info, fetchval)
   if self.orphans then return true end
-  local is_needed, err = checks.needs_no_keys(info, fetchval)
+  local is_needed, err = migration_checks.needs_no_keys(info, fetchval)
   if is_needed then self.needs_no_keys, err = true, NEEDS_NO_KEYS end
   return not err or nil, err
 end
@@ -117,7 +117,7 @@ function Step:new_inspector(statements)
       return request.run_internal(conn, "fetchval", ...)
     end)
     if not done or statements and statements.allows_strings then return done, err end
-    return checks.check_names(conn, info, statements ~= nil)
+    return migration_checks.check_names(conn, info, statements ~= nil)
   end
 end
 
@@ -154,11 +154,11 @@ end
 -- With foreign keys off, nothing has enforced them so far.
 function Step:check_orphans(conn)
   if not self.orphans then return true end
-  local orphans, err = checks.count_orphans(conn)
+  local orphans, err = migration_checks.count_orphans(conn)
   if not orphans then return nil, err end
-  local violation, parent = checks.find_new(self.orphans, orphans)
+  local violation, parent = migration_checks.find_new(self.orphans, orphans)
   if not violation then return true end
-  local dangling, failed = checks.count_dangling(conn)
+  local dangling, failed = migration_checks.count_dangling(conn)
   if not dangling then return nil, failed end
   if not dangling.counts[parent] then return refuse("%s. %s", violation, REMEDIES.orphans) end
   return refuse("%s, because that table is missing. %s%s", violation, REMEDIES.dangling, MERGE)
@@ -168,20 +168,21 @@ end
 -- may create that table. `old` has those from before the run, and `before` those from before this
 -- migration.
 function Step:check_dangling(conn, old, before, pending)
-  local dangling, err = checks.count_dangling(conn)
+  local dangling, err = migration_checks.count_dangling(conn)
   if not dangling then return nil, err end
   local is_last = not pending[2]
-  local own = checks.find_new(before, dangling)
-  local of_run = is_last and checks.find_new(old, dangling)
+  local own = migration_checks.find_new(before, dangling)
+  local of_run = is_last and migration_checks.find_new(old, dangling)
   if of_run and own then
     return refuse("%s. %s", own, REMEDIES.dangling)
   elseif of_run then
     return refuse("%s, because of an earlier migration. %s", of_run, REMEDIES.earlier)
   end
-  local remaining = own or is_last and checks.find_new(checks.NO_VIOLATIONS, dangling)
+  local remaining = own
+    or is_last and migration_checks.find_new(migration_checks.NO_VIOLATIONS, dangling)
   self.warning = remaining and ("%s: %s, unless a later migration repairs that")
     :format(self.migration.name, remaining)
-  return checks.save_run(conn, old, dangling, not is_last and pending[#pending])
+  return migration_checks.save_run(conn, old, dangling, not is_last and pending[#pending])
 end
 
 -- Applies the next pending migration.
@@ -192,9 +193,9 @@ function Step:apply(conn, history)
   self.migration = self.migration or pending[1]
   -- An earlier attempt or another program may have applied it.
   if not pending[1] or pending[1] ~= self.migration then return history end
-  local dangling, failed = checks.count_dangling(conn)
+  local dangling, failed = migration_checks.count_dangling(conn)
   if not dangling then return nil, failed end
-  local old, unread = checks.count_old(conn, dangling, history.applied)
+  local old, unread = migration_checks.count_old(conn, dangling, history.applied)
   if not old then return nil, unread end
   self.is_applying = true
   done, err = self:run_body(conn, self.migration.body)
@@ -314,7 +315,7 @@ local function run(pool, given, opts, wrap)
   if getmetatable(pool) ~= "dqlite.pool" then
     errors.misuse "migrate takes a pool: see dqlite.create_pool"
   end
-  local settings = options.migrate(opts)
+  local settings = pool_options.migrate(opts)
   local list, history, err
   if settings.dir and given ~= nil then errors.misuse "migrate takes a list or `dir`, not both" end
   if settings.dir then

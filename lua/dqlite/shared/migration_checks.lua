@@ -5,7 +5,7 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local migration_text = require "dqlite.shared.migration_text"
 local request = require "dqlite.client.request"
-local sql = require "dqlite.client.statement_info"
+local statement_info = require "dqlite.client.statement_info"
 
 local concat, ipairs, pairs, tonumber = table.concat, ipairs, pairs, tonumber
 local READ_OPTIONS = require "dqlite.shared.migration_history".READ_OPTIONS
@@ -50,7 +50,7 @@ end
 function checks.check_names(conn, info, can_opt_out)
   if not (info.text:find('"', 1, true) and evaluates_names(info)) then return true end
   local text, names = with_backticks(info.text)
-  local stmt = request.new_statement(conn, sql.split(text)[1])
+  local stmt = request.new_statement(conn, statement_info.split(text)[1])
   local is_valid, err = request.run_internal(conn, "prepare", stmt)
   request.close_statement(conn, stmt)
   if is_valid then return true end

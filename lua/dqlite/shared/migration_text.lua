@@ -7,7 +7,7 @@
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local sql = require "dqlite.client.statement_info"
+local statement_info = require "dqlite.client.statement_info"
 
 local table, ipairs, select = table, ipairs, select
 
@@ -175,7 +175,7 @@ function migration_text.read(text)
     allows_strings = allows_strings or comment.text:find(migration_text.ALLOW_STRINGS, 1, true) == 1
   end
   local all_lines, infos, lines, texts = find_lines(up), {}, {}, {}
-  for i, info in ipairs(sql.split(up)) do
+  for i, info in ipairs(statement_info.split(up)) do
     if info.kind == "rollback" or info.verb == "VACUUM" then
       return refuse_at(all_lines[i],
         "%s cannot run in a migration, which is already a transaction: remove it", info.verb)

@@ -11,7 +11,7 @@
 
 local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
-local entries = require "dqlite.shared.dict_table"
+local dict_table = require "dqlite.shared.dict_table"
 local errors = require "dqlite.error"
 local options = require "dqlite.config.options"
 local strict = require "dqlite.client.strict"
@@ -25,9 +25,9 @@ Storage.__name = "resty.dqlite.session"
 local session = {}
 
 local DICT = "dqlite.sessions"
-local SHORTEN = entries.sql [[UPDATE dqlite_dict SET expires = NOW + ?3
+local SHORTEN = dict_table.sql [[UPDATE dqlite_dict SET expires = NOW + ?3
   WHERE dict = ?1 AND key = ?2 AND expires > NOW + ?3]]
-local USER_SESSIONS = entries.sql [[SELECT user.key, session.expires - NOW
+local USER_SESSIONS = dict_table.sql [[SELECT user.key, session.expires - NOW
   FROM dqlite_dict AS user CROSS JOIN dqlite_dict AS session
   WHERE user.dict = ?1 AND session.dict = ?2 AND session.key = ?3 || user.key
     AND session.expires > NOW]]
@@ -49,7 +49,7 @@ function session.new(conf)
   if getmetatable(pool) ~= "dqlite.pool" then
     errors.misuse "the storage needs { pool = pool }, with a pool from dqlite.create_pool"
   end
-  return setmetatable({ pool = pool, dict = pool:dict(DICT, entries.IDEMPOTENT) }, Storage)
+  return setmetatable({ pool = pool, dict = pool:dict(DICT, dict_table.IDEMPOTENT) }, Storage)
 end
 
 --- Stores a session.
@@ -67,15 +67,15 @@ function Storage:set(name, key, value, ttl, _, old_key, stale_ttl, metadata)
   ttl = math.max(ttl, 0.001) -- 0 would mean no expiry
   local entry = name .. ":" .. key
   if not (old_key or metadata) then return with_string_error(self.dict:set(entry, value, ttl)) end
-  return with_string_error(entries.call(self.pool, "transaction", function(conn)
+  return with_string_error(dict_table.call(self.pool, "transaction", function(conn)
     local mark = core.random()
-    conn:execute(entries.SET, DICT, entry, entries.string(value), "string", 0, ttl, mark)
+    conn:execute(dict_table.SET, DICT, entry, dict_table.string(value), "string", 0, ttl, mark)
     if old_key then conn:execute(SHORTEN, DICT, name .. ":" .. old_key, stale_ttl) end
     for i, audience in ipairs(metadata and metadata.audiences or {}) do
       local dict = dict_of_user(name, audience, metadata.subjects[i])
-      conn:execute(entries.SET, dict, key, true, "boolean", 0, ttl, mark)
+      conn:execute(dict_table.SET, dict, key, true, "boolean", 0, ttl, mark)
     end
-  end, entries.IDEMPOTENT))
+  end, dict_table.IDEMPOTENT))
 end
 
 --- Returns the data of a session.
@@ -106,7 +106,7 @@ end
 -- `current_time`
 -- @treturn string|nil the error
 function Storage:read_metadata(name, audience, subject, current_time)
-  local rows, err = entries.call(self.pool, "fetchall", USER_SESSIONS,
+  local rows, err = dict_table.call(self.pool, "fetchall", USER_SESSIONS,
     { dict_of_user(name, audience, subject), DICT, name .. ":" },
     options.new { consistency = "linearizable" })
   if not rows then return nil, tostring(err) end

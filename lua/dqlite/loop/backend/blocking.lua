@@ -7,7 +7,7 @@ local core = require "dqlite.core"
 local detect = require "dqlite.loop.detect"
 local dial = require "dqlite.loop.dial"
 local phases = require "dqlite.nginx.phases"
-local tasks = require "dqlite.loop.backend.blocking_tasks"
+local blocking_tasks = require "dqlite.loop.backend.blocking_tasks"
 
 local table, ipairs, setmetatable = table, ipairs, setmetatable
 
@@ -46,17 +46,17 @@ end
 
 --- Runs a function in a new coroutine, which makes progress only while the main program is blocked
 -- in a dqlite call.
-blocking.start = tasks.start
+blocking.start = blocking_tasks.start
 
 --- Like `start`, for background work.
-blocking.background = tasks.start
+blocking.background = blocking_tasks.start
 
 --- Sleeps.
 function blocking.sleep(seconds)
   local deadline = core.now() + seconds
-  tasks.reset_after_fork()
-  if tasks.count > 0 then
-    tasks.wait { deadline = deadline }
+  blocking_tasks.reset_after_fork()
+  if blocking_tasks.count > 0 then
+    blocking_tasks.wait { deadline = deadline }
     return
   end
   while seconds > 0 do
@@ -70,7 +70,7 @@ Cond.__index = Cond
 
 --- Creates a condition whose waiters are woken in FIFO order.
 function blocking.cond()
-  tasks.reset_after_fork()
+  blocking_tasks.reset_after_fork()
   return setmetatable({
     signalled = false, -- true if a signal arrived while nobody was waiting
     queue = {}, -- waits, oldest first
@@ -81,7 +81,7 @@ end
 function Cond:signal()
   local wait
   repeat wait = table.remove(self.queue, 1) until not wait or not wait.done
-  if wait then return tasks.wake(wait) end
+  if wait then return blocking_tasks.wake(wait) end
   self.signalled = true
 end
 
@@ -94,10 +94,10 @@ end
 --- Waits for a signal. Returns immediately if no other coroutine could send one.
 -- @treturn boolean true; false if the deadline has passed, or no coroutine could signal
 function Cond:wait(deadline)
-  if not self.signalled and tasks.count > 0 then
+  if not self.signalled and blocking_tasks.count > 0 then
     local wait = { deadline = deadline, needs_others = true }
     self.queue[#self.queue + 1] = wait
-    if tasks.wait(wait) then return true end
+    if blocking_tasks.wait(wait) then return true end
     dequeue(self.queue, wait)
   end
   local signalled = self.signalled
@@ -127,14 +127,14 @@ local function wait_with_tasks(self, wanted, deadline)
   local left = deadline - core.now()
   if self.interrupt_reason then return nil, "closed", self.interrupt_reason end
   if left <= 0 then return nil, "timeout", TIMED_OUT end
-  if tasks.count == 0 then
+  if blocking_tasks.count == 0 then
     local readable, writable, why = self.sock:wait(wanted, left)
     if readable == nil then return nil, "closed", why end
     return true, readable or writable
   end
   local wait = { sock = self.sock, wanted = wanted, deadline = deadline }
   self.wait = wait
-  local ready = tasks.wait(wait)
+  local ready = blocking_tasks.wait(wait)
   self.wait = nil
   if self.interrupt_reason then return nil, "closed", self.interrupt_reason end
   return true, ready
@@ -159,7 +159,7 @@ end
 
 --- Receives at least one byte into the session.
 function Stream:recv(session, deadline)
-  if tasks.count > 0 then return recv_with_tasks(self, session, deadline) end
+  if blocking_tasks.count > 0 then return recv_with_tasks(self, session, deadline) end
   while true do
     local left = deadline - core.now()
     if left <= 0 then return nil, "timeout", TIMED_OUT end
@@ -190,7 +190,7 @@ end
 -- @tparam string reason the error message
 function Stream:interrupt(reason)
   self.interrupt_reason = reason
-  if self.wait then tasks.wake(self.wait) end
+  if self.wait then blocking_tasks.wake(self.wait) end
 end
 
 --- Closes the socket. A waiting call fails.
@@ -259,7 +259,7 @@ end
 -- Connects to a numeric address. If the blocking connect returns early, for example after a signal,
 -- the remaining time is spent in poll(2).
 local function connect_to(address, deadline, on_stream)
-  if tasks.count > 0 then return connect_with_tasks(address, deadline, on_stream) end
+  if blocking_tasks.count > 0 then return connect_with_tasks(address, deadline, on_stream) end
   local left, sock = deadline - core.now(), core.socket()
   if left <= 0 then return nil, "timeout", "no response in time" end
   local done, kind, reason = sock:connect(address, left)
@@ -284,7 +284,7 @@ end
 
 --- Connects to an address, see dqlite.loop.dial.
 function blocking.connect(address, deadline, on_stream)
-  tasks.reset_after_fork()
+  blocking_tasks.reset_after_fork()
   return dial(address, deadline, look_up, connect_to, on_stream)
 end
 
