@@ -1,6 +1,7 @@
 #include "budget.h"
 
 #include <lauxlib.h>
+#include <stdbool.h>
 #include <stdlib.h>
 
 #define STEP 1000 /* instructions between hook calls */
@@ -37,7 +38,7 @@ void budget_end(struct budget *budget, enum budget_end end)
 
 /* Stops the script. Small allocations still succeed, because C libraries such
  * as luv may not handle a failure. */
-static int grants_beyond(struct budget *budget, size_t more)
+static bool grants_beyond(struct budget *budget, size_t more)
 {
   size_t most = budget->memory + budget->memory / 4;
   if (budget->end == GOING_ON) budget_end(budget, MEMORY_USED);
@@ -47,15 +48,15 @@ static int grants_beyond(struct budget *budget, size_t more)
 /* Refuses an allocation that does not fit, so that Lua collects garbage and
  * retries. If that frees too little, the script is stopped, because Lua would
  * otherwise collect garbage over and over. */
-static int grants(struct budget *budget, size_t more)
+static bool grants(struct budget *budget, size_t more)
 {
   size_t room = budget->memory - budget->bytes;
-  int fits = budget->bytes <= budget->memory && more <= room;
-  if (fits && !budget->refused) return 1;
+  bool fits = budget->bytes <= budget->memory && more <= room;
+  if (fits && !budget->refused) return true;
   if (budget->end != GOING_ON) return grants_beyond(budget, more);
   budget->refused = !budget->refused;
-  if (budget->refused) return 0;
-  if (fits && room - more > budget->memory / 16) return 1;
+  if (budget->refused) return false;
+  if (fits && room - more > budget->memory / 16) return true;
   return grants_beyond(budget, more);
 }
 

@@ -10,6 +10,7 @@
 #include <lauxlib.h>
 #include <lualib.h>
 #include <luv/luv.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -179,11 +180,11 @@ static int usage(void)
 }
 
 /* Returns whether the arguments are an option and a valid value. */
-static int set_option(struct host *host, const char *option, const char *text)
+static bool set_option(struct host *host, const char *option, const char *text)
 {
   char *rest;
   unsigned long long number = text ? strtoull(text, &rest, 10) : 0;
-  if (number == 0 || *rest != '\0') return 0;
+  if (number == 0 || *rest != '\0') return false;
   if (strcmp(option, "--memory") == 0) {
     host->memory = (size_t)number;
   } else if (strcmp(option, "--instructions") == 0) {
@@ -191,9 +192,9 @@ static int set_option(struct host *host, const char *option, const char *text)
   } else if (strcmp(option, "--seconds") == 0) {
     host->seconds = (unsigned)number;
   } else {
-    return 0;
+    return false;
   }
-  return 1;
+  return true;
 }
 
 /* Returns the exit status. */
@@ -212,7 +213,7 @@ static int run_arguments(struct host *host, char **arguments)
 }
 
 /* Returns whether all handles were closed. */
-static int close_loop(struct host *host)
+static bool close_loop(struct host *host)
 {
   uv_close((uv_handle_t *)&host->timer, NULL);
   uv_run(&host->loop, UV_RUN_DEFAULT);

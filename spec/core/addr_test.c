@@ -1,6 +1,7 @@
 /* Addresses in the forms that people write. */
 #include "core/addr.h"
 
+#include <stdbool.h>
 #include <string.h>
 
 #include "support/check.h"
@@ -70,7 +71,7 @@ static void test_bad(void)
 }
 
 /* A string of n bytes: the start, followed by the letter n. */
-static int is_good(const char *start, size_t n)
+static bool is_good(const char *start, size_t n)
 {
   struct dqc_addr addr;
   char text[512];

@@ -1,6 +1,7 @@
 /* Raft's copies of large messages, with a stub in place of the connection */
 #define _GNU_SOURCE
 
+#include <stdbool.h>
 #include <string.h>
 
 #include "core/le.h"
@@ -63,7 +64,7 @@ static void finish_all(void)
 }
 
 /* Returns true if the message was sent. Nothing reads the payload. */
-static int send_words(int peer, const uint64_t words[9], size_t payload_size)
+static bool send_words(int peer, const uint64_t words[9], size_t payload_size)
 {
   uint8_t header[9 * 8];
   for (int i = 0; i < 9; i++) dqc_store64(header + 8 * i, words[i]);
@@ -74,15 +75,15 @@ static int send_words(int peer, const uint64_t words[9], size_t payload_size)
   return last_size > 0;
 }
 
-static int send_entry(int peer, uint64_t term, uint64_t previous,
-                      uint64_t size)
+static bool send_entry(int peer, uint64_t term, uint64_t previous,
+                       uint64_t size)
 {
   uint64_t words[] = {DQN_APPEND_ENTRIES, 56, term, previous, term, 0, 1, term,
                       size << 32 | 1};
   return send_words(peer, words, (size_t)size);
 }
 
-static int send_snapshot(int peer, uint64_t index)
+static bool send_snapshot(int peer, uint64_t index)
 {
   uint64_t words[] = {DQN_INSTALL_SNAPSHOT, 56, 1, index, 1, 1, 8, 0, LARGE};
   return send_words(peer, words, LARGE);

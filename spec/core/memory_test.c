@@ -1,5 +1,6 @@
 /* Memory that runs out at every possible moment: the status says so,
  * nothing leaks, no part of a request is left, and a session can continue. */
+#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -74,7 +75,7 @@ static int encode(struct dqc_alloc alloc)
 }
 
 /* With `left` bytes of room and no more memory, is a failed frame removed? */
-static int is_taken_back(const struct dqc_message *message, size_t left)
+static bool is_taken_back(const struct dqc_message *message, size_t left)
 {
   static const uint8_t before[BLOCK];
   struct failing failing;
@@ -86,7 +87,7 @@ static int is_taken_back(const struct dqc_message *message, size_t left)
   size_t len = dqc_buf_len(&out);
   if (rc || len + left != BLOCK) check_fatal("a block of another size");
   rc = dqc_message_encode(&out, message, DQC_FRAME_MAX);
-  int right = rc == DQC_ENOMEM && dqc_buf_len(&out) == len;
+  bool right = rc == DQC_ENOMEM && dqc_buf_len(&out) == len;
   dqc_buf_free(&out);
   return right && failing.held == 0;
 }

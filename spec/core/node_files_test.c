@@ -1,5 +1,6 @@
 /* The parsers of src/node/storage, on the files of real nodes and on damaged copies. */
 #include <inttypes.h>
+#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -27,28 +28,28 @@ static void dump_members(struct text *text, struct dqc_bytes bytes)
   text_add(text, "]");
 }
 
-static int dump_segment(struct text *text, struct dqc_bytes file)
+static bool dump_segment(struct text *text, struct dqc_bytes file)
 {
   struct dqn_segment segment = {.size = file.len, .window = file};
   struct dqn_run run;
   if (dqn_format_of(file) != DQN_FORMAT ||
       !dqn_next_run(&segment, DQN_SEGMENT_HEADER_BYTES, true, &run))
-    return 0;
+    return false;
   text_add(text, "entries=%" PRIu64 " term=%" PRIu64 " begins_log=%d ",
            run.entries, run.last_term, run.begins_log);
   dump_members(text, dqn_read_extent(&segment, run.configuration));
-  return 1;
+  return true;
 }
 
-static int dump_meta(struct text *text, struct dqc_bytes file)
+static bool dump_meta(struct text *text, struct dqc_bytes file)
 {
   struct dqc_bytes configuration;
-  if (!dqn_parse_snapshot_meta(file, &configuration)) return 0;
+  if (!dqn_parse_snapshot_meta(file, &configuration)) return false;
   dump_members(text, configuration);
-  return 1;
+  return true;
 }
 
-static int dump_snapshot(struct text *text, struct dqc_bytes file)
+static bool dump_snapshot(struct text *text, struct dqc_bytes file)
 {
   struct dqn_snapshot_header header =
       dqn_parse_snapshot_header(file, file.len);
@@ -58,18 +59,18 @@ static int dump_snapshot(struct text *text, struct dqc_bytes file)
   return header.encoding != DQN_SNAPSHOT_DAMAGED;
 }
 
-static int dump_metadata(struct text *text, struct dqc_bytes file)
+static bool dump_metadata(struct text *text, struct dqc_bytes file)
 {
   struct dqn_metadata metadata;
   if (dqn_parse_metadata(file, &metadata) != DQN_METADATA_WELL_FORMED)
-    return 0;
+    return false;
   text_add(text, "version=%" PRIu64 " term=%" PRIu64 " voted_for=%" PRIu64,
            metadata.version, metadata.term, metadata.voted_for);
-  return 1;
+  return true;
 }
 
-static int dump(struct text *text, const struct vector *vector,
-                struct dqc_bytes file)
+static bool dump(struct text *text, const struct vector *vector,
+                 struct dqc_bytes file)
 {
   if (vector_is_kind(vector, "segment_")) return dump_segment(text, file);
   if (vector_is_kind(vector, "meta_")) return dump_meta(text, file);
@@ -79,13 +80,13 @@ static int dump(struct text *text, const struct vector *vector,
 
 /* True if the first `size` bytes parse to the vector's text. They are copied, so that
  * ASan sees any read beyond them. */
-static int matches(const struct vector *vector, size_t size)
+static bool matches(const struct vector *vector, size_t size)
 {
   uint8_t *copy = memcpy(malloc(size ? size : 1), vector->bytes, size);
   struct text text;
   text_init(&text);
-  int is_same = dump(&text, vector, bytes_from(copy, size)) &&
-                vector_is(vector, VECTOR_TEXT, text.s);
+  bool is_same = dump(&text, vector, bytes_from(copy, size)) &&
+                 vector_is(vector, VECTOR_TEXT, text.s);
   text_free(&text);
   free(copy);
   return is_same;
@@ -100,7 +101,7 @@ static size_t parsed_size(const struct vector *vector)
   return vector_is_kind(vector, "snapshot_") ? DQC_WORD : vector->len;
 }
 
-static int is_unused(const struct vector *vector, size_t offset)
+static bool is_unused(const struct vector *vector, size_t offset)
 {
   if (vector_is_kind(vector, "snapshot_lz4"))
     return offset == 4 || offset == 5;

@@ -1,4 +1,6 @@
 /* When snapshots are due, and how much of the log is kept */
+#include <stdbool.h>
+
 #include "node/storage/retention.h"
 #include "support/check.h"
 
@@ -18,7 +20,7 @@ static void append(struct dqn_log_summary *log, size_t count, uint64_t entries)
   }
 }
 
-static int is_near(unsigned actual, unsigned expected)
+static bool is_near(unsigned actual, unsigned expected)
 {
   return actual + expected / 20 + 1 >= expected &&
          actual <= expected + expected / 20 + 1;

@@ -1,6 +1,7 @@
 /* The body of ROWS: its end markers, its rows and its column names. */
 #include "core/rows.h"
 
+#include <stdbool.h>
 #include <string.h>
 
 #include "core/status.h"
@@ -140,8 +141,8 @@ static void test_bad_names(void)
   CHECK_EQ(rows.columns, 0);
 }
 
-static int same(const char *one, size_t len1, const char *other, size_t len2,
-                size_t columns)
+static bool same(const char *one, size_t len1, const char *other, size_t len2,
+                 size_t columns)
 {
   return dqc_rows_same_names(bytes_from(one, len1), bytes_from(other, len2),
                              columns);

@@ -1,4 +1,5 @@
 /* The reader of libdqlite's segments. node_files_test.c has real ones. */
+#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -44,12 +45,12 @@ static bool move(struct dqn_segment *segment, uint64_t offset, size_t size)
   return true;
 }
 
-static int find_run(const uint8_t *bytes, size_t size, uint64_t offset,
-                    int verifies_data, struct dqn_run *run)
+static bool find_run(const uint8_t *bytes, size_t size, uint64_t offset,
+                     int verifies_data, struct dqn_run *run)
 {
   struct dqn_segment segment = {.size = size, .move = move};
   file = bytes;
-  int is_found = dqn_next_run(&segment, offset, verifies_data, run);
+  bool is_found = dqn_next_run(&segment, offset, verifies_data, run);
   free((void *)segment.window.ptr);
   return is_found;
 }
@@ -119,7 +120,7 @@ static void test_damage(void)
 
 /* Returns whether a write begins after the damaged batch, if the first write has
  * one batch and the second has the others. */
-static int has_later_write(size_t damaged)
+static bool has_later_write(size_t damaged)
 {
   uint8_t segment[SIZE];
   struct dqn_run run;
@@ -133,7 +134,7 @@ static int has_later_write(size_t damaged)
   return run.begins_write;
 }
 
-static int begins_log(uint64_t term, uint8_t type, uint64_t members)
+static bool begins_log(uint64_t term, uint8_t type, uint64_t members)
 {
   uint8_t segment[SIZE], *batch = batch_at(segment, 0);
   struct dqn_run run;

@@ -6,6 +6,7 @@
  * A failed check is printed with the seed of its text: `sqlite_test 1 <seed>`
  * checks only that text. */
 #include <sqlite3.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -54,17 +55,17 @@ static void describe(const char *origin, uint32_t seed, struct dqc_bytes text)
 }
 
 /* docs/internals/protocol.md 2.3 */
-static int is_forbidden(const char *pragma, int setter)
+static bool is_forbidden(const char *pragma, bool setter)
 {
   static const char *const never[] = {"wal_checkpoint", "busy_timeout",
                                       "read_uncommitted", "locking_mode"};
   static const char *const set[] = {"journal_mode", "page_size", "synchronous",
                                     "wal_autocheckpoint"};
   for (int i = 0; i < 4; i++) {
-    if (sqlite3_stricmp(pragma, never[i]) == 0) return 1;
-    if (setter && sqlite3_stricmp(pragma, set[i]) == 0) return 1;
+    if (sqlite3_stricmp(pragma, never[i]) == 0) return true;
+    if (setter && sqlite3_stricmp(pragma, set[i]) == 0) return true;
   }
-  return 0;
+  return false;
 }
 
 static uint8_t kind_of_savepoint(const char *operation)
@@ -183,12 +184,12 @@ static void check_part(const struct dqc_sql *sql, struct dqc_bytes text)
   dqc_sql_free(&again);
 }
 
-static int is_control(uint8_t kind)
+static bool is_control(uint8_t kind)
 {
   return kind >= DQC_SQL_PRAGMA;
 }
 
-static int yields_rows(const struct dqc_sql *sql)
+static bool yields_rows(const struct dqc_sql *sql)
 {
   return sql->explain || sql->kind == DQC_SQL_READ || sql->returning;
 }

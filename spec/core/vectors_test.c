@@ -1,5 +1,6 @@
 /* Every golden frame is decoded and encoded again, fed byte by byte, read
  * at the end of memory, cut short, and damaged. */
+#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -15,7 +16,7 @@
 
 #define NOWHERE SIZE_MAX
 
-static int has_roles(const struct vector *v)
+static bool has_roles(const struct vector *v)
 {
   return vector_is(v, VECTOR_SERVERS, "1");
 }
@@ -138,7 +139,7 @@ static void check_at_guard(const struct vector *v, struct guard *guard)
 }
 
 /* A damaged frame may only be decoded or be refused as a protocol error. */
-static int is_sound(const struct vector *v, struct dqc_bytes bytes)
+static bool is_sound(const struct vector *v, struct dqc_bytes bytes)
 {
   struct text text;
   text_init(&text);
@@ -185,14 +186,14 @@ static void check_vector(const struct vector *v, struct guard *guard)
 }
 
 /* Is there a vector with this layout? */
-static int has_layout(const struct vectors *vectors,
-                      const struct dqc_layout *layout)
+static bool has_layout(const struct vectors *vectors,
+                       const struct dqc_layout *layout)
 {
   for (size_t i = 0; i < vectors->count; i++) {
     const uint8_t *bytes = vectors->list[i].bytes;
-    if (bytes[4] == layout->number && bytes[5] == layout->schema) return 1;
+    if (bytes[4] == layout->number && bytes[5] == layout->schema) return true;
   }
-  return 0;
+  return false;
 }
 
 static void check_complete(const struct vectors *vectors,

@@ -32,20 +32,20 @@ void fuzz_drop(struct dqc_bytes copy)
   free((void *)(uintptr_t)copy.ptr);
 }
 
-int fuzz_same(struct dqc_bytes one, struct dqc_bytes other)
+bool fuzz_same(struct dqc_bytes one, struct dqc_bytes other)
 {
   return one.len == other.len &&
          (one.len == 0 || memcmp(one.ptr, other.ptr, one.len) == 0);
 }
 
-int fuzz_same_text(const struct text *one, const struct text *other)
+bool fuzz_same_text(const struct text *one, const struct text *other)
 {
   struct dqc_bytes a = {(const uint8_t *)one->s, one->len};
   struct dqc_bytes b = {(const uint8_t *)other->s, other->len};
   return fuzz_same(a, b);
 }
 
-int fuzz_within(struct dqc_bytes part, struct dqc_bytes whole)
+bool fuzz_within(struct dqc_bytes part, struct dqc_bytes whole)
 {
   return part.ptr >= whole.ptr && part.len <= whole.len &&
          (size_t)(part.ptr - whole.ptr) <= whole.len - part.len;

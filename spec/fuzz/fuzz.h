@@ -4,6 +4,8 @@
 #ifndef FUZZ_H
 #define FUZZ_H
 
+#include <stdbool.h>
+
 #include "core/buf.h"
 #include "support/text.h"
 
@@ -23,10 +25,10 @@ uint8_t fuzz_byte(struct dqc_bytes *input);
 struct dqc_bytes fuzz_copy(struct dqc_bytes bytes);
 void fuzz_drop(struct dqc_bytes copy);
 
-int fuzz_same(struct dqc_bytes one, struct dqc_bytes other);
-int fuzz_same_text(const struct text *one, const struct text *other);
+bool fuzz_same(struct dqc_bytes one, struct dqc_bytes other);
+bool fuzz_same_text(const struct text *one, const struct text *other);
 
 /* Does the part lie within the whole? */
-int fuzz_within(struct dqc_bytes part, struct dqc_bytes whole);
+bool fuzz_within(struct dqc_bytes part, struct dqc_bytes whole);
 
 #endif

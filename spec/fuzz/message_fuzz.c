@@ -5,6 +5,7 @@
  * counts in whole words, which also serve as fields. */
 #include "core/message.h"
 
+#include <stdbool.h>
 #include <string.h>
 
 #include "core/le.h"
@@ -37,21 +38,21 @@ static int read_all(const struct dqc_message *message, int roles,
 /* May the encoder refuse what the decoder has read? This concerns some
  * messages, more parameters than a statement can have, and files that are not
  * whole words, which no server sends. */
-static int is_refused(const struct rebuilt *rebuilt)
+static bool is_refused(const struct rebuilt *rebuilt)
 {
   const struct dqc_message *message = &rebuilt->message;
-  if (dqc_message_refusal(message)) return 1;
+  if (dqc_message_refusal(message)) return true;
   for (size_t i = 0; message->layout->fields[i].name; i++) {
     uint8_t kind = message->layout->fields[i].kind;
     if (kind == DQC_KIND_PARAMS && message->fields[i].count > DQC_PARAMS_MAX) {
-      return 1;
+      return true;
     }
     if (kind != DQC_KIND_FILES) continue;
     for (size_t k = 1; k < rebuilt->count; k += 2) {
-      if (rebuilt->values[k].as.bytes.len % DQC_WORD) return 1;
+      if (rebuilt->values[k].as.bytes.len % DQC_WORD) return true;
     }
   }
-  return 0;
+  return false;
 }
 
 /* Appends the encoded message to the buffer, or nothing if the encoder

@@ -1,5 +1,7 @@
 /* Raft's messages: the result depends on the header alone, and on all of it. Input: a
  * stream of messages. */
+#include <stdbool.h>
+
 #include "fuzz.h"
 #include "node/raft/message.h"
 
@@ -12,8 +14,8 @@ static enum dqn_parse_result parse_prefix(struct dqc_bytes input, size_t size,
   return result;
 }
 
-static int is_same(const struct dqn_raft_message *a,
-                   const struct dqn_raft_message *b)
+static bool is_same(const struct dqn_raft_message *a,
+                    const struct dqn_raft_message *b)
 {
   return a->type == b->type && a->header_size == b->header_size &&
          a->payload_size == b->payload_size && a->term == b->term &&

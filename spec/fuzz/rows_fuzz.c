@@ -4,6 +4,7 @@
  * tried both as the body of a ROWS frame and as parameters. */
 #include "core/rows.h"
 
+#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -33,27 +34,27 @@ static void grid_free(struct grid *grid)
   memset(grid, 0, sizeof *grid);
 }
 
-static int has_bytes(const struct dqc_value *value)
+static bool has_bytes(const struct dqc_value *value)
 {
   return value->type == DQC_TEXT || value->type == DQC_BLOB ||
          value->type == DQC_ISO8601;
 }
 
-static int same_value(const struct dqc_value *one,
-                      const struct dqc_value *other)
+static bool same_value(const struct dqc_value *one,
+                       const struct dqc_value *other)
 {
-  if (one->type != other->type) return 0;
+  if (one->type != other->type) return false;
   if (has_bytes(one)) return fuzz_same(one->as.bytes, other->as.bytes);
   return one->as.integer == other->as.integer;
 }
 
-static int same_grid(const struct grid *one, const struct grid *other)
+static bool same_grid(const struct grid *one, const struct grid *other)
 {
-  if (one->count != other->count) return 0;
+  if (one->count != other->count) return false;
   for (size_t i = 0; i < one->count; i++) {
-    if (!same_value(&one->values[i], &other->values[i])) return 0;
+    if (!same_value(&one->values[i], &other->values[i])) return false;
   }
-  return 1;
+  return true;
 }
 
 /* ---- reading ---- */

@@ -7,6 +7,7 @@
  * server sends. */
 #include "core/session.h"
 
+#include <stdbool.h>
 #include <string.h>
 
 #include "core/refusal.h"
@@ -82,7 +83,7 @@ static struct dqc_message request_of(uint8_t number)
   return message;
 }
 
-static int is_awaited(const struct dqc_session *session)
+static bool is_awaited(const struct dqc_session *session)
 {
   uint64_t tag;
   return dqc_session_awaits(session, &tag);

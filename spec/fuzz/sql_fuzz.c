@@ -5,6 +5,7 @@
  * text. */
 #include "core/sql.h"
 
+#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -130,7 +131,7 @@ static void number_name(struct numbering *n, struct dqc_bytes text,
   name->len = (uint32_t)token.len;
 }
 
-static int is_part(struct dqc_token token)
+static bool is_part(struct dqc_token token)
 {
   return token.kind != DQC_TOKEN_SPACE && token.kind != DQC_TOKEN_SEMI;
 }
@@ -241,12 +242,12 @@ static size_t check_first(struct dqc_bytes text, int *more)
   return next;
 }
 
-static int is_empty(struct dqc_bytes text)
+static bool is_empty(struct dqc_bytes text)
 {
   struct dqc_sql sql;
   dqc_sql_init(&sql, dqc_alloc_default);
   HOLDS(!dqc_sql_scan(&sql, text));
-  int empty = sql.kind == DQC_SQL_EMPTY;
+  bool empty = sql.kind == DQC_SQL_EMPTY;
   dqc_sql_free(&sql);
   return empty;
 }

@@ -1,6 +1,7 @@
 #include "support/dump.h"
 
 #include <inttypes.h>
+#include <stdbool.h>
 
 #include "core/le.h"
 #include "core/status.h"
@@ -10,7 +11,7 @@ static void add_word(struct text *text, uint64_t word)
   text_add(text, "%" PRIu64, word);
 }
 
-static int is_plain(uint8_t c)
+static bool is_plain(uint8_t c)
 {
   return c >= 0x20 && c <= 0x7e && c != '"' && c != '\\';
 }

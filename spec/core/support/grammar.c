@@ -1,6 +1,7 @@
 #include "support/grammar.h"
 
 #include <ctype.h>
+#include <stdbool.h>
 #include <string.h>
 
 #include "support/check.h"
@@ -39,7 +40,7 @@ static uint32_t below(struct gen *gen, size_t n)
   return talk_random(&gen->state) % (uint32_t)n;
 }
 
-static int is_mark(char c)
+static bool is_mark(char c)
 {
   return c && strchr("(),;.*=<>+-/%|&~'\"`[]", c) != NULL;
 }
@@ -80,12 +81,12 @@ static void put_token(struct gen *gen, const char *token, size_t len)
   flip_case(gen, gen->text->s + begin, len);
 }
 
-static int is_rule(const char *word)
+static bool is_rule(const char *word)
 {
   return word[0] == '<' && word[1] >= 'a' && word[1] <= 'z';
 }
 
-static int has_rule(const char *choice)
+static bool has_rule(const char *choice)
 {
   const char *s = strchr(choice, '<');
   while (s && !is_rule(s)) s = strchr(s + 1, '<');

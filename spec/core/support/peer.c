@@ -67,20 +67,20 @@ static void name_address(struct peer *peer, const char *address)
   }
 }
 
-int peer_listen(struct peer *peer, const char *address)
+bool peer_listen(struct peer *peer, const char *address)
 {
   union any any;
   socklen_t len = fill(&any, address);
   memset(peer, 0, sizeof *peer);
   peer->fd = -1;
   peer->listener = socket(any.sa.sa_family, SOCK_STREAM, 0);
-  if (peer->listener < 0) return 0;
+  if (peer->listener < 0) return false;
   if (bind(peer->listener, &any.sa, len) || listen(peer->listener, 5)) {
     peer_free(peer);
-    return 0;
+    return false;
   }
   name_address(peer, address);
-  return 1;
+  return true;
 }
 
 void peer_accept(struct peer *peer)

@@ -3,6 +3,8 @@
 #ifndef PEER_H
 #define PEER_H
 
+#include <stdbool.h>
+
 #include "core/addr.h"
 #include "core/sock.h"
 
@@ -13,8 +15,8 @@ struct peer {
 };
 
 /* Listens at "127.0.0.1:0" or "[::1]:0", where a free port is chosen, at a
- * path or at an abstract name. Returns 0 if the system cannot. */
-int peer_listen(struct peer *peer, const char *address);
+ * path or at an abstract name. Returns false if the system cannot. */
+bool peer_listen(struct peer *peer, const char *address);
 
 /* Accepts the pending connection. */
 void peer_accept(struct peer *peer);

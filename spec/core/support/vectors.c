@@ -182,13 +182,13 @@ enum dqc_direction vector_direction(const struct vector *vector)
                                                         : DQC_TO_CLIENT;
 }
 
-int vector_is(const struct vector *vector, enum vector_key key,
-              const char *value)
+bool vector_is(const struct vector *vector, enum vector_key key,
+               const char *value)
 {
   return vector->values[key] && strcmp(vector->values[key], value) == 0;
 }
 
-int vector_is_kind(const struct vector *vector, const char *prefix)
+bool vector_is_kind(const struct vector *vector, const char *prefix)
 {
   return strncmp(vector->values[VECTOR_NAME], prefix, strlen(prefix)) == 0;
 }

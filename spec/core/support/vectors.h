@@ -2,6 +2,8 @@
 #ifndef VECTORS_H
 #define VECTORS_H
 
+#include <stdbool.h>
+
 #include "core/message.h"
 
 enum vector_key {
@@ -42,11 +44,11 @@ struct dqc_bytes vector_bytes(const struct vector *vector);
 enum dqc_direction vector_direction(const struct vector *vector);
 
 /* Does the line have this value? */
-int vector_is(const struct vector *vector, enum vector_key key,
-              const char *value);
+bool vector_is(const struct vector *vector, enum vector_key key,
+               const char *value);
 
 /* True if the name begins with the prefix. */
-int vector_is_kind(const struct vector *vector, const char *prefix);
+bool vector_is_kind(const struct vector *vector, const char *prefix);
 
 /* Decodes hex digits, ignoring white space. The caller frees the result. */
 uint8_t *hex_decode(const char *digits, size_t *len);

@@ -1,17 +1,18 @@
 #include "oom/alloc.h"
 
 #include <lua.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-static int fails(struct alloc *alloc)
+static bool fails(struct alloc *alloc)
 {
-  if (!alloc->running || alloc->paused) return 0;
+  if (!alloc->running || alloc->paused) return false;
   size_t call = ++alloc->calls;
-  if (call < alloc->first || call > alloc->last) return 0;
+  if (call < alloc->first || call > alloc->last) return false;
   alloc->failed++;
-  return 1;
+  return true;
 }
 
 static void release(struct alloc *alloc, void *ptr, size_t old)

@@ -5,6 +5,7 @@
 #include <lauxlib.h>
 #include <lua.h>
 #include <lualib.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -53,7 +54,7 @@ static int run(lua_State *L, int argc, char **argv)
   return rc;
 }
 
-static int is_empty(const struct alloc *alloc)
+static bool is_empty(const struct alloc *alloc)
 {
   /* LuaJIT assumes a smaller size for a function that could not be
    * finished. */

@@ -2,6 +2,7 @@
  * possible request. */
 #include <lauxlib.h>
 #include <lualib.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -44,12 +45,12 @@ static void open_twice(lua_State *L, struct alloc *alloc,
 
 /* Lets the requests from the first to the last fail. Returns whether one
  * did. */
-static int open_without(size_t first, size_t last, struct counts *counts)
+static bool open_without(size_t first, size_t last, struct counts *counts)
 {
   struct alloc alloc;
   memset(&alloc, 0, sizeof alloc);
   lua_State *L = alloc_newstate(&alloc);
-  if (!L) return 0;
+  if (!L) return false;
   luaL_openlibs(L);
   alloc.first = first;
   alloc.last = last;

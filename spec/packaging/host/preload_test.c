@@ -4,6 +4,7 @@
 #include <lauxlib.h>
 #include <lua.h>
 #include <lualib.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -44,23 +45,23 @@ static const char *run(lua_State *L, const char *chunk)
 
 /* ---- the texts ---- */
 
-static int matches(const struct dqh_module *module, FILE *file)
+static bool matches(const struct dqh_module *module, FILE *file)
 {
   char found[8192];
   for (const char *const *piece = module->text; *piece; piece++) {
     size_t len = strlen(*piece);
-    if (len > 4095 || fread(found, 1, len, file) != len) return 0;
-    if (memcmp(found, *piece, len) != 0) return 0;
+    if (len > 4095 || fread(found, 1, len, file) != len) return false;
+    if (memcmp(found, *piece, len) != 0) return false;
   }
   return fgetc(file) == EOF;
 }
 
-static int is_file(const struct dqh_module *module)
+static bool is_file(const struct dqh_module *module)
 {
   char path[256];
   snprintf(path, sizeof path, "lua/%s", module->chunk + 1);
   FILE *file = fopen(path, "rb");
-  int same = file && matches(module, file);
+  bool same = file && matches(module, file);
   if (file) fclose(file);
   return same;
 }
