@@ -47,7 +47,7 @@ struct barrier {
 struct snapshot {
   uint64_t index, term;
   struct configuration members;
-  uint64_t change; /* the index of their entry */
+  uint64_t change; /* the index of the entry that has set `members` */
 };
 
 #endif

@@ -18,7 +18,8 @@ struct dqn_inline_work {
   struct dqn_work *first, *last; /* the queue of statements */
   bool is_polling; /* inside uv_run */
   bool has_watchdog;
-  clockid_t clock; /* its CPU time; constant while there is a watchdog */
+  /* the loop thread's CPU time; constant while there is a watchdog */
+  clockid_t clock;
 
   /* These are atomic. */
   unsigned long generation; /* odd while the loop waits for a statement */

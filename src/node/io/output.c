@@ -104,7 +104,7 @@ void dqn_flush_overdue(struct dqn_node *node)
 
 /* ---- writing ---- */
 
-/* A turn without a new response ends the wait. */
+/* Flushes the batch after an iteration of the loop that adds no response. */
 static void on_idle(uv_idle_t *idle)
 {
   struct dqn_output *output = (struct dqn_output *)idle;

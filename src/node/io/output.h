@@ -19,7 +19,8 @@ struct dqn_output {
   uv_stream_t *handle;
   struct dqn_batch *batch; /* the responses that wait, or NULL */
   bool has_failed; /* a batch could not be sent */
-  uv_write_t *request; /* whose callback is due in the next turn, or NULL */
+  /* the write whose callback is due in the next turn of the loop, or NULL */
+  uv_write_t *request;
   uv_write_cb written;
 };
 
@@ -33,8 +34,8 @@ int dqn_output_write(struct dqn_output *output, uv_write_t *request,
 /* Sends the responses that wait. */
 void dqn_output_flush(struct dqn_output *output);
 
-/* Does that for all outputs of a node, if one of them has waited long enough.
- * Call it during work that delays the next turn of the loop. */
+/* Flushes all outputs of a node, if one of them has waited long enough. Call
+ * it during work that delays the next turn of the loop. */
 void dqn_flush_overdue(struct dqn_node *node);
 
 /* Call this before uv_close. The memory must outlast that call's callback. */

@@ -61,12 +61,13 @@ int dqn_queue_in_thread(struct dqn_node *node, struct dqn_work *work);
 /* Calls the `after` function of work that has run, and frees it. */
 void dqn_work_finish(struct dqn_work *work);
 
-/* Makes the loop thread call this immediately before and after the `after`
- * function of the work that the calling thread is running. */
+/* Makes the loop thread call `surround` immediately before and after the
+ * `after` function of the work that the calling thread is running. */
 void dqn_surround_after_work(dqn_surround_cb *surround);
 
-/* Any other thread hands work back to be finished, and the loop thread must
- * expect that, either before or afterwards. */
+/* Another thread calls dqn_work_hand_back to have the loop thread finish some
+ * work. For each such call, the loop thread must call dqn_work_expect, either
+ * before or afterwards, which keeps the loop alive. */
 void dqn_work_hand_back(struct dqn_workers *workers, struct dqn_work *work);
 void dqn_work_expect(struct dqn_workers *workers);
 
@@ -81,7 +82,7 @@ enum dqn_work_kind {
 /* Notes what the work of the calling thread does. For any thread. */
 void dqn_note_work(enum dqn_work_kind kind);
 
-/* Returns all that has been noted of a callback, or 0 if it has never
+/* Returns the dqn_work_kind bits noted for a callback, or 0 if it has never
  * finished. */
 unsigned dqn_work_kinds(uv_work_cb run);
 

@@ -11,7 +11,8 @@
  * whose purpose is to run a node. */
 void dqn_configure_allocator(void);
 
-/* Takes a millisecond, or some tens if there is much to release. */
+/* Returns free memory to the system. That takes a millisecond, or some tens if
+ * there is much to release. */
 void dqn_release_free_memory(void);
 
 /* Returns the resident set size, or 0 without /proc. */

@@ -13,8 +13,8 @@ struct sockaddr_un;
 #define DQN_ADDRESS_SIZE 256 /* bytes, including the NUL */
 #define DQN_ACK_TIMEOUT_MS 30000 /* for clients */
 
-/* Connects to an address, blocking. Returns 0 and a descriptor, or another
- * number. */
+/* Connects to an address, blocking. Returns 0 and sets `fd`, or returns
+ * nonzero on failure. */
 typedef int dqn_dial(void *data, const char *address, int *fd);
 
 /* A dial function for "host:port", and for the abstract sockets "@name" of

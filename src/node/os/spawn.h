@@ -33,7 +33,7 @@ struct dqn_process {
   int socket; /* or -1 */
 };
 
-/* Returns 0 or an errno, then without a process. */
+/* Starts a program. Returns 0, or an errno if no process was started. */
 int dqn_spawn(const struct dqn_program *program, struct dqn_process *process);
 
 /* True if the process exists and has not exited. */

@@ -19,7 +19,8 @@ int dqn_without_signals(int (*function)(void *), void *data);
 int dqn_create_thread(pthread_t *thread, const pthread_attr_t *attributes,
                       void *(*run)(void *), void *data);
 
-/* Starts such a thread, without signal handlers. Returns 0 or an errno. */
+/* Like dqn_create_thread, but the thread runs no signal handlers. Returns 0 or
+ * an errno. */
 int dqn_start_thread(pthread_t *thread, void *(*run)(void *), void *data);
 
 /* Ignores SIGPIPE unless the host handles it. */
@@ -47,7 +48,8 @@ void dqn_close(int *fd);
 #define dqn_store(number, value)                                              \
   __atomic_store_n(number, value, __ATOMIC_RELAXED)
 
-/* A flag is such an int that holds only 0 or 1. */
+/* A flag is an int that threads share without a lock, and that holds only 0 or
+ * 1. */
 static inline bool dqn_is_set(const int *flag)
 {
   return dqn_load(flag);

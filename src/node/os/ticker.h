@@ -20,7 +20,7 @@ struct dqn_ticker {
 int dqn_ticker_start(struct dqn_ticker *ticker, void *(*run)(void *),
                      void *data);
 
-/* Sleeps in that thread. Returns false if it has to end. */
+/* Sleeps in the ticker's thread. Returns false if that thread has to end. */
 bool dqn_ticker_wait(struct dqn_ticker *ticker, unsigned ms);
 
 /* Waits for the thread to end, if it was started. */

@@ -28,7 +28,8 @@ bool dqn_admit_dump(struct dqn_node *node);
 /* Adds 1 or -1 to the number of copies. */
 void dqn_count_copy(struct dqn_node *node, int change);
 
-/* These count the copy of a connection. Ending it twice does no harm. */
+/* These add a connection's copy to the node's count, and remove it. Ending a
+ * copy twice does no harm. */
 void dqn_copy_begin(struct dqn_node *node, struct dqn_copy *copy,
                     struct dqn_stream *stream);
 void dqn_copy_end(struct dqn_node *node, struct dqn_copy *copy);

@@ -19,7 +19,7 @@ void dqn_failover_on_message(struct dqn_node *node, struct dqn_stream *stream,
                              uint64_t id, const char *address,
                              const struct dqn_raft_message *message);
 
-/* That stream has ended, or is being closed. */
+/* A stream of raft messages has ended, or is being closed. */
 void dqn_failover_on_close(struct dqn_node *node,
                            const struct dqn_stream *stream);
 

@@ -15,11 +15,12 @@
 /* lua/dqlite/node/files.lua has this name too. */
 #define DQN_SUPERSEDED_FILE "lua-dqlite.superseded"
 
-/* That of an empty node, until it hears from its cluster */
+/* The generation of an empty node, until it hears from its cluster */
 #define DQN_NO_GENERATION -1
 
 /* Returns false if a message comes from another generation. An empty node
- * adopts that of the first sender. */
+ * adopts the generation of the first message that has a term and is not a
+ * pre-vote. */
 bool dqn_admit_generation(struct dqn_node *node,
                           const struct dqn_raft_message *message);
 

@@ -19,7 +19,8 @@ struct dqn_identity {
 /* True if this is the id of the first node of a cluster. */
 bool dqn_is_bootstrap_id(uint64_t id);
 
-/* False for 0, and for the answer of a node that does not know the question. */
+/* True if a value is a cluster id. False for 0, and for the answer of a node
+ * that does not know DQC_ASK_CLUSTER. */
 bool dqn_is_identity(uint64_t value);
 
 /* Returns the identity in a directory, or 0 if it is missing or damaged. */

@@ -39,7 +39,8 @@ struct dqn_waiter {
 struct dqn_lease {
   uint64_t term; /* in which this node has last sent AppendEntries */
   bool is_following; /* the node is known not to be the leader */
-  int64_t transfer_ends_at; /* of dqn_now; until then, one may be pending */
+  /* of dqn_now; until then, a transfer of the leadership may be pending */
+  int64_t transfer_ends_at;
   /* A flag that asks the disk watchdog to query this node's status. The
    * responses then pass through dqn_lease_note_leader and
    * dqn_lease_note_voters. */
@@ -48,12 +49,14 @@ struct dqn_lease {
   int64_t last_ping;
   int64_t wanted_after; /* a waiter needs a later ping than this */
   int64_t revoked; /* pings up to this one grant no lease */
-  int64_t answered, granted; /* by a majority of the voters */
+  /* the latest pings that a majority of the voters have answered, and
+   * granted */
+  int64_t answered, granted;
   int64_t used_at_us; /* when a read last asked for the lease */
   struct dqn_link *links;
   struct dqn_waiter *waiters;
 
-  bool knows_voters; /* the list is that of the current configuration */
+  bool knows_voters; /* `voters` matches the current configuration */
   size_t n_voters;
   struct dqn_voter voters[DQN_MAX_MEMBERS];
 };
@@ -65,7 +68,7 @@ bool dqn_lease_is_valid(struct dqn_node *node);
 
 int64_t dqn_lease_last_ping(const struct dqn_node *node);
 
-/* True if a majority of the voters have answered a later ping. */
+/* True if a majority of the voters have answered a later ping than `after`. */
 bool dqn_lease_is_confirmed(const struct dqn_node *node, int64_t after);
 
 /* Sends the pings that a waiter needs, and wakes it when it is confirmed. Call
@@ -110,7 +113,8 @@ bool dqn_lease_needs_members(const struct dqn_node *node);
 /* True if this id, or with 0 any id, is that of another voter. */
 bool dqn_lease_is_other_voter(const struct dqn_node *node, uint64_t id);
 
-/* The leader or the members may have changed. */
+/* Sets needs_refresh. Call it if the leader or the members may have
+ * changed. */
 void dqn_lease_refresh(struct dqn_node *node);
 
 /* True if the node is known not to be the leader. */

@@ -14,15 +14,16 @@
 
 struct dqn_memory_record {
   uint64_t id;
-  uint64_t
-      report; /* its answer to DQC_ASK_MEMORY, or 0 if it has given none */
+  /* the member's answer to DQC_ASK_MEMORY, or 0 if it has given none */
+  uint64_t report;
   int64_t poll_at; /* of dqn_now */
   char address[DQN_ADDRESS_SIZE];
 };
 
 struct dqn_member_memory {
   struct dqn_ticker ticker;
-  /* Atomic, in bytes; 0 if no member has a quota */
+  /* The memory of this node and of the smallest member. Atomic, in bytes; 0 if
+   * no member has a quota */
   int64_t own, least;
   int64_t least_explicit; /* among those with the option memory_limit */
   /* Atomic: the value of `least` whose quota the data was last seen to fit */
@@ -70,7 +71,8 @@ void dqn_warn_unless_fits(const struct dqn_node *node, uint64_t snapshot_bytes,
  * and one copy of it. That is unlimited if `memory_bytes` is 0. */
 uint64_t dqn_spare_memory(int64_t memory_bytes, uint64_t data_bytes);
 
-/* The same for the smallest member. The current data counts if it is larger. */
+/* Returns dqn_spare_memory for the smallest member, with `data_bytes` or the
+ * current size of the data, whichever is larger. */
 uint64_t dqn_least_spare_memory(const struct dqn_node *node,
                                 uint64_t data_bytes);
 

@@ -38,23 +38,26 @@ struct dqn_raft_message {
   unsigned type;
   size_t header_size; /* including the preamble */
   uint64_t payload_size;
-  size_t payload_size_offset; /* InstallSnapshot: where the header has it */
+  /* InstallSnapshot: where the header has the size of the payload */
+  size_t payload_size_offset;
   uint64_t term;
   /* AppendEntries: the last entry after appending. RequestVote: the
    * candidate's last entry. InstallSnapshot: the snapshot's. TimeoutNow: the
    * leader's. */
   struct dqn_log_position last;
-  /* AppendEntries: of the entry before the new ones */
+  /* AppendEntries: the index of the entry before the new ones */
   uint64_t previous_index;
   bool changes_members; /* AppendEntries that contains a configuration */
-  /* AppendEntriesResult: the follower has no more entries of the leader */
+  /* AppendEntriesResult: the follower has none of the leader's entries beyond
+   * this index */
   uint64_t stored_index;
   bool is_storing_snapshot; /* AppendEntriesResult of a guarded follower */
   int64_t ping; /* a ping or its answer: the id, which is positive */
   bool is_for_lease; /* the ping asks for the lease, or the answer grants it */
   bool is_granted; /* RequestVoteResult */
   bool is_pre_vote; /* RequestVote */
-  bool is_transfer; /* RequestVote that disrupts the leader; no pre-vote */
+  /* a RequestVote that disrupts the leader and is not a pre-vote */
+  bool is_transfer;
 };
 
 enum dqn_parse_result { DQN_PARSED, DQN_INCOMPLETE, DQN_MALFORMED };

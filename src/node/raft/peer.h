@@ -11,8 +11,9 @@
 
 struct dqn_peer;
 
-/* Takes the body of the CONNECT request, which must be valid. Returns NULL if
- * the messages are of no interest, or if there is no memory. */
+/* Creates a peer from the body of a CONNECT request, which must be valid.
+ * Returns NULL for a node that the host program has created, or if there is no
+ * memory. */
 struct dqn_peer *dqn_peer_open(struct dqn_node *node,
                                struct dqn_stream *stream,
                                const uint8_t *connect);
@@ -23,11 +24,12 @@ bool dqn_has_peer(const struct dqn_node *node, uint64_t id);
 /* Inspects the stream's input, and returns like a dqn_frame_cb. */
 size_t dqn_peer_feed(struct dqn_peer *peer);
 
-/* True if its next message waits for the check of the sender (dial.h), for a
- * leader's lease to end, or for a snapshot. The stream must then be resumed every few milliseconds. */
+/* True if the peer's next message waits for the check of the sender (dial.h),
+ * for a leader's lease to end, or for a snapshot. The stream must then be
+ * resumed every few milliseconds. */
 bool dqn_peer_is_held(const struct dqn_peer *peer);
 
-/* The peer may be NULL. */
+/* Closes a peer, which may be NULL. */
 void dqn_peer_close(struct dqn_peer *peer);
 
 /* Like uv_write, for one of raft's messages */

@@ -21,7 +21,8 @@ struct dqn_follower {
   uint64_t id;
   uint64_t index; /* of the last entry that it has stored */
   int64_t heard_at;
-  int64_t answered_ping; /* the latest (lease.h), or 0 */
+  /* the latest ping that it has answered (lease.h), or 0 */
+  int64_t answered_ping;
   /* it has all entries that the leader had at this time */
   int64_t caught_up_at;
   uint64_t target_index; /* the leader's last index at target_at */
@@ -49,8 +50,8 @@ void dqn_progress_on_receive(struct dqn_node *node, uint64_t id,
 void dqn_progress_on_send(struct dqn_node *node, const uv_stream_t *handle,
                           const struct dqn_raft_message *message);
 
-/* Returns NULL unless that node has answered this one in its latest term as the
- * leader. */
+/* Returns the follower with this id, or NULL if it has not answered in the
+ * latest term in which this node has led. */
 struct dqn_follower *dqn_find_follower(struct dqn_progress *progress,
                                        uint64_t id);
 

@@ -28,7 +28,8 @@ struct dqn_activity {
   struct dqn_reader *reader; /* while it holds a snapshot (reader.h) */
   uint64_t id;
   char address[DQN_ADDRESS_SIZE];
-  bool is_internal; /* it speaks raft, or has sent a command of admin.h */
+  /* the client speaks raft, or has sent a command of admin.h */
+  bool is_internal;
   enum dqn_activity_state state;
   /* changed_at is the last change of state */
   int64_t connected_at, changed_at;

@@ -43,21 +43,25 @@ struct dqn_connection {
   struct dqn_drain drain;
   struct dqn_copy dump; /* until the response to a DUMP has been sent */
   struct {
-    int64_t deadline; /* of dqn_now; 0 unless one is held or has timed out */
+    /* of dqn_now; 0 unless a promotion is held or has timed out */
+    int64_t deadline;
     int64_t after; /* from dqn_lease_last_ping */
   } promotion; /* receive.c */
   uv_timer_t timer; /* for an idle transaction, or for whatever is held */
-  bool
-      is_idle; /* the node waits for the client to send or to read something */
+  /* the node waits for the client to send or to read something */
+  bool is_idle;
 
-  /* For its certificate (expiry.c) */
+  /* For the client's certificate (expiry.c) */
   uv_timer_t *expiry_timer; /* NULL without TLS */
   int64_t expires_ms; /* of dqn_wall_clock */
   bool has_expired, is_expiry_logged;
 
   struct dqc_frame frame; /* the last request; its body is in request_buffer */
-  struct dqn_request request; /* what is still needed of it for the response */
-  const char *injected; /* that request, if the client gets no response */
+  /* what is still needed of the last request for its response */
+  struct dqn_request request;
+  /* the request from dqn_inject, whose response the client does not get, or
+   * NULL */
+  const char *injected;
   uv_buf_t response; /* the current frame, as the client gets it */
   bool has_more_rows; /* more ROWS frames follow the last response */
   dqn_failure failure;
@@ -96,7 +100,7 @@ void dqn_start_timer(struct dqn_connection *connection, uv_timer_cb callback,
 bool dqn_inject(struct dqn_connection *connection, const char *request,
                 size_t size);
 
-/* Discards the response to that request. */
+/* Discards the response to a request from dqn_inject. */
 void dqn_finish_injected(struct dqn_connection *connection);
 
 /* Marks the connection as idle, and starts idle_in_transaction_timeout. */

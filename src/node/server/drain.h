@@ -30,7 +30,7 @@ bool dqn_drain_advance(struct dqn_drain *drain,
  * responded. dqn_announce_shutdown refuses it instead. */
 bool dqn_drain_holds(const struct dqn_node *node, int request_type);
 
-/* Call this when the request has its response, or its connection closes. */
+/* Call this when the TRANSFER has its response, or its connection closes. */
 void dqn_drain_end(struct dqn_drain *drain, struct dqn_node *node);
 
 /* Makes the client's next request fail if a drain refuses it. */

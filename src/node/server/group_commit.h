@@ -31,8 +31,8 @@ int dqn_group_answer(const struct dqn_write *first, struct dqn_client *client,
                      uv_buf_t commit, struct dqc_buf *responses);
 
 /* The clients of a large group are likely to write again at once, and would
- * just miss the next group. Returns how long that may wait for them, given how
- * long this one has taken. */
+ * just miss the next group. Returns how long the next group may wait for them,
+ * given how long the carrier's group has taken. */
 uint64_t dqn_commit_delay_ms(const struct dqn_client *carrier,
                              uint64_t elapsed_ms);
 

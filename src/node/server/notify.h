@@ -12,10 +12,12 @@
 #pragma GCC visibility push(hidden)
 
 /* Takes the id of a CLIENT request that libdqlite has not seen yet. Returns
- * true if it has to wait; the stream is then paused until the wait ends. */
+ * true if the request has to wait for a commit; the stream is then paused
+ * until the wait ends. */
 bool dqn_hold_until_commit(struct dqn_client *client, uint64_t id);
 
-/* Returns the answer to such an id, or 0 if the node cannot tell. */
+/* Returns the answer to a CLIENT request with DQC_AWAIT_COMMIT: the tag and
+ * the database's count of commits, or 0 if the node cannot tell. */
 uint64_t dqn_answer_await(const struct dqn_client *client, uint64_t id);
 
 /* A commit of this client has been confirmed. */

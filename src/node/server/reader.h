@@ -19,7 +19,8 @@ void dqn_reader_close(struct dqn_activity *activity);
 /* Returns how long the client has held its snapshot, or -1 if it has none. */
 int64_t dqn_reader_ms(const struct dqn_activity *activity);
 
-/* Returns NULL if no client holds a snapshot of the database. */
+/* Returns the client that has held a snapshot of the database the longest, or
+ * NULL if none holds one. */
 const struct dqn_activity *
 dqn_oldest_reader(const struct dqn_node *node,
                   const struct dqn_database *database);

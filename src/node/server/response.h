@@ -32,8 +32,8 @@ void dqn_sign_response(uint8_t *header);
 void dqn_report_rowid(const struct dqn_client *client, uv_buf_t response,
                       bool is_new, int64_t rowid);
 
-/* Returns what the client gets instead, which is in the same buffer or in
- * `failure`. */
+/* Returns what the client gets instead of libdqlite's response. The result is
+ * in the same buffer or in `failure`. */
 uv_buf_t dqn_correct_response(struct dqn_client *client,
                               const struct dqn_request *request,
                               uv_buf_t response, dqn_failure failure);

@@ -14,12 +14,14 @@
 /* True for a client with the right "admin", and for one without restrictions. */
 bool dqn_is_admin(const struct dqn_client *client);
 
-/* Returns 0, or forces an error and returns its code. This is only for a client
- * with `rights`. The body of a request must be present if it is small. */
+/* Returns 0 if the client may send this request, or forces an error and
+ * returns its code. This is only for a client with `rights`. The body of a
+ * request must be present if it is small. */
 int dqn_check_rights(struct dqn_client *client,
                      const struct dqc_frame *request);
 
-/* Forces the error for a request that needs that right, and returns its code. */
+/* Forces the error for a request that needs the right "admin", and returns its
+ * code. */
 int dqn_refuse_without_admin(struct dqn_client *client);
 
 /* True if the client may write to at least one database. */

@@ -16,12 +16,14 @@ int dqn_write_response(uv_write_t *request, uv_stream_t *handle,
 /* Wakes a connection whose response is waiting for the lease. */
 void dqn_on_confirmed(void *connection);
 
-/* Sends that response, or an error unless the state is DQN_CONFIRMED. */
+/* Sends the response that has waited for a confirmation, or an error unless
+ * the state is DQN_CONFIRMED. */
 void dqn_release_response(struct dqn_connection *connection,
                           enum dqn_confirmation_state state);
 
-/* Ends a connection. An idle client is told why: if a request crosses this, the
- * client takes it for the response, and knows that nothing has run. */
+/* Ends a connection. An idle client is told why: if a request crosses that
+ * message, the client takes the message for the response, and knows that
+ * nothing has run. */
 void dqn_disconnect(struct dqn_connection *connection, const char *reason);
 
 /* Disconnects all clients that have a database open. Returns false if some of

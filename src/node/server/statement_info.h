@@ -46,9 +46,9 @@ bool dqn_is_prepared(const struct dqn_prepared *prepared, uint32_t id);
 void dqn_forget_statement(struct dqn_prepared *prepared, uint32_t id);
 void dqn_forget_statements(struct dqn_prepared *prepared);
 
-/* The request need not be valid, and no more than the first
- * DQN_SMALL_REQUEST_BYTES of its body are read. The result points into the
- * request or into `prepared`. */
+/* Classifies the statement that a request runs. The request need not be valid,
+ * and no more than the first DQN_SMALL_REQUEST_BYTES of its body are read. The
+ * result points into the request or into `prepared`. */
 struct dqn_statement_info dqn_examine(const struct dqc_frame *request,
                                       const struct dqn_prepared *prepared);
 
@@ -65,7 +65,8 @@ static inline bool dqn_runs_statement(int request_type)
          request_type == DQC_REQUEST_EXEC_SQL;
 }
 
-/* Returns 0 unless the request is a statement of an atomic list. */
+/* Returns a request's DQC_LIST_FLAGS, or 0 unless it is a statement of an
+ * atomic list. */
 static inline int dqn_list_flags(const struct dqc_frame *request)
 {
   int flags = request->schema & DQC_LIST_FLAGS;

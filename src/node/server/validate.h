@@ -12,9 +12,10 @@
 
 #define DQN_MALFORMED_REQUEST 1005 /* DQLITE_PARSE */
 
-/* Both return 0, or refuse the request, after which the connection must be
- * closed. They may also rewrite it in place, into a harmless one that fails.
- * The first fills in the request, except for the pointer to its body. */
+/* These check the header and the body of a request. Both return 0, or refuse
+ * the request, after which the connection must be closed. They may also
+ * rewrite it in place, into a harmless one that fails. The first fills in the
+ * request, except for the pointer to its body. */
 int dqn_validate_header(struct dqn_client *client, uint8_t *header,
                         bool is_first, struct dqc_frame *request);
 int dqn_validate_body(struct dqn_client *client,

@@ -17,7 +17,7 @@
 #pragma GCC visibility push(hidden)
 
 enum dqn_writer_state {
-  DQN_WRITER_IDLE, /* the queue holds no request of it */
+  DQN_WRITER_IDLE, /* the queue holds no request of this writer */
   DQN_WRITER_WAITING,
   DQN_WRITER_GROUPED, /* its writes are in the group that is being committed */
   DQN_WRITER_ADMITTED, /* libdqlite may read its request */
@@ -42,7 +42,8 @@ struct dqn_writer {
   uint64_t arrival_rank; /* its position in the order of arrival */
   uint64_t keeps_rank_until_ms; /* for a retry after SQLITE_BUSY */
 
-  const struct dqn_write *writes; /* the first, while it is grouped */
+  /* the writer's first write in the group, while it is grouped */
+  const struct dqn_write *writes;
   struct dqc_buf responses;
   uv_write_t sending;
 };

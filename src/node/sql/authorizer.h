@@ -31,11 +31,12 @@ int dqn_abort_transaction(struct dqn_client *client, const char *reason);
  * Returns an SQLite result code. */
 int dqn_enforce_read_access(struct dqn_client *client);
 
-/* Sets PRAGMA secure_delete for a write that is about to run, unless the client
- * has chosen a value. Without a text, it restores the default. */
+/* Sets PRAGMA secure_delete for a write that is about to run, unless the
+ * client has chosen a value. If `sql` is NULL, it restores the default. */
 void dqn_adjust_secure_delete(struct dqn_client *client, const char *sql);
 
-/* Runs a PRAGMA for the node itself. Returns its number, or 0 after an error. */
+/* Runs a PRAGMA for the node itself. Returns the number that the PRAGMA
+ * yields, or 0 after an error. */
 int64_t dqn_run_pragma(struct dqn_client *client, const char *sql);
 
 #pragma GCC visibility pop

@@ -20,26 +20,29 @@ struct dqn_database {
   /* These belong to the loop thread (server/notify.c). */
   uint64_t commits;
   struct dqn_listener *listeners;
-  /* So do these (server/reader.c). */
+  /* These belong to the loop thread (server/reader.c). */
   int64_t wal_bytes; /* as of the latest statement on this node */
   int64_t reader_stalled_at; /* of dqn_coarse_now */
-  /* So do these (compat/unload_1_18_7.c). */
+  /* These belong to the loop thread (compat/unload_1_18_7.c). */
   bool has_content, is_in_snapshot;
   uint8_t header[DQN_FILE_HEADER_BYTES]; /* from when it last became blank */
   /* These belong to sql/quota.c. */
   int64_t pages; /* as of the last entry; atomic */
-  int64_t charged_pages; /* those and its overhead; atomic */
-  int64_t counted_pages; /* more if `reserver` has a commit under way */
+  int64_t charged_pages; /* `pages` plus the database's overhead; atomic */
+  /* charged_pages, or more if `reserver` has a commit under way */
+  int64_t counted_pages;
   int64_t kept_pages; /* free pages that belong to the reserve; atomic */
   const struct dqn_client *reserver;
   char name[];
 };
 
-/* Returns the first loaded database after NULL, and NULL after the last. */
+/* Returns the next loaded database, or NULL after the last. If `previous` is
+ * NULL, returns the first. */
 struct dqn_database *dqn_next_database(const struct dqn_node *node,
                                        const struct dqn_database *previous);
 
-/* The same for permanent ones that are not loaded. `*position` begins at 0. */
+/* Returns the next permanent database that is not loaded, or NULL after the
+ * last. `*position` begins at 0. */
 const struct dqn_database *dqn_next_unloaded(const struct dqn_node *node,
                                              size_t *position);
 
@@ -50,13 +53,15 @@ struct dqn_database *dqn_find_database(const struct dqn_node *node,
 /* True if the node unloads this database whenever it is blank and unused. */
 bool dqn_may_unload(const struct dqn_node *node, const char *name);
 
-/* These return NULL or false if there is no memory. An unknown name is added. */
+/* These record that a database exists, is loaded, or is permanent. An unknown
+ * name is added. They return NULL or false if there is no memory. */
 struct dqn_database *dqn_note_database(struct dqn_node *node,
                                        const char *name);
 bool dqn_note_loaded(struct dqn_node *node, const char *name);
 bool dqn_make_permanent(struct dqn_node *node, struct dqn_database *database);
 
-/* Frees the entry unless it is permanent. For the loop thread. */
+/* Records that a database is no longer loaded, and frees its entry unless that
+ * is permanent. For the loop thread. */
 void dqn_note_unloaded(struct dqn_node *node, struct dqn_database *database);
 
 /* These keep count of each database's clients. For the loop thread. */

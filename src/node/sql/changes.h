@@ -15,7 +15,8 @@ struct dqn_counts {
   int64_t last_insert_rowid, changes, total_changes;
 };
 
-/* Replaces those two and last_insert_rowid() on a newly opened database. */
+/* Replaces changes(), total_changes() and last_insert_rowid() on a newly
+ * opened database. */
 void dqn_define_change_functions(struct dqn_client *client);
 
 struct dqn_counts dqn_get_counts(const struct dqn_client *client);

@@ -10,16 +10,18 @@
 
 #pragma GCC visibility push(hidden)
 
-/* Sets the hook. Its argument is also how a database leads to its client. */
+/* Sets the commit hook. The hook's argument is the client, which is how
+ * dqn_client_of finds it. */
 void dqn_set_client(sqlite3 *db, struct dqn_client *client);
 
 /* Returns the client that has opened the database, or NULL for one of
  * libdqlite. */
 struct dqn_client *dqn_client_of(sqlite3 *db);
 
-/* SQLite also commits a transaction that has changed nothing. The first is true
- * if the current request has written pages. The second returns their number, and
- * resets it for the next request. */
+/* SQLite also commits a transaction that has changed nothing.
+ * dqn_has_written_pages is true if the current request has written pages.
+ * dqn_take_written_pages returns their number, and resets it for the next
+ * request. */
 bool dqn_has_written_pages(const struct dqn_client *client);
 int dqn_take_written_pages(const struct dqn_client *client);
 

@@ -28,7 +28,7 @@ enum dqn_outcome {
 /* A copy of a request, since the loop thread keeps reading meanwhile */
 struct dqn_write {
   struct dqn_write *next;
-  bool is_first; /* of its client in this group */
+  bool is_first; /* the first write of its client in this group */
   int64_t previous_rowid; /* the client's last_insert_rowid(), if is_first */
   int list_flags; /* 0 for a single write (core/extensions.h) */
   int request_type;

@@ -18,8 +18,9 @@
 
 /* All sizes are in bytes. */
 struct dqn_quota {
-  int64_t
-      memory; /* of the member that determines it; 0 if there is no quota */
+  /* the memory of the member that determines the quota; 0 if there is no
+   * quota */
+  int64_t memory;
   int64_t limit, used;
   bool is_enforced;
 };
@@ -60,7 +61,8 @@ int64_t dqn_heap_limit(const struct dqn_node *node);
 int64_t dqn_wal_limit(const struct dqn_node *node);
 
 /* Returns the size of the largest value or row that a write may handle, or
- * INT64_MAX. The second refuses a larger one, and returns SQLITE_TOOBIG. */
+ * INT64_MAX. dqn_refuse_large_value refuses a larger one, and returns
+ * SQLITE_TOOBIG. */
 int64_t dqn_value_limit(const struct dqn_node *node);
 int dqn_refuse_large_value(struct dqn_client *client);
 
@@ -74,7 +76,8 @@ int dqn_check_free_pages(struct dqn_client *client, uint32_t pages);
  * Returns SQLITE_OK, or refuses it. */
 int dqn_reserve_pages(struct dqn_client *client, uint32_t pages);
 
-/* Ends that reservation, in case the commit was never applied. */
+/* Ends the reservation of dqn_reserve_pages, in case the commit was never
+ * applied. */
 void dqn_release_pages(struct dqn_client *client);
 
 #pragma GCC visibility pop

@@ -16,9 +16,9 @@ bool dqn_begins_with(const char *sql, const char *word);
 /* True for a DELETE, which may have a WITH clause. */
 bool dqn_is_delete(const char *sql);
 
-/* Before and after a statement of a client is prepared, or begins to run. The
- * first returns whether it may write to sqlite_schema; only then call the
- * second. */
+/* Call these before and after a statement of a client is prepared, or begins
+ * to run. dqn_schema_begin returns whether the statement may write to
+ * sqlite_schema; only then call dqn_schema_end. */
 bool dqn_schema_begin(sqlite3 *db, const char *sql);
 void dqn_schema_end(sqlite3 *db, bool has_written);
 

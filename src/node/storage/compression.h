@@ -18,8 +18,8 @@ typedef bool dqn_data_cb(void *data, const char *bytes, size_t size);
  * data before their checksum is compared. */
 int dqn_read_frame(int fd, dqn_data_cb *on_data, void *data, bool *is_intact);
 
-/* Make libdqlite fail on a frame whose data are longer or shorter than
- * declared. */
+/* These hooks make libdqlite fail on a frame whose data are longer or shorter
+ * than declared. */
 extern const struct dqn_hook dqn_compression_hooks[];
 
 #pragma GCC visibility pop

@@ -12,8 +12,8 @@
 struct dqn_listing {
   struct dqn_log_summary log;
   uint64_t file_bytes; /* of the newest snapshot */
-  struct dqn_log_span
-      *spans; /* the memory of log.spans, which the caller frees */
+  /* the memory of log.spans, which the caller frees */
+  struct dqn_log_span *spans;
   size_t capacity;
 };
 

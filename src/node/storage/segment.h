@@ -43,7 +43,8 @@ struct dqn_run {
   uint64_t start, end; /* offsets in the segment */
   uint64_t entries;
   uint64_t last_term;
-  struct dqn_extent configuration; /* the last among the entries, or zeros */
+  /* the last configuration among the entries, or zeros */
+  struct dqn_extent configuration;
   bool begins_write; /* one of the batches was the first of its write */
   /* the first entry is a configuration of term 1 with one member */
   bool begins_log;

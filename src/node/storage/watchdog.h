@@ -23,8 +23,8 @@ struct dqn_watchdog {
   struct dqn_ticker ticker;
 };
 
-/* If the node has a fatal error, the thread calls `on_failure` and ends. Returns
- * 0 or an errno. */
+/* Starts the thread. If the node has a fatal error, the thread calls
+ * `on_failure` and ends. Returns 0 or an errno. */
 int dqn_watchdog_start(struct dqn_watchdog *watchdog, struct dqn_node *node,
                        void (*on_failure)(struct dqn_node *node));
 
