@@ -45,6 +45,7 @@ if [ -n "$is_renewal" ]; then
   names=$(openssl x509 -noout -ext subjectAltName -in "$dir/cluster.pem" | sed '1d; s/ Address//g')
   extensions=${extensions:-subjectAltName = $names}
 elif [ $name = cluster ]; then
+  # shellcheck disable=SC2174 # Only the last directory is private.
   [ -e "$dir" ] || { mkdir -p -m 700 -- "$dir"; is_created=1; }
 elif [ ! -e "$dir/ca.pem" ]; then
   fail "$dir has no certificate authority: specify the directory with the nodes' ca.pem and ca.key"
@@ -145,7 +146,7 @@ echo "done $(pwd)"]]
 local REVOKE = [[
 [ -e "$dir/ca.pem" ] || fail "$dir must contain ca.pem"
 cd -- "$dir" >/dev/null
-serials= current=
+serials='' current=''
 [ ! -e issued.txt ] || serials=$(awk -v name=$name '$2 == name "" { print $1 }' issued.txt)
 [ ! -e $name.pem ] || current=$(serial_of $name.pem)
 [ -n "$serials$current" ] || fail "$dir has neither $name.pem nor a record of $name in issued.txt"
