@@ -3,6 +3,7 @@ local ask = require "spec.support.ask"
 local eventually = require "spec.support.eventually"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
+local watchdog = require "spec.support.watchdog"
 local wire = require "dqlite.wire"
 
 local unpack = unpack or table.unpack
@@ -35,17 +36,34 @@ function raft_wire.add_spare(leader, follower, address)
   return spare
 end
 
---- Sends messages in the name of a node, and gives the other half a second to read them. Each is a
--- list of words: the type, the size of the header, the header and any payload.
-function raft_wire.send(from, to, ...)
+-- A node never writes to this connection, so `read` ends with the connection or with its timeout.
+local SCRIPT = [[exec 3<>/dev/tcp/%s || exit
+  { cat %s >&3; read -t %g <&3; } 2>/dev/null
+  if (($? > 128)); then echo open; else echo closed; fi]]
+
+-- Sends the messages, and returns true if the node hangs up within so many seconds.
+local function transmit(from, to, messages, seconds)
   local bytes = wire.HANDSHAKE .. wire.encode("CONNECT", { id = from.id, address = from.address })
-  for _, words in ipairs { ... } do bytes = bytes .. raft_wire.words(unpack(words)) end
+  for _, words in ipairs(messages) do bytes = bytes .. raft_wire.words(unpack(words)) end
   local path = os.tmpname()
   scratch.write(path, bytes)
-  local output = subprocess.output_of(("bash -c '(cat %s; sleep 0.5) >/dev/tcp/%s' 2>&1")
-    :format(path, (to.address:gsub(":", "/"))))
+  local script = SCRIPT:format(to.address:gsub(":", "/"), path, seconds)
+  local output = subprocess.output_of(("bash -c %s 2>&1"):format(subprocess.quote(script)))
   os.remove(path)
-  assert(output == "", output)
+  assert(output == "open\n" or output == "closed\n", output)
+  return output == "closed\n"
+end
+
+--- Sends messages in the name of a node, and gives the other half a second to read them. Each is a
+-- list of words: the type, the size of the header, the header and any payload. Raises if the node
+-- hangs up, since a test that expects no effect would pass without the messages being read.
+function raft_wire.send(from, to, ...)
+  if transmit(from, to, { ... }, 0.5) then error("the node has hung up on the sender", 2) end
+end
+
+--- Like `send`, but waits until the node hangs up, because it refuses the messages or stops.
+function raft_wire.assert_hangs_up(from, to, ...)
+  if not transmit(from, to, { ... }, watchdog.SECONDS) then error("the node has not hung up", 2) end
 end
 
 return raft_wire

@@ -63,7 +63,7 @@ describe("a damaged node", function()
       return files.snapshot_configuration(files.newest_snapshot(files.list(dir)))
     end)
     local data = raft_wire.words(files.FORMAT, 1, "first\0\0\0", 4096, 0)
-    raft_wire.send({ id = rig:id_of(leader), address = leader.address }, node,
+    raft_wire.assert_hangs_up({ id = rig:id_of(leader), address = leader.address }, node,
       { raft_wire.INSTALL_SNAPSHOT, 48 + #members, term, 100000, term, 1, #members, members, #data,
         data })
     node:await_log "error exit: the node is restarting"

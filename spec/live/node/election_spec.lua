@@ -88,7 +88,7 @@ describe("a node", function()
     local spare = raft_wire.add_spare(leader, follower)
     for _, sender in ipairs { { id = spare.id, address = leader.address },
       { id = "8", address = spare.address }, { id = follower.id, address = follower.address } } do
-      raft_wire.send(sender, follower, request)
+      raft_wire.assert_hangs_up(sender, follower, request)
     end
     assert.is_true(damage.vote(follower.dir) < 100)
     raft_wire.send(spare, follower, request)

@@ -161,8 +161,8 @@ describe("a node that cannot apply an entry", function()
     local last, COMMAND = salvage.plan(node.dir), 1
     assert(embed(node))
     local term = last.term + 1
-    raft_wire.send(leader, node, { raft_wire.APPEND_ENTRIES, 56, term, last.index, last.term,
-      last.index + 1, 1, term, COMMAND + 8 * 2 ^ 32, "nonsense" })
+    raft_wire.assert_hangs_up(leader, node, { raft_wire.APPEND_ENTRIES, 56, term, last.index,
+      last.term, last.index + 1, 1, term, COMMAND + 8 * 2 ^ 32, "nonsense" })
     local failure = eventually("the node fails", function() return held:failure() end)
     assert.matches("a log entry cannot be loaded", failure.message)
   end)
