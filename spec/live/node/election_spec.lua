@@ -8,6 +8,7 @@ local faults = require "spec.support.fault_control"
 local files = require "dqlite.node.files"
 local raft_wire = require "spec.support.raft_wire"
 local salvage = require "dqlite.node.salvage"
+local storage = require "dqlite.node_core".storage
 
 local LATER = 1000 -- than any term or index here
 local DISRUPT_LEADER, BARRIER = 1, 2
@@ -93,6 +94,16 @@ describe("a node", function()
     assert.is_true(damage.vote(follower.dir) < 100)
     raft_wire.send(spare, follower, request)
     eventually("it has heard the spare", function() return damage.vote(follower.dir) >= 100 end)
+  end)
+
+  it("adopts the id of a cluster only once that cluster lists it", function()
+    local leader = start { nodes = 1 }
+    local empty = nodes:add_node()
+    raft_wire.assert_hangs_up(leader, empty, { raft_wire.APPEND_ENTRIES, 40, 1, 0, 0, 0, 0 })
+    assert.is_nil((storage.read_cluster_id(empty.dir)))
+    nodes:assign(empty, "standby")
+    await_stored(empty, "first")
+    assert.equal(assert(storage.read_cluster_id(leader.dir)), (storage.read_cluster_id(empty.dir)))
   end)
 end)
 
