@@ -25,9 +25,10 @@ end
 
 --- Returns what a process is doing, or nil if that cannot be determined.
 -- @tparam int pid
+-- @tparam[opt="/proc"] string root
 -- @treturn table|nil `cpu_seconds`, `is_stopped` (by a signal) and `waits_for_disk`
-function watchdog.inspect(pid)
-  local path = ("/proc/%d"):format(pid)
+function watchdog.inspect(pid, root)
+  local path = ("%s/%d"):format(root or "/proc", pid)
   local state, cpu_seconds = read_stat(path)
   local threads = state and core.list_files(path .. "/task")
   if not threads then return nil end

@@ -54,4 +54,19 @@ describe("the watchdog of `luadqlite node`", function()
     eventually("it is stopped", function() return watchdog.inspect(process.pid).is_stopped end)
     assert.is_nil(watchdog.inspect(2 ^ 30))
   end)
+
+  it("sees whether any thread waits for a disk", function()
+    local proc = scratch.new()
+    finally(function() proc:close() end)
+    local function set_state(dir, state)
+      scratch.run(proc.path, "mkdir -p " .. dir)
+      scratch.write(("%s/%s/stat"):format(proc.path, dir),
+        ("7 (a) D b) %s 1 7 7 0 -1 4194304 90 0 0 0 150 50 0 0 20 0 3\n"):format(state))
+    end
+    for _, dir in ipairs { "7", "7/task/7", "7/task/8", "7/task/9" } do set_state(dir, "S") end
+    assert.same({ cpu_seconds = 2, is_stopped = false, waits_for_disk = false },
+      watchdog.inspect(7, proc.path))
+    set_state("7/task/8", "D")
+    assert.is_true(watchdog.inspect(7, proc.path).waits_for_disk)
+  end)
 end)
