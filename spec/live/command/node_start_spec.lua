@@ -14,6 +14,19 @@ local watchdog = require "spec.support.watchdog"
 -- Root is bound by permissions without its capabilities.
 local UNPRIVILEGED = uv.getuid() == 0 and "setpriv --bounding-set=-all --inh-caps=-all" or ""
 
+-- Replaces the watchdog's rules, which take a minute (spec/unit/command/watchdog_spec.lua). One
+-- failed probe is enough here, but only of a stopped process, since the machine may be slow.
+local QUICK_WATCHDOG = [[
+  local watchdog = require "dqlite.command.watchdog"
+  function watchdog.new(is_silent)
+    return { probe = function(_, status)
+      local process = status.state == "ready" and watchdog.inspect(status.pid)
+      if not process then return nil end
+      if is_silent() then return process.is_stopped and "it is silent" end
+      io.stderr:write(("process %d responds\n"):format(status.pid))
+    end }
+  end]]
+
 local function failing(call, errno)
   return ("strace -D -f -o /dev/null -e trace=%s -e inject=%s:error=%s"):format(call, call, errno)
 end
@@ -180,6 +193,19 @@ describe("luadqlite node", function()
     for _, name in ipairs { "stopping", "restarted", "start" } do -- a slow disk may be logged
       assert.not_matches("ready: .* " .. name .. ": ", (process:output()))
     end
+  end)
+
+  it("tells an idle node from a hung one, which it restarts", function()
+    local process = start("env LUA_INIT=" .. subprocess.quote(QUICK_WATCHDOG))
+    local function last_to_respond()
+      return tonumber(select(2, process:output()):match ".*process (%d+) responds" or "")
+    end
+    local child = eventually("the node responds", last_to_respond)
+    finally(function() uv.kill(child, "sigcont") end)
+    uv.kill(child, "sigstop")
+    await(process, "error hung: it is silent")
+    leashed.await_end(child)
+    eventually("a new process responds", function() return last_to_respond() ~= child end)
   end)
 
   it("warns of a clock that differs from the others, and so does status", function()

@@ -1,5 +1,5 @@
--- When `luadqlite node` takes its child for hung. spec/packaging/install/procedures.sh stops a real
--- one.
+-- When `luadqlite node` takes its child for hung. spec/live/command/node_start_spec.lua and
+-- spec/packaging/install/procedures.sh stop a real one.
 local eventually = require "spec.support.eventually"
 local leashed = require "spec.support.leashed"
 local scratch = require "spec.support.scratch"
