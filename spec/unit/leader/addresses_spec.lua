@@ -283,6 +283,24 @@ describe("a pool whose cluster grows", function()
   end)
 end)
 
+describe("the cache of a pool", function()
+  search.it("is not confirmed by a former leader that still responds", function()
+    local a, b, c = three()
+    for _, node in ipairs { a, b } do
+      node:on("PRAGMA data_version", { fake.rows { columns = { "data_version" }, { 1 } } })
+    end
+    local cluster = client(a.address)
+    local pool = assert(cluster:pool())
+    for _, leader in ipairs { a, a, a, b } do
+      form({ a, b, c }, leader)
+      reaches(leader, cluster)
+      assert.equal(leader.label, pool:fetchval("SELECT label", {}, { max_age = 0.1 }))
+      search.loop.sleep(0.2)
+    end
+    pool:close()
+  end)
+end)
+
 describe("the health check of a running client", function()
   local function check(given, leader)
     local cluster = client(given, { timeout = 10, connect_timeout = 2 })

@@ -123,6 +123,27 @@ describe("a busy pool", function()
     end)
   end)
 
+  it("adds no read to the shared connection while `close` waits for a lock's function", function()
+    under_load(0.005, function()
+      link.is_busy = false
+      world.loop.sleep(0.5)
+      pool.multiplex_from, pool.reads.min_in_use = 0, 0
+      local results = {}
+      local function read(name)
+        world:spawn(function() results[name] = { pool:fetchval(FAST) } end)
+        world.loop.sleep(0.001)
+      end
+      assert(pool:lock("a", function()
+        read "early"
+        pool:close()
+        read "late"
+        world.loop.sleep(0.5)
+      end))
+      assert.same({ 1, nil }, { results.early[1], results.late[1] })
+      assert.equal("the pool is closed", results.late[2].message)
+    end)
+  end)
+
   it("gives a query that is always a little slow a connection of its own", function()
     under_load(0.005, function()
       link.slow_seconds = 0.012
