@@ -76,6 +76,24 @@ live.each("the function of a lock", function(server)
     assert(other:lock("a", NOW) and other:lock("b", NOW))
   end)
 
+  it("does not wait for itself if it closes the pool after a renewal", function()
+    assert(pool:lock("a", function(lock)
+      assert(lock:renew() and pool:close(0.05))
+      return insert(pool)
+    end, LONG))
+    assert(other:lock("a", NOW))
+  end)
+
+  it("has its lock released although its own unlock was refused", function()
+    assert(pool:lock("a", function(lock)
+      assert(other:execute [[CREATE TRIGGER refuse BEFORE DELETE ON dqlite_dict
+        BEGIN SELECT RAISE(ABORT, 'refused'); END]])
+      live.fails("constraint", lock:unlock())
+      return other:execute "DROP TRIGGER refuse"
+    end, LONG))
+    assert(other:lock("a", NOW))
+  end)
+
   if not live.is_concurrent then return end
 
   -- Starts a function that goes on with `fn` once the pool is being closed.

@@ -21,12 +21,13 @@ local function close_all()
 end
 
 -- Returns a pool, and `lose(pattern, meanwhile)`: the next statement that matches is applied, but
--- its answer is lost. `meanwhile` runs when the pool has connected again.
-local function open_lossy(server)
+-- its answer is lost. `meanwhile` runs when the pool has connected again, and `on_error` at once.
+local function open_lossy(server, on_error)
   local between, pattern, meanwhile = proxy.start(server.address), nil, nil
   local pool = open(server, {
     translate = function() return between.address end,
     on_event = function(event)
+      if on_error and event.name == "query_end" and event.error then on_error() end
       if event.name ~= "query_start" or not pattern or not event.sql:find(pattern) then return end
       between:lose_answer()
       pattern = nil
@@ -349,6 +350,14 @@ live.each("pool:lock", function(server)
       lose("^DELETE", function() error("no retry", 0) end)
       assert.has_error(function() lock:unlock() end, "no retry")
     end))
+  end)
+
+  it("may have been taken if an answer is lost and the pool is then closed", function()
+    local lossy, lose
+    lossy, lose = open_lossy(server, function() lossy:close(0) end)
+    assert(pool:lock "creates the table")
+    lose "^INSERT"
+    assert.is_true(live.fails("pool", lossy:lock("a", { timeout = live.FOREVER })).ambiguous)
   end)
 
   it("is taken although an answer is lost", function()
