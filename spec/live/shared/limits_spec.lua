@@ -1,5 +1,7 @@
 -- Dictionaries, locks and `once` at the quota, and clean-ups that exceed transaction_size.
+local errors = require "dqlite.error"
 local full_node = require "spec.support.full_node"
+local limits = require "dqlite.shared.limits"
 local memory_for = require "spec.support.quota".memory_for
 local nodes = require "spec.support.nodes"
 local session = require "resty.dqlite.session"
@@ -31,6 +33,15 @@ local function use(started)
   node, pool = started, full_node.pool(started, "shop")
   assert(pool:dict "kept":set("key", 7))
 end
+
+describe("a write that exceeds a limit", function()
+  it("does not count as refused if an earlier attempt may have been applied", function()
+    for name, test in pairs { SQLITE_FULL = limits.is_full, SQLITE_TOOBIG = limits.is_too_large } do
+      local err = errors.new { kind = "sql", name = name, message = "no room" }
+      assert.same({ true, false }, { test(err), test(errors.with(err, { ambiguous = true })) })
+    end
+  end)
+end)
 
 describe("with a small transaction_size,", function()
   setup(nodes.open)
@@ -76,6 +87,15 @@ describe("with a small transaction_size,", function()
     assert.equal(0, pool:dict "kept":flush_expired())
     assert.equal(33, pool:dict "old":flush_expired(33))
     assert.equal(17, pool:dict "old":flush_expired())
+  end)
+
+  it("flush_expired is not misled by the keys of other dictionaries", function()
+    assert(pool:dict "earlier":set("first", 1) and pool:dict "old":set("key", 1))
+    expire "earlier"
+    expire "old"
+    assert.equal(0, pool:dict "kept":flush_expired())
+    assert.equal(1, pool:dict "old":flush_expired(1))
+    assert.equal(7, pool:dict "kept":get "key")
   end)
 
   it("large expired values block no write and no renewal", function()
