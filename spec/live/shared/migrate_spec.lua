@@ -190,6 +190,18 @@ describe("dqlite.migrate", function()
     assert.matches("missing table b", refusal_of { DANGLING, "SELECT 2" })
   end)
 
+  it("remembers such a reference if a baseline skips only a part of the run", function()
+    local list = { DANGLING, "SELEC 2", "SELECT 3" }
+    assert.matches("syntax error", refusal_of(list))
+    assert.is_nil(refusal_of(list, { baseline = 2 }))
+    assert.matches("^migration 3: .*missing table b", refusal_of(list))
+  end)
+
+  it("blames the missing table for orphans, even if its name has capitals", function()
+    assert.matches("because that table is missing", refusal_of { [[PRAGMA foreign_keys = OFF;
+      CREATE TABLE a (n REFERENCES Rooms); INSERT INTO a VALUES (1)]] })
+  end)
+
   it("accepts a repair by hand, and references that the run has not made", function()
     assert(pool:execute "CREATE TABLE earlier (n REFERENCES b)")
     local list = { DANGLING, "SELECT 2" }
