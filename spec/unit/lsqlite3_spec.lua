@@ -78,6 +78,13 @@ describe("dqlite.lsqlite3", function()
     assert.equal(lsqlite3.OK, db:exec(INSERT))
   end)
 
+  it("gives up a lost connection that it had kept for later statements", function()
+    server:on("DELETE FROM t", { "close" })
+    assert.equal(lsqlite3.OK, db:exec "CREATE TEMP TABLE mine (a)")
+    assert.equal(lsqlite3.IOERR, db:exec "DELETE FROM t")
+    assert.equal(lsqlite3.OK, db:exec(INSERT))
+  end)
+
   it("fails a PRAGMA in a lost transaction", function()
     db:exec "BEGIN"
     server:roll_back_on("DELETE FROM t", { "close" })
