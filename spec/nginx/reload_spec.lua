@@ -132,6 +132,14 @@ describe("a reload of nginx", function()
     await_exit()
   end)
 
+  it("is the only thing that limits the waits of a timer", function()
+    assert.is_true(inside(PRELUDE .. [[
+      local limit
+      in_timers(1, function() limit = db.loop.wait_limit() end)
+      await(function() return limit end)
+      return limit == math.huge]]))
+  end)
+
   it("keeps one series of metrics for each worker", function()
     local function labels_of(run, given)
       return run(("return pool:metrics(%s)"):format(given)):match "\ndqlite_pool_queries_total(%S*)"
