@@ -28,3 +28,14 @@ describe("a voter that the command cannot reach", function()
     assert.same({ quorum = false, heard = false }, judge { 0.1, 1.1 })
   end)
 end)
+
+describe("a standby that only the leader can reach", function()
+  it("does not count toward the quorum", function()
+    local health = { leader = "a", voters = 2, answering = 1, quorum = false,
+      nodes = { HEALTH.nodes[1], HEALTH.nodes[2], { id = "3", address = "c", role = "standby" } } }
+    local reader = { status = function() end,
+      show = function() return { { id = "3", silent_seconds = 0 } } end }
+    local quorum, silent = find_unreachable(health, { a = reader }, HOUR)
+    assert.same({ false, true }, { quorum, silent[2].heard })
+  end)
+end)
