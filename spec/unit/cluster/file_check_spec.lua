@@ -111,6 +111,13 @@ describe("the check of an SQLite file", function()
     assert.matches("newer version of SQLite", select(2, file:check(true)).message)
   end)
 
+  it("reports a row that cannot be restored beside a stale index", function()
+    local verdict = classify(INDEX .. "CREATE TABLE u (a ANY) STRICT; INSERT INTO u VALUES ('x')",
+      STALE, replace("ANY", "INT"))
+    assert.equal("stale", verdict.kind)
+    assert.matches("STRICT table", verdict.violation)
+  end)
+
   it("does not call an index stale if REINDEX finds duplicates", function()
     local verdict = classify("CREATE UNIQUE INDEX i ON t (a % 1000)", replace("1000", "0007"))
     assert.same({ "damaged", true }, { verdict.kind, verdict.has_duplicates })
