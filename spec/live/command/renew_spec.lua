@@ -91,6 +91,11 @@ describe("luadqlite certificates", function()
     assert.matches("valid for fd00:0:0:0:0:0:0:1, db.test, localhost", ca:run "--renew", 1, true)
   end)
 
+  it("keeps the other names in its advice if no --name was given", function()
+    ca:sign("cluster", "subjectAltName = IP:10.0.0.1", { subject = "/CN=db.test" })
+    assert.equal("--renew --name 10.0.0.1 --name db.test", table.remove(indented(ca:run "--renew")))
+  end)
+
   it("notices the loss of a name that was only in the subject", function()
     ca:sign("cluster", "subjectAltName = IP:10.0.0.1", { subject = "/CN=db.test" })
     assert.matches("no longer valid for db.test.\n", ca:run "--renew", 1, true)

@@ -40,6 +40,7 @@ describe("luadqlite certificates --revoke", function()
     for _ = 1, 2 do
       local output = ca:run("--revoke", "1.0")
       assert.matches("lists 2 certificates of 1.0 as revoked", output)
+      for _, serial in ipairs(serials) do assert.matches("revoked serial=" .. serial, output) end
       assert.not_matches("warning", output)
     end
     issue "1.0"
