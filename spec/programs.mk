@@ -88,6 +88,14 @@ $(BUILD)/sanitize/spec/core/retention_test: $(BUILD)/sanitize/src/node/storage/r
 $(BUILD)/sanitize/spec/core/large_messages_test: \
   $(patsubst %,$(BUILD)/sanitize/src/node/%.o,state raft/large_messages raft/message)
 $(BUILD)/sanitize/spec/core/copies_test: $(patsubst %,$(BUILD)/sanitize/src/node/%.o,state raft/copies)
+$(BUILD)/sanitize/spec/core/throttle_test: $(BUILD)/sanitize/src/node/server/throttle.o
+$(BUILD)/sanitize/spec/core/temp_files_test: \
+  $(patsubst %,$(BUILD)/sanitize/src/node/%.o,state sql/temp_files)
+$(BUILD)/sanitize/spec/core/member_memory_test: \
+  $(patsubst %,$(BUILD)/sanitize/src/node/%.o,os/log os/thread raft/member_memory)
+$(BUILD)/sanitize/spec/core/unloading_test: $(node_parsers) \
+  $(patsubst %,$(BUILD)/sanitize/src/node/%.o,state os/memory sql/catalog compat/unload_1_18_7)
+$(BUILD)/sanitize/spec/core/unloading_test: LDLIBS += -rdynamic -lsqlite3 -ldl
 $(BUILD)/sanitize/spec/core/daily_log_test: $(BUILD)/sanitize/src/node/os/log.o
 $(BUILD)/sanitize/spec/core/plt_hook_test: $(BUILD)/sanitize/src/node/os/plt_hook.o
 $(BUILD)/sanitize/spec/core/plt_hook_test: LDLIBS += -lsqlite3 -ldl

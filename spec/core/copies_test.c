@@ -136,6 +136,16 @@ static void lets_a_slow_copy_delay_a_snapshot_for_20_seconds(void)
   CHECK(stream.is_aborted);
 }
 
+static void leaves_a_slow_copy_alone_if_snapshots_fit_beside_it(void)
+{
+  begin();
+  spare_bytes = 2 * DATA_BYTES;
+  CHECK(dqn_admit_snapshot(&node, 0));
+  now += 60000;
+  CHECK(dqn_admit_snapshot(&node, 0));
+  CHECK(!stream.is_aborted);
+}
+
 int main(void)
 {
   TEST(admits_as_many_as_fit());
@@ -144,5 +154,6 @@ int main(void)
   TEST(keeps_the_turn_of_a_snapshot(true));
   TEST(keeps_the_turn_of_a_snapshot(false));
   TEST(lets_a_slow_copy_delay_a_snapshot_for_20_seconds());
+  TEST(leaves_a_slow_copy_alone_if_snapshots_fit_beside_it());
   return check_done();
 }
