@@ -62,6 +62,7 @@ describe("a node with a quota #quota", function()
     refused(conn:fetchval(big .. " RETURNING rowid"))
     refused(conn:execute((big:gsub("INSERT", "INSERT OR FAIL"))))
     refused(conn:atomic { { DELETE }, { big } })
+    refused(conn:transaction(function() return conn:execute(big) and conn:execute(DELETE) end))
     refused(conn:executemany("INSERT INTO t VALUES (zeroblob(?))", { { 1 }, { 50000 } }))
     refused(conn:transaction(function() return conn:execute(DELETE) and conn:execute(big) end))
     refused(conn:transaction(function()
@@ -116,6 +117,7 @@ describe("a node with a quota #quota", function()
       show(one[1]).quota_used_bytes, 30000)
     assert(conn:script "DROP TABLE t; DROP TABLE audit; VACUUM; CREATE TABLE t (a)")
     assert(conn:execute(INSERT, 700, 4000))
+    refused(conn:execute "INSERT /* dqlite_reserve */ INTO t VALUES (zeroblob(4000000))")
   end)
 
   it("does not let other writes use up the reserve through the pages that locks free", function()
@@ -133,6 +135,26 @@ describe("a node with a quota #quota", function()
       PRAGMA user_version = 1; COMMIT]])
     assert(conn:script "DELETE FROM locks; DELETE FROM t WHERE rowid <= 100")
     assert(conn:execute(INSERT, 1, 190000))
+  end)
+
+  it("gives the pages that locks have freed to all writes once it is below the quota", function()
+    start()
+    local other = assert(connect "other")
+    assert(other:execute "CREATE TABLE t AS SELECT zeroblob(3500000)")
+    assert(conn:execute "INSERT /* dqlite_reserve */ INTO t VALUES (zeroblob(1800000))")
+    assert(conn:execute "DELETE FROM t")
+    refused(conn:execute(INSERT, 1, 1e6))
+    assert(other:script "DROP TABLE t; VACUUM")
+    other:close()
+    assert(conn:execute(INSERT, 1, 1e6))
+  end)
+
+  it("lets the database of `luadqlite status` use the reserve", function()
+    start()
+    fill(conn)
+    local status = assert(connect ".luadqlite")
+    assert(status:execute "CREATE TABLE t AS SELECT zeroblob(50000)")
+    status:close()
   end)
 
   it("bounds the reserve of a restore", function()
@@ -233,6 +255,7 @@ describe("a node with a quota #quota", function()
       assert.equal(12e6, show(one[1], "DATABASES").max_wal_bytes)
       restart "DQLITE_TRANSACTION_SIZE=0"
       assert(conn:execute(REWRITE, 3000))
+      assert(conn:execute "UPDATE t SET a = length(randomblob(4e7)) WHERE rowid = 1")
     end)
 
     it("stops a large transaction early, and releases the room of a refused commit", function()
@@ -278,6 +301,8 @@ describe("a node with a quota #quota", function()
     ["a high max_page_count"] = "PRAGMA max_page_count = 999999; UPDATE t SET a = zeroblob(5e6)",
     ["the trigger of a DELETE"] = [[CREATE TRIGGER g AFTER DELETE ON t
       BEGIN SELECT randomblob(3e8); END; DELETE FROM t WHERE rowid = 1]],
+    ["a growing string"] = "DELETE FROM t WHERE a = (SELECT group_concat(printf('%5000s', x.rowid))"
+      .. " FROM t AS x, t AS y, t AS z WHERE z.rowid <= 8)",
     ["a full-text index"] = [[CREATE VIRTUAL TABLE f USING fts5 (a, content = '');
       WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 800000)
       INSERT INTO f SELECT group_concat(i, ' ') FROM n]],
