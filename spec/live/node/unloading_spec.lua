@@ -178,5 +178,7 @@ describe("a node that unloads databases #quota", function()
     await_loaded "second"
     assert.same({ ".luadqlite", "second" }, call(".luadqlite", "fetchcol",
       "VALUES (lua_dqlite_database(1)), (lua_dqlite_database(2))"))
+    assert.equal(1, call(".luadqlite", "fetchval",
+      "SELECT coalesce(lua_dqlite_database(0), lua_dqlite_database(-1e9)) IS NULL"))
   end)
 end)
