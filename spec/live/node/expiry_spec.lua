@@ -78,7 +78,10 @@ describe("an expired certificate", function()
     until os.time() < due - 1
     ca:sign("web", WRITER, { to = 30 * DAY + seconds + 1 })
     open(dqlite.connect, "web")
+    ca:sign("root", "", { to = 30 * DAY + seconds + 1 })
+    open(dqlite.connect, "root")
     cluster[1]:await_event("certificates", "web")
+    cluster[1]:await_event("certificates", "root")
     assert.not_matches(link, cluster[1].process:output())
   end)
 

@@ -289,6 +289,11 @@ describe("certificates with rights #fts5 #rtree", function()
     assert.not_matches("statements", table.concat(rows.columns, " "))
   end)
 
+  it("show the quota to an admin #quota", function()
+    local rows = assert(open_session "ops":request("QUERY_SQL", { sql = "SHOW NODE" })).rows
+    assert.matches("quota_used_bytes", table.concat(rows.columns, " "))
+  end)
+
   it("never speak raft, and leave no request type unchecked", function()
     local request = dqlite.wire.encode("CONNECT", { id = 7, address = "node:1" })
     for _, name in ipairs { "reader", "ops" } do
