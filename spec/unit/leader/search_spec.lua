@@ -78,10 +78,16 @@ describe("a search", function()
       count = count + 1
       return count == 1, "it is not ours"
     end
+    local function give_up()
+      debug.sethook()
+      error "the call runs an instruction for each pair of nodes"
+    end
     local cluster = search.cluster({ liar.address }, { timeout = 1, redirect = redirect })
     for _, call in ipairs { cluster.connect, cluster.health, cluster.health } do
       count = 0
+      debug.sethook(give_up, "", #servers * #servers)
       call(cluster)
+      debug.sethook()
       assert.equal(100, count)
     end
   end)
