@@ -252,7 +252,7 @@ local function remove_key(self, params)
   return limits.without_erasing(self.pool, function(conn) return conn:execute(DELETE, params) end)
 end
 
--- Like entries.write, but looks for its own entry after a lost response. The statement cannot be
+-- Like dict_table.write, but looks for its own entry after a lost response. The statement cannot be
 -- sent again: the entry may have been added, and then changed or deleted by another caller.
 local function add(self, params)
   local pool = self.pool
