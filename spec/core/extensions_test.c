@@ -55,8 +55,10 @@ static void answers(void)
   CHECK_EQ(DQC_SUPERSEDED, 1000000);
 }
 
-static void comments(void)
+static void sql(void)
 {
+  CHECK_TEXT(DQC_STATUS_DATABASE, ".luadqlite");
+  CHECK_TEXT(DQC_DATABASE_FUNCTION, "lua_dqlite_database");
   CHECK_TEXT(DQC_RESERVE_MARK, "/* dqlite_reserve */");
   CHECK_TEXT(DQC_RESTORE_MARK, "/* dqlite_restore */");
 }
@@ -74,7 +76,7 @@ int main(void)
   TEST(lists());
   TEST(questions());
   TEST(answers());
-  TEST(comments());
+  TEST(sql());
   TEST(raft_messages());
   return check_done();
 }

@@ -127,10 +127,18 @@ enum dqc_disk_state {
  * that has replaced its own. */
 #define DQC_SUPERSEDED 1000000
 
-/* ---- comments in SQL (docs/internals/quota.md) ---- */
+/* ---- SQL ---- */
 
-/* A transaction with such a statement may grow beyond the quota, by the
- * ordinary reserve or by the larger one of a restore. */
+/* The database that `luadqlite status` writes to. The leading dot makes it
+ * unlikely that another name is a prefix of it, since libdqlite 1.11 would
+ * confuse the two. */
+#define DQC_STATUS_DATABASE ".luadqlite"
+
+/* The function that returns the name of the nth database (node/sql/catalog.h) */
+#define DQC_DATABASE_FUNCTION "lua_dqlite_database"
+
+/* A transaction with one of these comments may grow beyond the quota, by the
+ * ordinary reserve or by that of a restore (docs/internals/quota.md). */
 #define DQC_RESERVE_MARK "/* dqlite_reserve */"
 #define DQC_RESTORE_MARK "/* dqlite_restore */"
 

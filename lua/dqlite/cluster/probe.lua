@@ -11,10 +11,7 @@ local ipairs, math, pairs, table = ipairs, math, pairs, table
 local unpack = rawget(table, "unpack") or rawget(_G, "unpack")
 
 local probe = {
-  -- `luadqlite status` writes to this database. The leading dot makes it unlikely that another
-  -- database's name is a prefix of it: libdqlite 1.11 confuses two names if one is a prefix of the
-  -- other.
-  STATUS_DATABASE = ".luadqlite",
+  STATUS_DATABASE = core.extensions.STATUS_DATABASE, -- `luadqlite status` writes to it
   MAX_LAG_SECONDS = 5, -- a member that is further behind is lagging
   MAX_LOCK_SECONDS = 5, -- a write lock that is held longer is stuck
 }

@@ -10,11 +10,11 @@ local server_version = require "dqlite.command.server_version"
 
 local ipairs = ipairs
 
-local NAMES = [[
+local NAMES = ([[
 WITH RECURSIVE names (position, name) AS (SELECT 0, ?1
-  UNION ALL SELECT position + 1, lua_dqlite_database(position + 1) FROM names
+  UNION ALL SELECT position + 1, %s(position + 1) FROM names
   WHERE name IS NOT NULL)
-SELECT name FROM names WHERE name <> ?1 ORDER BY name]]
+SELECT name FROM names WHERE name <> ?1 ORDER BY name]]):format(core.extensions.DATABASE_FUNCTION)
 
 local CANNOT_LIST = "databases can be listed only if all nodes are guarded. Use --dir with a"
   .. " node's directory instead, which requires lua-dqlite-node"

@@ -225,6 +225,8 @@ static void push_extensions(lua_State *L)
   EXPORT(lua_pushinteger, HEARTBEAT_MS);
   EXPORT(lua_pushinteger, SUPERSEDED);
   EXPORT(lua_pushnumber, TERMS_PER_GENERATION);
+  EXPORT(lua_pushstring, STATUS_DATABASE);
+  EXPORT(lua_pushstring, DATABASE_FUNCTION);
   EXPORT(lua_pushstring, RESERVE_MARK);
   EXPORT(lua_pushstring, RESTORE_MARK);
 }

@@ -79,7 +79,7 @@ static int check_database(struct dqn_client *client,
   bool may_write = has_right(client, "write", name);
   client->requested_access = may_write ? DQN_WRITE_ACCESS : DQN_READ_ACCESS;
   if (may_write || has_right(client, "read", name)) return 0;
-  if (strcmp(name, DQN_STATUS_DATABASE) == 0)
+  if (strcmp(name, DQC_STATUS_DATABASE) == 0)
     return dqn_refuse_without_admin(client);
   snprintf(message, sizeof message,
            "the client certificate lacks the right to read or write the "

@@ -132,7 +132,7 @@ void dqn_free_catalog(struct dqn_node *node)
 
 bool dqn_may_unload(const struct dqn_node *node, const char *name)
 {
-  return node->unloading.is_enabled && strcmp(name, DQN_STATUS_DATABASE) != 0;
+  return node->unloading.is_enabled && strcmp(name, DQC_STATUS_DATABASE) != 0;
 }
 
 struct dqn_database *dqn_find_database(const struct dqn_node *node,
@@ -176,7 +176,7 @@ static void get_name(sqlite3_context *context, int n, sqlite3_value **values)
   pthread_mutex_lock(&lock);
   if (index < node->catalog.n_permanent) {
     const struct dqn_database *database = node->catalog.permanent[index];
-    name = database->is_loaded ? database->name : DQN_STATUS_DATABASE;
+    name = database->is_loaded ? database->name : DQC_STATUS_DATABASE;
   }
   pthread_mutex_unlock(&lock);
   if (name) sqlite3_result_text(context, name, -1, SQLITE_STATIC);
@@ -184,7 +184,7 @@ static void get_name(sqlite3_context *context, int n, sqlite3_value **values)
 
 void dqn_define_catalog(struct dqn_node *node, sqlite3 *db)
 {
-  sqlite3_create_function(db, "lua_dqlite_database", 1,
+  sqlite3_create_function(db, DQC_DATABASE_FUNCTION, 1,
                           SQLITE_UTF8 | SQLITE_DIRECTONLY, node, get_name,
                           NULL, NULL);
 }

@@ -281,7 +281,7 @@ static int refuse_for_quota(struct dqn_client *client)
 /* A group mixes the writes of many clients. If it is refused, each runs alone. */
 static bool may_use_reserve(const struct dqn_client *client)
 {
-  if (strcmp(client->database->name, DQN_STATUS_DATABASE) == 0) return true;
+  if (strcmp(client->database->name, DQC_STATUS_DATABASE) == 0) return true;
   return !client->group &&
          (client->transaction.is_marked || client->transaction.is_restore ||
           !client->transaction.may_add_data);
@@ -322,7 +322,7 @@ static int64_t reserve_for(const struct dqn_client *client,
                            struct dqn_quota quota)
 {
   bool is_new = client->database->charged_pages < DATABASE_PAGES &&
-                strcmp(client->database->name, DQN_STATUS_DATABASE) != 0;
+                strcmp(client->database->name, DQC_STATUS_DATABASE) != 0;
   if (!may_use_reserve(client)) return 0;
   return dqn_reserve_of(quota) / (is_new ? 2 : 1);
 }
