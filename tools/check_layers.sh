@@ -97,9 +97,9 @@ downward() {
 
 # local_names FILE...: prints the modules that have two local names, and the names of two modules
 local_names() {
-  uses '^\s*(local )?\w+ = (require|.*\bnative\W+load)\W+[\w.]+["\x27]\)?\s*$' "$@" |
-    tr "\"'()" ' ' | awk '
-      { name = $2 == "local" ? $3 : $2; place = $1 " " name " = " $NF }
+  uses '^\s*(local )?\w+ = .*\b(require|native\W+load)\W+[\w.]+["\x27]\)?\s*$' "$@" |
+    sed -E 's/: [^=]*\b(\w+) = .*\b(require|load)\W+([[:alnum:]_.]+).*/: \1 \3/' | awk '
+      { name = $2; place = $1 " " name " = " $NF }
       $NF in name_of && name_of[$NF] != name { print place ", but " of_module[$NF] }
       name in module_of && module_of[name] != $NF { print place ", but " of_name[name] }
       { name_of[$NF] = name; module_of[name] = $NF; of_module[$NF] = of_name[name] = place }

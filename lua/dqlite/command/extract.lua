@@ -29,7 +29,8 @@ local ENOENT = 2
 
 local function load_modules(context)
   node_storage = context:load_node().storage
-  files, pages = require "dqlite.node.files", require "dqlite.node.pages"
+  files = require "dqlite.node.files"
+  pages = require "dqlite.node.pages"
 end
 
 -- Returns the directory with libdqlite's files, and whether its node is running.
