@@ -307,12 +307,12 @@ live.each("pool:lock", function(server)
 
   it("is held by a waiter once that has withdrawn its reservation", function()
     assert(other:lock("a", { ttl = live.FOREVER }))
-    local waiter = open(server, { on_event = function(event)
-      if event.name == "query_end" and event.sql:find "VALUES %('dqlite.turns'" then
-        assert(other:execute "DELETE FROM dqlite_dict WHERE dict = 'dqlite.locks'")
-      end
-    end })
-    assert.is_true(assert(waiter:lock("a", { timeout = watchdog.SECONDS })):transaction(insert))
+    assert(other:execute [[CREATE TRIGGER unlock AFTER INSERT ON dqlite_dict
+      WHEN new.dict = 'dqlite.turns'
+      BEGIN DELETE FROM dqlite_dict WHERE dict = 'dqlite.locks'; END]])
+    local lock = assert(pool:lock("a", { timeout = watchdog.SECONDS }))
+    assert(other:execute "DROP TRIGGER unlock")
+    assert.is_true(lock:transaction(insert))
   end)
 
   if live.is_concurrent then
