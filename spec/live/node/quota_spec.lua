@@ -3,6 +3,7 @@ local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local patient = require "spec.support.patient"
 local quota = require "spec.support.quota"
+local selection = require "spec.support.selection"
 local services = require "spec.support.services"
 
 local fill, refused, show, INSERT = quota.fill, quota.refused, quota.show, quota.INSERT
@@ -78,6 +79,7 @@ describe("a node with a quota #quota", function()
 
   it("shares the room among forty writers in four databases", function()
     start()
+    if not selection.waits then return pending "in Lua 5.1 coroutines cannot wait" end
     dqlite.run(function()
       local pools, stored, tasks = {}, {}, {}
       for i = 1, 4 do
