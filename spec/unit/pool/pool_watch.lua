@@ -2,6 +2,7 @@
 --
 -- It keeps its own copy of the pool's queue: the coroutines that wait at a condition since the
 -- pool counts one more, and the order in which they are signalled.
+local searches = require "dqlite.leader.search"
 local write_lock = require "dqlite.client.write_lock"
 
 local pool_watch = {}
@@ -163,10 +164,21 @@ end
 
 -- ---- steps ----
 
+-- A search that a call has begun continues without that call's slot if the background probe of an
+-- outage has joined it. Its connection may have opened the database.
+local function has_search_without_slot(pool)
+  local search = searches.of(pool.cluster)
+  if not (search and search.opens and search.waiters[1]) then return false end
+  for _, waiter in ipairs(search.waiters) do
+    if waiter.wants_channel then return false end
+  end
+  return true
+end
+
 local function check_counts(self, stats)
   local max_size = stats.max_size + (self.may_exceed and 2 or 0)
   local server, most = self.server, max_size + self.world.behind -- and drained results
-  if server.sessions > most then
+  if server.sessions > most + (has_search_without_slot(self.pool) and 1 or 0) then
     self:blame("%d connections of %d are open", server.sessions, most)
   elseif server.live > most + 2 then -- plus those of a search and of a watch
     self:blame("%d streams for %d connections", server.live, most)
