@@ -61,7 +61,10 @@ describe("with a read-only root", function()
       assert(conn:script [[CREATE INDEX i ON t (a); DROP INDEX i;
         SELECT count(DISTINCT a) FROM t;
         BEGIN; UPDATE t SET a = lower(a); SAVEPOINT s; UPDATE t SET a = upper(a); ROLLBACK TO s;
-        COMMIT; PRAGMA temp_store = FILE; VACUUM; CREATE TEMP TABLE copy AS SELECT * FROM t]])]=])
+        COMMIT; PRAGMA temp_store = FILE]])
+      local done, err = conn:execute "VACUUM"
+      assert(done or err.message:find "VACUUM would destroy", err) -- with 1.18.1
+      assert(conn:execute "CREATE TEMP TABLE copy AS SELECT * FROM t")]=])
   end)
 
   for _, variable in ipairs { "SQLITE_TMPDIR", "TMPDIR" } do
