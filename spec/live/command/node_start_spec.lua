@@ -20,7 +20,7 @@ local QUICK_WATCHDOG = [[
   local watchdog = require "dqlite.command.watchdog"
   function watchdog.new(is_silent)
     return { probe = function(_, status)
-      local process = status.state == "ready" and watchdog.inspect(status.pid)
+      local process = status.state == "ready" and status.pid and watchdog.inspect(status.pid)
       if not process then return nil end
       if is_silent() then return process.is_stopped and "it is silent" end
       io.stderr:write(("process %d responds\n"):format(status.pid))
