@@ -25,5 +25,7 @@ describe("a node with an idle reader", function()
     end
     leader:await_event("limit_exceeded", "max_wal_size")
     assert.matches("max_wal_size", select(2, reader:execute "COMMIT").message)
+    reader:close()
+    writer:close()
   end)
 end)

@@ -5,6 +5,7 @@ local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"
 local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
+local finalizers = require "spec.support.finalizers"
 local patient = require "spec.support.patient"
 local quota = require "spec.support.quota"
 local session = require "dqlite.session"
@@ -16,6 +17,7 @@ local SMALL = REWRITE .. " WHERE rowid = 1"
 local NO_CHANGE = REWRITE .. " WHERE rowid = 0"
 local SHORT, AMPLE = "64000000", "4000000000" -- the first allows 3 MB, and then 0.3 MB per second
 local SNAPSHOT_ENTRIES = 32
+local MAX_OVERDRAFTS = 20 -- the node keeps them all in memory
 local IN_LIST = 0x10 -- src/core/extensions.h
 local NOT_LEADER = 10250
 local AT_ONCE = { busy_timeout = 0 }
@@ -73,11 +75,13 @@ describe("while a snapshot hangs, #quota", function()
 
   -- A pause can end the throttle, since the allowance grows and a follower's report expires.
   local function assert_waits(seconds, write)
-    eventually("a write is throttled", function()
+    for _ = 1, MAX_OVERDRAFTS do
       local began = core.now()
       write()
-      return core.now() - began > seconds or overdraw()
-    end)
+      if core.now() - began > seconds then return end
+      overdraw()
+    end
+    error "no write was throttled"
   end
 
   -- Fails if each write waits as long as it may, which is half of the time of `eventually`.
@@ -90,7 +94,10 @@ describe("while a snapshot hangs, #quota", function()
     end)
   end
 
-  before_each(function() opened = {} end)
+  before_each(function()
+    opened = {}
+    finalizers.collect() -- a transaction that another spec has left open would shorten our waits
+  end)
 
   after_each(function()
     for _, each in ipairs(opened) do each:close() end
