@@ -85,6 +85,7 @@ live.each("a coroutine that is closed", function(server)
     function() pool:with(function(conn) conn:ping() end) end,
     function() pool:transaction(function(conn) conn:ping() end) end,
   }
+  local FIRST_SCOPED = 4 -- reads do not wait for these uses, but get an extra connection
 
   it("during a call frees its slot", function()
     for _, use in ipairs(uses) do
@@ -120,13 +121,15 @@ live.each("a coroutine that is closed", function(server)
   end)
 
   it("frees its slot at once for a waiting coroutine #slow", function()
-    open {}
-    for _, use in ipairs(uses) do
+    local function read(on) return on:fetchval("SELECT 2", {}, { timeout = watchdog.SECONDS }) end
+    open { acquire_timeout = watchdog.SECONDS }
+    for i, use in ipairs(uses) do
       die()
       local thread = coroutine.create(use)
       assert(coroutine.resume(thread))
       local waiter = dqlite.spawn(function()
-        return pool:fetchval("SELECT 2", {}, { timeout = watchdog.SECONDS })
+        if i >= FIRST_SCOPED then return pool:with(read) end
+        return read(pool)
       end)
       eventually("it waits", function() return pool:stats().waiting == 1 end)
       close(thread)
