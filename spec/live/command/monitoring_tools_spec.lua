@@ -173,7 +173,7 @@ describe("the HTTP port of three nodes #tools", function()
 end)
 
 describe("the status page", function()
-  it("does not call a cluster healthy while a replacement catches up #chromium", function()
+  it("does not call a cluster healthy while a replacement catches up #tools #chromium", function()
     local all = services.start(3)
     finally(function()
       browser.stop()
