@@ -157,6 +157,14 @@ describe("the choice of suites", function()
     export SETUP=true
   ]]
 
+  it("keeps the user's settings for luadqlite from them, but not those for the specs", function()
+    assert.equal("DQLITE_LOOP=luv\nDQLITE_GUARD=1.19.0\nDQLITE_LOOP=luv\n", run(DRY_RUN .. [[
+      printf '#!/bin/sh\nenv | grep -E "^(DQLITE_|NO_COLOR|NOTIFY)" | sort' >$dir/bin/suites
+      unset "${!DQLITE_@}"
+      export DQLITE_LOOP=luv DQLITE_TLS_CA=ca.pem DQLITE_CLUSTER=db:1 NO_COLOR=1 NOTIFY_SOCKET=@a
+      for guard in 0 1.19.0; do DQLITE_GUARD=$guard spec/suites.sh harmful; done]]))
+  end)
+
   it("skips nginx if its Lua module is missing, which is an error in the gate", function()
     local script = DRY_RUN .. "mount -t tmpfs none /usr/lib/nginx/modules; spec/suites.sh quick"
     local suites = run(script)

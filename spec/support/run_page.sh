@@ -5,6 +5,7 @@
 set -eu
 page=$(realpath "$1")
 cd "$(dirname "$0")/../.."
+. spec/support/environment.sh
 unset "${!LUA_PATH@}" "${!LUA_CPATH@}" # as from `make env`
 [ "$(id -u)" -eq 0 ] || as_root=--map-root-user
 exec unshare ${as_root:-} --net --mount --pid --fork --kill-child --mount-proc bash -euc '
