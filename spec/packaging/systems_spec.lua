@@ -165,6 +165,19 @@ describe("the choice of suites", function()
       for guard in 0 1.19.0; do DQLITE_GUARD=$guard spec/suites.sh harmful; done]]))
   end)
 
+  it("repeats the live specs of `make test` on the system's libdqlite in the gate", function()
+    local function files_in(tier, titles)
+      return run(([[
+        fake copy 'echo libdqlite/any'; mount --bind $dir/bin/copy tools/libdqlite.sh
+        unset LIBDQLITE DQLITE_LIBS
+        spec/suites.sh --list %s | grep -A1 '^# .*%s' | grep -oP 'spec/(?!unit)\S+_spec.lua' | sort
+      ]]):format(tier, titles))
+    end
+    local quick = files_in("quick", "")
+    assert.matches("spec/faults/crash/.*spec/live/.*spec/nginx/", quick)
+    assert.equal(quick, files_in("gate", ", system$"))
+  end)
+
   it("skips nginx if its Lua module is missing, which is an error in the gate", function()
     local script = DRY_RUN .. "mount -t tmpfs none /usr/lib/nginx/modules; spec/suites.sh quick"
     local suites = run(script)

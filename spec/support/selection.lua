@@ -7,7 +7,7 @@ local selection = {}
 selection.waits = _VERSION ~= "Lua 5.1" or rawget(_G, "jit") ~= nil
 
 local KINDS = {
-  quick = "tier", versions = "tier", slow = "tier", chromium = "tier",
+  quick = "tier", slow = "tier", chromium = "tier",
   blocking = "loop", concurrent = "loop", luv = "loop", host = "loop",
   luajit = "lua", ["lua5.4"] = "lua",
   starts_loop = "trait", waits = "trait",

@@ -1,6 +1,6 @@
 -- Requests that harm nodes which are not guarded (docs/internals/server-hazards.md), and clients
 -- that go away, sent to a node that is.
--- Tags: #quick #versions
+-- Tags: #quick
 local eventually = require "spec.support.eventually"
 local plain = require "spec.faults.harmful.plain"
 local session = require "dqlite.session"

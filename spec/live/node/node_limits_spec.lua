@@ -1,5 +1,5 @@
 -- The limits of nodes: how long statements may work, and how much transactions may change.
--- Tags: #quick #versions #blocking #concurrent
+-- Tags: #quick #blocking #concurrent
 local attempts = require "spec.support.attempts"
 local core = require "dqlite.core"
 local dqlite = require "dqlite"

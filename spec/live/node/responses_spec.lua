@@ -1,5 +1,5 @@
 -- A node sends responses that follow each other in one system call, but holds none back.
--- Tags: #quick #versions #blocking
+-- Tags: #quick #blocking
 local ask = require "spec.support.ask"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
