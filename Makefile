@@ -252,6 +252,7 @@ env:
 
 ## make test               test every part once; needs only the distribution's packages
 ## make test-all           run the other specs too, on more Luas and loops; needs Chromium
+## make test-jitter        repeat the live specs of make test while one kind of system call is slow
 ## make test-servers       run the node specs against libdqlite from other Debian releases; needs root
 ## make test-container     run make demo, make test and the image in Podman's containers; needs root
 ## make test-long          cover every Lua, loop and server; takes hours

@@ -22,6 +22,8 @@ built:
 spec-modules: $(patsubst %,$(out)/spec/%.so,$(addprefix support/,fork faults pauses) \
   faults/crash/power faults/harmful/mistakes/routes live/app/new_version)
 	@:
+.PHONY: jitter-library
+jitter-library: $(out)/spec/support/jitter.so
 $(out)/spec/%.so: spec/%.c $(out)/compile
 	@mkdir -p $(@D)
 	$(call say,link $@)

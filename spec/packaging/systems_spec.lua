@@ -178,6 +178,29 @@ describe("the choice of suites", function()
     assert.equal(quick, files_in("gate", ", system$"))
   end)
 
+  it("delays another kind of call in each round of `make test-jitter`", function()
+    local output = run [=[
+      make -s BUILD=$dir/build jitter-library
+      cat >$dir/calls.lua <<'END'
+        local ffi, uv = require "ffi", require "luv"
+        ffi.cdef "int posix_fallocate(int, long, long), fsync(int), listen(int, int);"
+        local calls = {
+          allocate = function() ffi.C.posix_fallocate(-1, 0, 1) end,
+          disk = function() ffi.C.fsync(-1) end,
+          thread = function() uv.new_thread(function() end):join() end,
+          net = function() ffi.C.listen(-1, 0) end,
+        }
+        local kind, began = os.getenv "JITTER", uv.hrtime()
+        calls[kind]()
+        print(kind, (uv.hrtime() - began) / 1e6)
+END
+      BUILD=$dir/build ROUNDS=4 spec/suites.sh --list jitter | grep -o 'export SEED[^;]*' | uniq |
+        while read -r variables; do (eval "$variables"; luajit $dir/calls.lua); done]=]
+    for kind, least_ms in pairs { allocate = 320, disk = 40, thread = 40, net = 2 } do
+      assert.is_true(tonumber(output:match(kind .. "\t(%S+)") or 0) >= least_ms, output)
+    end
+  end)
+
   it("skips nginx if its Lua module is missing, which is an error in the gate", function()
     local script = DRY_RUN .. "mount -t tmpfs none /usr/lib/nginx/modules; spec/suites.sh quick"
     local suites = run(script)

@@ -8,7 +8,7 @@ local fault_control = {}
 function fault_control.preload(dir, command)
   local library = package.cpath:match "[^;]+":gsub("%?", "spec/support/faults")
   assert(io.open(library), "`make spec-modules` builds " .. library):close()
-  return ("env LD_PRELOAD=%s FAULTS=%s %s"):format(subprocess.quote(library),
+  return ('env LD_PRELOAD="$LD_PRELOAD "%s FAULTS=%s %s'):format(subprocess.quote(library),
     subprocess.quote(dir), command)
 end
 
