@@ -144,6 +144,8 @@ local function reason_to_skip(busted, descriptor, element)
     return "this libdqlite has no RETURNING"
   end
   for tag in element.name:gmatch "#([%w_]+)" do
+    local missing = selection.missing_rock(tag)
+    if missing then return missing end
     if tag == "quota" and not require "dqlite.node.library".has_quota then
       return "this libdqlite has no quota"
     end

@@ -187,8 +187,10 @@ end
 
 -- Servers from 1.17 to 1.18.1 destroy data if they have several databases (docs/older-nodes.md). So
 -- the tests there share one as far as possible.
-local features = require "spec.support.server_features"
-local SHARES = features.auto_recovery and not features.snapshot_strategy
+local function shares_database()
+  local features = require "spec.support.server_features" -- unit specs must not need the node
+  return features.auto_recovery and not features.snapshot_strategy
+end
 
 local function clear(address)
   local conn = assert(dqlite.connect(address, live.patient { database = "spec" }))
@@ -212,7 +214,7 @@ local function begin(self)
   if not self.address then
     error("DQLITE_SERVERS is not set: run `make test-live`", 0)
   end
-  self.database = SHARES and clear(self.address) or live.database()
+  self.database = shares_database() and clear(self.address) or live.database()
   self.opened = {}
 end
 

@@ -11,12 +11,14 @@ local KINDS = {
   blocking = "loop", concurrent = "loop", luv = "loop", host = "loop",
   luajit = "lua", ["lua5.4"] = "lua",
   starts_loop = "trait", waits = "trait",
+  node = "rock", tls = "rock",
 }
 
 -- What these folders test runs in other processes, where the loop of the specs does not matter.
 local BLOCKING = { ["live/app"] = true, ["live/command"] = true, ["live/node"] = true }
 
-local LUA = rawget(_G, "jit") and "luajit" or "lua" .. _VERSION:match "%d%.%d"
+--- The running Lua, by its name in the Makefile.
+selection.LUA = rawget(_G, "jit") and "luajit" or "lua" .. _VERSION:match "%d%.%d"
 
 local function folder_of(path)
   return path:match "spec/(.*)/"
@@ -61,11 +63,20 @@ local function reason_against(path, lua, loop)
   if tags.waits and lua == "lua5.1" then return "in Lua 5.1 coroutines cannot wait" end
 end
 
---- Returns why a file does not run with this Lua and a loop, or nil if it does.
+--- Returns why a spec with this tag cannot run in this build, or nil. The tags "node" and "tls" ask
+-- for the C module of that rock. An installed one does not count: it is not the code under test.
+function selection.missing_rock(tag)
+  if KINDS[tag] ~= "rock" then return nil end
+  local module = io.open((package.cpath:match "[^;]+":gsub("%?", "dqlite/" .. tag .. "_core")))
+  if not module then return ("it needs lua-dqlite-%s, which is not in this build"):format(tag) end
+  module:close()
+end
+
+--- Returns why a file does not run with this Lua, this build and a loop, or nil if it does.
 -- @tparam string path of the file
 -- @tparam string loop its name
 function selection.reason_against(path, loop)
-  return reason_against(path, LUA, loop)
+  return reason_against(path, selection.LUA, loop) or selection.missing_rock(tags_of[path].rock)
 end
 
 -- ---- dividing the files into suites ----

@@ -1,4 +1,5 @@
 -- Options, their valid values, and their doc comments.
+-- Tags: #node
 local dqlite = require "dqlite"
 local options = require "dqlite.config.options"
 local pool_options = require "dqlite.config.pool_options"

@@ -1,5 +1,6 @@
 -- Compares the doc comments of the public modules with the code: everything public must be in both,
 -- under the same names. An error says where something is missing.
+-- Tags: #node
 local dqlite = require "dqlite"
 local events = require "dqlite.config.events"
 local fake = require "spec.support.fake"

@@ -25,7 +25,8 @@ describe("calling anything", function()
   end)
 
   for module, calls in pairs { ["dqlite.core"] = CALLS, dqlite = math.ceil(CALLS / 4) } do
-    it("does not end the process, starting with " .. module .. " on", function()
+    local tags = module == "dqlite.core" and " #tls" or "" -- that run also calls the filters
+    it("does not end the process, starting with " .. module .. tags, function()
       local command = ('%s "$OLDPWD"/spec/unit/random_calls.lua %s %d %s'):format(INTERPRETER,
         SEED, calls, module)
       local output = scratch.run(place.path, ([[LUA_PATH="$OLDPWD/?.lua;$LUA_PATH" \

@@ -10,9 +10,13 @@ local patient = require "spec.support.patient"
 local ports = require "spec.support.ports"
 local scratch = require "spec.support.scratch"
 local tls = require "spec.support.tls"
+local uv = require "luv"
 local watchdog = require "spec.support.watchdog"
 
 local PROGRAM = (os.getenv "BUILD" or "build") .. "/go_app"
+if not uv.fs_access(PROGRAM, "X") then
+  return pending(("an app in Go: run `make %s` first"):format(PROGRAM))
+end
 
 local made, place, given, running
 

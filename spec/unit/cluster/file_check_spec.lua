@@ -1,4 +1,5 @@
 -- Tells damage from the effects of another version of SQLite, which an edited schema imitates.
+-- Tags: #node
 local plain = require "spec.support.round_trip.plain"
 local scratch = require "spec.support.scratch"
 local source = require "dqlite.cluster.restore_source"

@@ -60,13 +60,13 @@ describe("the option tls", function()
       "unknown option 'tls.x'")
   end)
 
-  it("excludes the option dial", function()
+  it("excludes the option dial #tls", function()
     assert.error_matches(function() dqlite.connect("db:1", { tls = true, dial = print }) end,
       "'tls' and 'dial' cannot be used together")
   end)
 end)
 
-describe("the filter for TLS", function()
+describe("the filter for TLS #tls", function()
   local filters = require "dqlite.tls_core"
 
   local context = filters.context()

@@ -1,4 +1,5 @@
 local errors = require "dqlite.error"
+local scratch = require "spec.support.scratch"
 
 local function failure(code, text, write)
   return errors.from_failure(code, text or "text",
@@ -139,8 +140,9 @@ describe("the table of codes", function()
   end)
 
   it("has SQLite's names, but for those that dqlite uses otherwise", function()
-    local compared = 0
-    for line in io.lines "/usr/include/sqlite3.h" do
+    local compared, header = 0, scratch.read "/usr/include/sqlite3.h"
+    if header == "" then pending "needs SQLite's header" end
+    for line in header:gmatch "[^\n]+" do
       local name, basic, number =
         line:match "^#define (SQLITE_[%u_]+)%s+%((SQLITE_%u+)%s*|%s*%(%s*(%d+)<<8%)%)"
       for code, row in pairs(errors.codes) do

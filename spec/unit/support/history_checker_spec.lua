@@ -1,4 +1,6 @@
 -- The checker of spec/faults/histories must name each anomaly, and accept correct histories.
+if not pcall(require, "cjson") then return pending "the checker of histories: needs CJSON" end
+
 local checker = require "spec.faults.histories.checker"
 
 local function with(fields, base)

@@ -69,7 +69,7 @@ describe("C modules", function()
       refusal("dqlite.node", "dqlite.node_core", '{ _VERSION = "9.9.9" }'))
   end)
 
-  it("of the node are loaded when dqlite.node is first used", function()
+  it("of the node are loaded when dqlite.node is first used #node", function()
     assert.match("^false%s+true%s*$", subprocess.run [[
       local dqlite = require "dqlite"
       print(package.loaded["dqlite.node_core"] ~= nil)
@@ -112,7 +112,7 @@ describe("C modules", function()
     local module = io.open(place .. "/dqlite/tls_core.so")
     if module then module:close() end
     if module and other ~= this:gsub("lua5.1", "luajit") then
-      it("for " .. other .. " are refused", function()
+      it("for " .. other .. " are refused #node #tls", function()
         for _, name in ipairs { "dqlite.core", "dqlite.node_core", "dqlite.tls_core" } do
           local text = run_with(place,
             ("print(pcall(require 'dqlite.util.native'.load, %q))"):format(name))
@@ -179,12 +179,16 @@ describe("a Lua module that is not installed", function()
 end)
 
 describe("the version", function()
-  it("is the same for the C modules, the library and its facades", function()
+  it("is the same for the C module, the library and its facades", function()
     assert.equal(native.VERSION, read "src/lua/version.h":match '#define DQL_VERSION "(.-)"')
-    for _, name in ipairs { "dqlite", "dqlite.core", "dqlite.node_core", "dqlite.tls_core",
-      "resty.dqlite" } do
+    for _, name in ipairs { "dqlite", "dqlite.core", "resty.dqlite" } do
       assert.equal(native.VERSION, require(name)._VERSION, name)
     end
+  end)
+
+  it("is the same for the C modules of the other rocks #node #tls", function()
+    assert.equal(native.VERSION, require "dqlite.node_core"._VERSION)
+    assert.equal(native.VERSION, require "dqlite.tls_core"._VERSION)
   end)
 
   it("is the last released one in the changelog", function()
