@@ -11,3 +11,19 @@ for name in "${!DQLITE_@}" NO_COLOR NOTIFY_SOCKET; do
     *) unset "$name" ;;
   esac
 done
+
+# wrapper_of FOLDER: prints the script under which the specs in that folder of spec/ run, if any
+wrapper_of() {
+  case $1 in
+    live*) echo spec/support/with_servers.sh ;;
+    faults/crash | names) echo spec/support/with_network.sh ;;
+  esac
+}
+
+# The specs call Lua 5.4 by Debian's name for it.
+provide_lua54() {
+  local dir
+  command -v lua5.4 >/dev/null && return
+  dir=$(realpath -m "${BUILD:-build}/bin")
+  mkdir -p "$dir" && ln -sf "$(make -s interpreter LUA=lua5.4)" "$dir/lua5.4" && PATH+=:$dir
+}

@@ -1,5 +1,5 @@
--- Runs busted with the interpreter that runs this file and with the same arguments; the command
--- `busted` chooses an interpreter by itself. JIT=off turns LuaJIT's compiler off for valgrind,
+-- Runs busted with the interpreter that runs this file and with the same arguments, once suites.sh
+-- or busted.sh has set up the environment. JIT=off turns LuaJIT's compiler off for valgrind,
 -- which would translate compiled code again and again.
 local jit = rawget(_G, "jit")
 if jit and os.getenv "JIT" == "off" then

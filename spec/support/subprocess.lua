@@ -1,7 +1,8 @@
 --- Programs in separate processes, run with the interpreter of the specs, and forked children.
 local subprocess = {}
 
-local function interpreter()
+--- Returns the command that has started this Lua.
+function subprocess.interpreter()
   local i = 0
   while arg[i - 1] do i = i - 1 end
   return arg[i]
@@ -31,7 +32,7 @@ end
 function subprocess.lua_command(...)
   local words = { "env" }
   for _, word in ipairs { "LUA_PATH=" .. package.path, "LUA_CPATH=" .. package.cpath,
-    interpreter(), ... } do
+    subprocess.interpreter(), ... } do
     words[#words + 1] = subprocess.quote(word)
   end
   return table.concat(words, " ")

@@ -1,0 +1,81 @@
+-- The commands that people type in the source tree. spec/packaging/install also runs
+-- `luarocks test`, and `busted` on a system that has only what the client needs.
+local scratch = require "spec.support.scratch"
+local subprocess = require "spec.support.subprocess"
+
+local UNIT = "spec/unit/binding/values_spec.lua --filter='null light userdata'"
+local ONE_PASSES = "\n1 passed, 0 failed\nstatus 0\n$"
+local SHOW_LUA = [[ -e 'print(jit and "LuaJIT" or _VERSION)' ]]
+
+-- Runs a script as in a new shell, and returns its output and status. $dir is an empty directory
+-- at the front of the PATH.
+local function run(script)
+  local place = scratch.new()
+  local output = subprocess.output_of("bash -c " .. subprocess.quote(([[
+    exec 2>&1; unset LUA LUA_PATH LUA_CPATH LUADQLITE_LUA DQLITE_LOOP DQLITE_SERVERS SUITE_LOG
+    dir=%s; PATH=$dir:${PATH//"$PWD/bin:"}
+    %s
+    echo status $?]]):format(place.path, script)))
+  place:close()
+  return output
+end
+
+local function with_lua(name)
+  return ("ln -s $(command -v %s) $dir/lua; "):format(name)
+end
+
+describe("busted", function()
+  for _, name in ipairs { "lua5.1", "lua5.2", "lua5.3", "lua5.4", "luajit" } do
+    it("runs one example with Lua 5.4 if it starts with " .. name, function()
+      assert.matches("Lua 5.4\n.*" .. ONE_PASSES,
+        run(with_lua(name) .. "busted" .. SHOW_LUA .. UNIT))
+    end)
+  end
+
+  for _, command in ipairs { "LUA=luajit busted", "busted --lua=luajit", "busted --lua luajit" } do
+    it("uses the build for LuaJIT in " .. command, function()
+      assert.matches("LuaJIT\n.*" .. ONE_PASSES, run(command .. SHOW_LUA .. UNIT))
+    end)
+  end
+
+  it("selects the unit specs if no file is named, whatever the filter looks like", function()
+    local output = run [[busted --list --filter . -e 'assert(not os.getenv "DQLITE_SERVERS")' |
+      grep -o '^spec/[a-z]*' | uniq]]
+    assert.equal("spec/unit\nstatus 0\n", output)
+  end)
+
+  it("runs from another directory", function()
+    assert.matches(ONE_PASSES, run("cd spec; busted -C .. " .. UNIT))
+  end)
+
+  it("fails if an example fails", function()
+    assert.matches("\n0 passed, 1 failed\nstatus 1\n$",
+      run [[echo 'it("fails", error)' >$dir/a_spec.lua; busted $dir/a_spec.lua]])
+  end)
+
+  it("starts a node and the loop for a live spec, without the user's settings", function()
+    assert.matches("luv\tnil\n.*\n[1-9]%d* passed, 0 failed\nstatus 0\n$", run [[
+      DQLITE_GUARD=0 busted "$PWD"/spec/live/client/values_spec.lua \
+        -e 'print(os.getenv "DQLITE_LOOP", (os.getenv "DQLITE_GUARD"))']])
+  end)
+
+  it("takes the Lua that a file needs", function()
+    assert.matches("LuaJIT\n.*status 0\n$",
+      run("busted --list spec/live/loop/neovim_spec.lua" .. SHOW_LUA))
+  end)
+
+  it("keeps the search path of its own Lua, but not that of another", function()
+    local script = [[echo >$dir/own.lua; LUA_PATH="$dir/?.lua;;" busted -e 'require "own"' ]]
+    assert.matches(ONE_PASSES, run(with_lua "lua5.4" .. script .. UNIT))
+    assert.matches("module 'own' not found", run(with_lua "lua5.1" .. script .. UNIT))
+  end)
+
+  it("says in one message what is missing for the specs that it is given", function()
+    assert.matches("^These specs need [^\n]*\n  %* the Lua 5.4 headers\nstatus 1\n$",
+      run "LUA_INCDIR=$dir busted")
+    assert.matches("^These specs need [^\n]*\n  %* libuv[^\n]*\nstatus 1\n$",
+      run "echo '#error' >$dir/uv.h; CPPFLAGS=-I$dir busted spec/live/client/values_spec.lua")
+    assert.matches("^The specs need GNU make[^\n]*\nstatus 1\n$",
+      run "ln -s /usr/bin/{bash,busted,dirname,lua} $dir; PATH=$dir busted")
+  end)
+end)
