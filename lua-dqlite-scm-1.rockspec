@@ -41,7 +41,10 @@ build = {
   -- When copy_directories is set, LuaRocks does not install these automatically.
   install = { conf = { "LICENSE", "README.md", "config.ld" } },
 }
+-- The specs need busted and luv. As test_dependencies, LuaRocks would download them even where the
+-- system's packages provide them.
 test = {
   type = "command",
-  command = "make test-unit SHOW_BUILD=1",
+  script = "spec/support/launch.lua",
+  flags = { "--client-rock" },
 }

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # container.sh RELEASE: runs `make demo` and `make test` in a Podman container of that Debian release,
-# without IPv6, a terminal or Git, and in a path with spaces. If the Containerfile is for this release,
+# without IPv6, a terminal or Git, and in a path with spaces. `busted` and `luarocks test` run in others,
+# with few packages, without root and without a network. If the Containerfile is for this release,
 # it also runs that image's node with a read-only root. LIMITS='--cpus=1 --memory=2g' adds options.
 # The base image is made by debootstrap, so no registry is needed, and the user's images are not touched.
 cd "$(dirname "$0")/../../.." || exit 1
@@ -59,6 +60,22 @@ in_tree() { # SCRIPT
   podman exec --workdir "$tree" user sh -ec "$1"
 }
 
+build_image() { # NAME FILE
+  podman build --cgroup-parent "$cgroup/build" --pull=never -t "$1" -f "$2" "$scratch/src"
+}
+
+build_client_image() {
+  cat >"$scratch/Containerfile" <<END
+FROM $image
+RUN apt-get update && apt-get install -y --no-install-recommends \
+  gcc libc6-dev make pkg-config lua5.4 liblua5.4-dev luarocks lua-busted lua-luv && useradd -m user
+COPY --chown=user [".", "/home/user/lua dqlite"]
+WORKDIR "/home/user/lua dqlite"
+USER user
+END
+  build_image client "$scratch/Containerfile"
+}
+
 start_node() {
   start node --read-only --read-only-tmpfs=false --cap-drop=all --volume data:/var/lib/dqlite \
     --env DQLITE_CLUSTER=localhost:9001 dqlite node --dir /var/lib/dqlite --address localhost:9001 &&
@@ -83,13 +100,18 @@ restart_node() {
 
 step 'an image of Debian' import_image
 step 'a container with the sources' start_with_sources
+step 'an image with only what the client needs' build_client_image
+for command in busted 'luarocks test' 'luarocks --lua-version 5.4 test'; do
+  LOG_LINES=400 step "$command" tests_client \
+    podman run --rm --network none --cgroup-parent "$cgroup" ${LIMITS:-} client $command
+  echo "        $(tail -n 1 "$scratch/log"), $(grep -c '^SKIP ' "$scratch/log") skipped"
+done
 step 'apt-get install make' in_tree 'apt-get update; apt-get install -y make'
 step 'make demo' in_tree 'make demo'
 LOG_LINES=400 step 'make test' in_tree 'make test'
 sed -nE 's/^(SKIP |The suites took [0-9]+ s|[0-9]+ passed)/        &/p' "$scratch/log" | sed 's/ The slowest://'
 if grep -qx "FROM ${image##*/}" examples/kubernetes/Containerfile; then
-  step 'the Containerfile' podman build --cgroup-parent "$cgroup/build" --pull=never -t dqlite \
-    -f examples/kubernetes/Containerfile "$scratch/src"
+  step 'the Containerfile' build_image dqlite examples/kubernetes/Containerfile
   step 'its node starts with a read-only root' start_node
   step 'it has TLS, the private libdqlite and its source' has_all_parts
   step 'it sorts 13 MB' sort_rows

@@ -12,6 +12,11 @@ make_rock() {
   build "$source" "$made" "$@"
 }
 
+test_rock() (
+  unset BUILD
+  cd "$source" && CFLAGS=$cflags tests_client rocks "$made" test && [ "$(ls build/client-rock)" = "$lua" ]
+)
+
 pack() {
   (mkdir -p "$scratch/rocks" && cd "$scratch/rocks" && rocks "$made" pack "$1")
 }
@@ -107,6 +112,7 @@ step 'luarocks remove' rocks "$made" remove lua-dqlite
 step 'nothing is left' nothing_left "$made"
 [ "$release" ] || { finish; exit; }
 
+step 'luarocks test' test_rock
 step 'argparse' install_argparse "$released/luadqlite"
 for rock in lua-dqlite-node lua-dqlite-tls luadqlite; do
   step "the released $rock in a tree of its own" install_released "$release" "$released/$rock" $rock
