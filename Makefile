@@ -246,6 +246,7 @@ demo-nginx:
 ## make env                print the environment for the source tree: eval "$(make -s env)"
 env:
 	@echo "export LUA_PATH='$(lua_path)' LUA_CPATH='$(lua_cpath)'"
+	@echo "export PATH='$(CURDIR)/bin':\"\$$PATH\" LUADQLITE_LUA='$(or $(LUA_BIN),$(LUA))'"
 	@$(if $(versioned),echo "unset $(strip $(versioned))",:)
 
 # Specs and checks; the last line of their output is `N passed, N failed` -------
@@ -329,7 +330,7 @@ rm -f '$(bin_dir)/luadqlite' && { \
   printf '%s\n' '#!$(or $(LUA_BIN),/usr/bin/env $(LUA))' '-- Installed for $(LUA)' \
     'package.path = [[$(installed_path)]] .. package.path' \
     'package.cpath = [[$(installed_cpath)]] .. package.cpath'; \
-  sed 1d bin/luadqlite; } >'$(bin_dir)/luadqlite' && chmod 755 '$(bin_dir)/luadqlite'
+  sed '1,/^]]/d' bin/luadqlite; } >'$(bin_dir)/luadqlite' && chmod 755 '$(bin_dir)/luadqlite'
 endef
 
 installed_libdqlite = $(call below_prefix,$(call absolute,$(LUA_CMOD)))/dqlite/libdqlite

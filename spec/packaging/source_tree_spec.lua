@@ -79,3 +79,13 @@ describe("busted", function()
       run "ln -s /usr/bin/{bash,busted,dirname,lua} $dir; PATH=$dir busted")
   end)
 end)
+
+describe("after `make env`, luadqlite", function()
+  for lua, name in pairs { ["lua5.4"] = "Lua 5.4", luajit = "LuaJIT" } do
+    it("runs with " .. name .. ", although `lua` is another version", function()
+      local output = run(with_lua "lua5.2" .. ([[eval "$(make -s env LUA=%s)"
+        bin/luadqlite --version && cd / && luadqlite --version]]):format(lua))
+      assert.matches("^" .. ("luadqlite [^\n]*" .. name .. ".*"):rep(2) .. "status 0\n$", output)
+    end)
+  end
+end)
