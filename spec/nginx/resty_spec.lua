@@ -1,10 +1,10 @@
 -- resty.dqlite, as handlers written for lua-resty-mysql use it.
 -- Tags: #quick
 
-local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
 local nginx = require "spec.support.nginx"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
+local watchdog = require "spec.support.watchdog"
 
 -- Runs the posted code, and returns its results, one on each line.
 local RUN = [[
@@ -627,22 +627,25 @@ describe("resty.dqlite, on a cluster,", function()
     end
   end)
 
-  -- Servers since 1.18.2 refuse even to open the database.
+  -- Servers since 1.18.2 refuse even to open the database. Older ones refuse the query, which is
+  -- then retried. The attempts are limited, because a deadline could fall in the middle of one.
   it("uses exactly this node with the option direct", function()
     local follower = members:followers()[1].address
-    attempts.with_growing_timeout(0.5, function(seconds) -- it is asked until the timeout
-      local got = run(([[
-        db = resty:new()
-        db:set_timeout(%d)
-        local host, port = ("%s"):match "^(.*):(%%d+)$"
-        local res, err, errcode = db:connect { host = host, port = tonumber(port), direct = true }
-        if res then res, err, errcode = db:query "SELECT 1" end
-        return res, err, errcode, db:last_error().kind]])
-        :format(math.floor(1000 * seconds), follower))
-      assert.equal("nil", got[1])
-      assert.equal("not_leader", got[4], got[2])
-      assert.matches("^%d+$", got[3])
-    end)
+    local got = run(([[
+      db = resty:new()
+      db:set_timeout(%s)
+      local host, port = ("%s"):match "^(.*):(%%d+)$"
+      assert(db:connect { host = host, port = tonumber(port), direct = true })
+      local retry = require "dqlite.client.retry"
+      local pause = retry.pause
+      function retry.pause(loop, tries, ...) return tries < 3 and pause(loop, tries, ...) end
+      local res, err, errcode = db:query "SELECT 1"
+      retry.pause = pause
+      return res, err, errcode, db:last_error().kind]]):format(1000 * watchdog.SECONDS, follower))
+    assert.equal("nil", got[1])
+    assert.equal("not_leader", got[4], got[2])
+    assert.matches(follower, got[2], 1, true)
+    assert.matches("^%d+$", got[3])
   end)
 
   it("shares no connections between objects that differ in `consistency`", function()
