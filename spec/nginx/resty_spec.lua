@@ -550,11 +550,16 @@ describe("resty.dqlite, on one node,", function()
 
   describe("when the node hangs", function()
     before_each(function()
-      run [[db = support.open { pool = "hangs" } assert(db:query "SELECT 1") db:set_keepalive()]]
+      run [[
+        db = support.open { pool = "hangs" }
+        require "spec_shared".used_at = require "dqlite.core".now()
+        assert(db:query "SELECT 1")
+        db:set_keepalive()]]
       members.nodes[1]:freeze()
     end)
     after_each(function()
       members.nodes[1]:thaw()
+      run [[require "spec.support.library_clock".reset()]]
       members:wait_for_leader()
     end)
 
@@ -563,6 +568,8 @@ describe("resty.dqlite, on one node,", function()
         local now = require "dqlite.core".now
         db = support.open { pool = "hangs" }
         db:set_timeouts(3600000, 3600000, 300)
+        -- After an idle second, a ping would time out, and the write would never be sent.
+        require "spec.support.library_clock".shift(require "spec_shared".used_at - now())
         local began = now()
         local res, err, errcode = db:query "INSERT INTO left VALUES (2)"
         local took, known = now() - began, db:last_error()
