@@ -1,7 +1,7 @@
 -- dqlite.migrate. Needs no DQLITE_SERVERS.
 -- Tags: #quick #blocking #concurrent
 
-local attempts = require "spec.support.attempts"
+local clock = require "spec.support.library_clock"
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
@@ -27,6 +27,7 @@ describe("dqlite.migrate", function()
       patient { database = ("migrated_%d_"):format(databases) }))
   end)
   after_each(function() pool:close(0) end)
+  after_each(clock.reset)
 
   local function tables()
     return assert(pool:fetchcol [[SELECT name FROM sqlite_schema
@@ -383,30 +384,41 @@ describe("dqlite.migrate", function()
   end
 
   it("waits until the database is restored", function()
+    local uses = 0
+    pool:close(0)
+    pool = assert(dqlite.create_pool(three:addresses(), patient {
+      database = pool.settings.database,
+      setup = function()
+        uses = uses + 1
+        if uses == 4 then clock.shift(pool.settings.timeout) end -- before the third try
+      end,
+    }))
     assert(pool:execute "CREATE TABLE dqlite_restoring (id TEXT, step INTEGER)")
-    attempts.with_growing_timeout(0.5, function(timeout)
-      local version, err = dqlite.migrate(pool, { "CREATE TABLE a (n)" }, { timeout = timeout })
-      assert.is_nil(version)
-      assert.matches("is being restored", err.message)
-    end)
+    local version, err = dqlite.migrate(pool, { "CREATE TABLE a (n)" })
+    assert.is_nil(version)
+    assert.matches("is being restored", err.message)
+    assert.equal(4, uses)
     assert(pool:execute "DROP TABLE dqlite_restoring")
     assert.equal(1, dqlite.migrate(pool, { "CREATE TABLE a (n)" }))
   end)
 
   it("says what it has waited for if the time runs out in the middle of a try", function()
-    attempts.with_growing_timeout(1, function(timeout)
-      local one, uses = cluster.start { nodes = 1 }, 0
-      local own = assert(dqlite.create_pool(one:addresses(), patient { setup = function()
+    local one, uses = cluster.start { nodes = 1 }, 0
+    local own = assert(dqlite.create_pool(one:addresses(), patient {
+      setup = function()
         uses = uses + 1
         if uses == 3 then one.nodes[1]:freeze() end
-      end }))
-      assert(own:execute "CREATE TABLE dqlite_restoring (id TEXT, step INTEGER)")
-      local _, err = dqlite.migrate(own, { "CREATE TABLE a (n)" }, { timeout = timeout })
-      own:close(0)
-      one:stop()
-      assert.equal(3, uses)
-      assert.matches("is being restored", err.message)
-    end)
+      end,
+      on_event = function(event)
+        if uses == 3 and event.name == "query_start" then clock.let_time_out() end
+      end,
+    }))
+    assert(own:execute "CREATE TABLE dqlite_restoring (id TEXT, step INTEGER)")
+    local _, err = dqlite.migrate(own, { "CREATE TABLE a (n)" }, { timeout = clock.HOUR })
+    own:close(0)
+    one:stop()
+    assert.equal(3, uses)
+    assert.matches("is being restored", err.message)
   end)
 
   it("reads numbered files", function()
