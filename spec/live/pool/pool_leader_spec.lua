@@ -1,6 +1,7 @@
 -- A pool on a cluster whose leader changes.
 -- Tags: #quick #blocking #concurrent
 local cluster = require "spec.support.cluster"
+local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"
@@ -41,6 +42,7 @@ describe("a pool on a cluster", function()
     function()
       open { max_size = 1 }
       three:leader():kill()
+      dqlite.sleep(2 * core.IDLE_CHECK_SECONDS) -- a connection that was just used is not checked
       local conn = assert(pool:acquire())
       assert.equal(three:leader().address, conn.address)
       assert(conn:execute "INSERT INTO t VALUES (1)")
