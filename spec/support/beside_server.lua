@@ -52,12 +52,25 @@ end
 
 local function pack(...) return { n = select("#", ...), ... } end
 
---- Starts a call that gets no answer in a new coroutine, and returns once it waits.
+--- Lets the server ignore ALL. Returns a function that tells whether it has been asked.
+function here.keep_silent()
+  local is_asked = false
+  here.source:on(here.ALL, function()
+    is_asked = true
+    return {}
+  end)
+  return function() return is_asked end
+end
+
+--- Starts a call that gets no answer in a new coroutine, and returns once it waits and the server
+-- has its request. On a connection that has been idle, the first wait is for a ping.
 -- @treturn table a task, which returns a list of the call's results
 function here.wait_in_vain(conn, method)
-  here.source:on(here.ALL, {})
+  local is_asked = here.keep_silent()
   local task = dqlite.spawn(function() return pack(conn[method or "fetchall"](conn, here.ALL)) end)
-  eventually("the call waits", function() return state_of(conn).channel.stream.wait.thread end)
+  eventually("the call waits", function()
+    return is_asked() and state_of(conn).channel.stream.wait.thread
+  end)
   return task
 end
 

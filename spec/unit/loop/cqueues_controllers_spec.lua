@@ -27,16 +27,6 @@ local ENDLESS = { timeout = clock.HOUR, connect_timeout = clock.HOUR }
 
 local function fd_of(conn) return state_of(conn).channel.stream.sock:fd() end
 
--- Lets the server ignore ALL. Returns a function that tells whether it has been asked.
-local function keep_silent()
-  local is_asked = false
-  here.source:on(ALL, function()
-    is_asked = true
-    return {}
-  end)
-  return function() return is_asked end
-end
-
 setup(no_probes.install)
 teardown(no_probes.remove)
 
@@ -198,7 +188,7 @@ describe("several controllers", function()
       function() pool:with(function(conn) conn:fetchval(ALL) end) end,
       function() pool:transaction(function(conn) conn:fetchval(ALL) end) end,
     } do
-      local is_asked = keep_silent()
+      local is_asked = here.keep_silent()
       second:wrap(use)
       second:wrap(function() pool:ping() end) -- waits for the connection
       step_until("the server is asked", is_asked)
@@ -213,7 +203,7 @@ describe("several controllers", function()
 
   it("let a connection be collected when they are closed during its call", function()
     local kept = setmetatable({}, { __mode = "v" })
-    local is_asked = keep_silent()
+    local is_asked = here.keep_silent()
     second:wrap(function()
       local conn = connect()
       kept[1] = conn
