@@ -6,6 +6,7 @@ local collect = require "spec.support.finalizers".collect
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local fake_tcp = require "spec.support.fake.tcp"
+local patient = require "spec.support.patient"
 local state_of = require "dqlite.util.class".state_of
 
 local here = {
@@ -38,7 +39,7 @@ end
 function here.run(fn, ...) return beside_luv.run(here.controller, fn, ...) end
 
 --- Opens a connection to the server.
-function here.connect(opts) return assert(dqlite.connect(here.server.address, opts)) end
+function here.connect(opts) return assert(dqlite.connect(here.server.address, patient(opts))) end
 
 --- Returns an answer of `n` frames with one row each, which contains the frame's number or this
 -- value.

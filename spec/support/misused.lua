@@ -5,6 +5,7 @@ local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local fake_tcp = require "spec.support.fake.tcp"
 local paths = require "spec.support.paths"
+local patient = require "spec.support.patient"
 local raises = require "spec.support.raises"
 
 local misused = {}
@@ -34,7 +35,7 @@ end
 
 --- Opens a connection to it.
 function misused.connect(opts)
-  return assert(dqlite.connect(misused.server.address, opts))
+  return assert(dqlite.connect(misused.server.address, patient(opts)))
 end
 
 local function use_of(conn, path, text)

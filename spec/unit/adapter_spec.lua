@@ -7,6 +7,7 @@ local eventually = require "spec.support.eventually"
 local fake = require "spec.support.fake"
 local fake_tcp = require "spec.support.fake.tcp"
 local handles = require "spec.support.handles"
+local patient = require "spec.support.patient"
 local raises = require "spec.support.raises"
 local stderr = require "spec.support.stderr"
 local watchdog = require "spec.support.watchdog"
@@ -88,7 +89,7 @@ describe("a loop of an adapter", function()
   end
 
   local function connect()
-    return assert(dqlite.connect(server.address, { loop = loop }))
+    return assert(dqlite.connect(server.address, patient { loop = loop }))
   end
 
   it("has a name and a clock", function()

@@ -8,6 +8,7 @@ local fake = require "spec.support.fake"
 local fake_tcp = require "spec.support.fake.tcp"
 local handles = require "spec.support.handles"
 local no_probes = require "spec.support.no_probes"
+local patient = require "spec.support.patient"
 local stderr = require "spec.support.stderr"
 
 local close = rawget(coroutine, "close") -- Lua 5.4
@@ -31,7 +32,7 @@ end
 local function stop() server:finish() end
 
 local function connect(opts)
-  return assert(dqlite.connect(server.address, opts))
+  return assert(dqlite.connect(server.address, patient(opts)))
 end
 
 -- Answers a query in two parts: one now, the other on demand.

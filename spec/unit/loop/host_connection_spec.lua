@@ -7,6 +7,7 @@ local fake = require "spec.support.fake"
 local fake_tcp = require "spec.support.fake.tcp"
 local handles = require "spec.support.handles"
 local no_probes = require "spec.support.no_probes"
+local patient = require "spec.support.patient"
 local raises = require "spec.support.raises"
 local state_of = require "dqlite.util.class".state_of
 local subprocess = require "spec.support.subprocess"
@@ -53,7 +54,7 @@ local function run(fn)
 end
 
 local function connect()
-  return assert(dqlite.connect(server.address, { timeout = watchdog.SECONDS }))
+  return assert(dqlite.connect(server.address, patient()))
 end
 
 -- Starts a call that the server never answers. Its outcome will be in the table.

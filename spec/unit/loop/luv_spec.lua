@@ -43,7 +43,7 @@ end
 local function stop() server:finish() end
 
 local function connect(opts)
-  return assert(dqlite.connect(server.address, opts))
+  return assert(dqlite.connect(server.address, patient(opts)))
 end
 
 local function frame(value, more)
@@ -179,7 +179,7 @@ describe("connections under luv", function()
       local tasks = {}
       for i = 1, 100 do
         tasks[i] = dqlite.spawn(function()
-          local conn = connect(patient())
+          local conn = connect()
           local text = ("SELECT %d"):format(i)
           source:on(text, frames(1, i))
           for _ = 1, 4 do

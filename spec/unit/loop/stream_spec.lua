@@ -9,6 +9,7 @@ local fake_tcp = require "spec.support.fake.tcp"
 local handles = require "spec.support.handles"
 local luv = require "dqlite.loop.backend.luv"
 local no_probes = require "spec.support.no_probes"
+local patient = require "spec.support.patient"
 local watchdog = require "spec.support.watchdog"
 
 local HELLO = fake.frame("WELCOME", { heartbeat = 15000 })
@@ -158,7 +159,7 @@ end)
 local function with_connection(fn, opts)
   return function()
     dqlite.run(function()
-      local conn = assert(dqlite.connect(server.address, opts or { timeout = watchdog.SECONDS }))
+      local conn = assert(dqlite.connect(server.address, patient(opts)))
       fn(conn)
       conn:close()
     end)
