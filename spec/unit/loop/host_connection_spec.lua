@@ -137,6 +137,7 @@ describe("connections on the loop of a host", function()
 
   it("continue when the host reports them as ready, and not before", function()
     local conn, value = run(connect), nil
+    clock.shift(-clock.HOUR) -- a connection that has been idle would be pinged first
     host:spawn(function() value = conn:fetchval "SELECT 1" end)
     host:step()
     clock.shift(-clock.HOUR) -- an overdue answer would be looked for without a report
@@ -295,6 +296,7 @@ describe("a single connection", function()
 
   it("does not affect other connections", function()
     local first, second, values = run(connect), run(connect), {}
+    clock.shift(-clock.HOUR) -- a connection that has been idle would be pinged first
     for i, conn in ipairs { first, second } do
       host:spawn(function() values[i] = conn:fetchval "SELECT 1" end)
     end

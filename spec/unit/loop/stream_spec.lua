@@ -234,6 +234,7 @@ describe("a call over a real socket", function()
 
   it("ends when another coroutine closes the connection", with_connection(function(conn)
     answer_with "EXEC_SQL"
+    clock.shift(-clock.HOUR) -- a connection that has been idle would be pinged first
     local task = dqlite.spawn(function() conn:close() end)
     assert.matches("another coroutine", assert_fails("closed", true, conn))
     task:wait()
