@@ -1,10 +1,14 @@
 --- Reads the files of a node, and changes those of a stopped one as bad disks and bugs do.
 local consistently = require "spec.support.consistently"
+local eventually = require "spec.support.eventually"
 local files = require "dqlite.node.files"
 local pages = require "dqlite.node.pages"
 local raft_wire = require "spec.support.raft_wire"
 local scratch = require "spec.support.scratch"
 local storage = require "dqlite.node_core".storage
+
+-- From its first write on, libdqlite keeps this many unused open segments of this size ready.
+local SPARE_SEGMENTS, SEGMENT_BYTES = 2, 8 * 2 ^ 20
 
 local damage = {}
 
@@ -47,9 +51,24 @@ function damage.is_stored(dir, text)
   return consistently(dir, function() return find(dir, text) end) ~= nil
 end
 
---- Copies the directory of an idle node, as a crash would leave it.
+local function has_spare_segments(dir)
+  local count = 0
+  for _, segment in ipairs(files.list(dir).open) do
+    local runs = files.scan(segment, false)
+    if not runs[1] and runs.size >= SEGMENT_BYTES then count = count + 1 end
+  end
+  return count >= SPARE_SEGMENTS
+end
+
+--- Copies the directory of an idle node, as a crash would leave it. It first waits for the spare
+-- segments, which the node allocates in the background, so that every copy has the same ones.
+-- @tparam string dir of a running node that has written since its start, or a copy of that
+-- @tparam string to
 -- @treturn string the path `to`
 function damage.copy(dir, to)
+  eventually("the spare segments in " .. dir .. " are allocated", function()
+    return consistently(dir, has_spare_segments)
+  end)
   consistently(dir, function()
     local errors = scratch.run(".", ("rm -rf %s; cp -r %s %s 2>&1"):format(to, dir, to))
     assert(errors == "", errors)

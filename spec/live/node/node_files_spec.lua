@@ -5,6 +5,7 @@ local damage = require "spec.support.damage"
 local eventually = require "spec.support.eventually"
 local files = require "dqlite.node.files"
 local nodes = require "spec.support.nodes"
+local preload = require "spec.support.preload"
 local scratch = require "spec.support.scratch"
 
 local ROWS = 25 -- the snapshot has about 20 of them
@@ -212,5 +213,33 @@ describe("dqlite.node", function()
     local _, err = nodes.make { dir = dir }:start()
     assert.is_nil(err.name)
     assert.matches(closed.name .. ": Is a directory", err.message, 1, true)
+  end)
+end)
+
+describe("the copy of a running node", function()
+  local SLOW_ALLOCATION = [[
+    #include <errno.h>
+    #include <fcntl.h>
+    #include <unistd.h>
+    int posix_fallocate64(int fd, off64_t offset, off64_t size) {
+      if (size >= 1 << 20) usleep(200000);
+      return ftruncate64(fd, offset + size) ? errno : 0;
+    }
+    int posix_fallocate(int fd, off_t offset, off_t size) {
+      return posix_fallocate64(fd, offset, size);
+    }]]
+
+  it("has complete spare segments, even if allocating them is slow", function()
+    assert.equal("open-1 8388608\nopen-2 8388608\nopen-3 8388608\n", preload(SLOW_ALLOCATION, [[
+      local nodes = require "spec.support.nodes"
+      nodes.open()
+      local node = nodes.start {}
+      assert(nodes.with_connection(node.address, function(conn)
+        return conn:execute "CREATE TABLE t (v)"
+      end))
+      require "spec.support.damage".copy(node.dir, arg[1])
+      io.write(require "spec.support.scratch".run(arg[1], "stat -c '%n %s' open-*"))
+      node:stop()
+      nodes.close()]]))
   end)
 end)
