@@ -245,16 +245,21 @@ describe("cluster:restore", function()
 
   it("goes on after a timeout, or says what to do", function()
     local front, path = proxy.start(three:leader().address), large_file(8000)
-    local function restore(timeout)
-      local slow = { timeout = timeout, translate = function() return front.address end }
+    local function restore(timeout, on_event)
+      local slow = { timeout = timeout, on_event = on_event,
+        translate = function() return front.address end }
       return assert(dqlite.cluster(front.address, slow)):restore(new_name(), path)
     end
-    front:hang_after(8000) -- more than the answers of one transaction, and less than all
     attempts.with_growing_timeout(1, function(timeout)
-      front:reset()
-      assert.is_true(restore(timeout))
+      local held -- the event at the end of the one statement that gets no response
+      assert.is_true(restore(timeout, function(event)
+        if held or not (event.sql or ""):find "dqlite_restoring SET step" then return end
+        if event.name == "query_start" then return front:hang_after(0) end
+        held = event
+        front:pass()
+      end))
+      assert.equal("timeout", held.error.kind)
     end)
-    assert.is_true(front:count() > 2)
     front:hang_after(2000)
     attempts.with_growing_timeout(0.5, function(timeout)
       assert.matches("Restore it again", select(2, restore(timeout)).message)
