@@ -53,7 +53,7 @@ LUA_INCDIR ?= $(firstword $(patsubst -I%,%,$(shell \
   $(if $(lua_package),/usr/include))
 # The interpreter of the command luadqlite
 LUA_BIN ?= $(shell for name in $(lua_names); do \
-  $$name -e 'assert(_VERSION == "Lua $(LUA_VERSION)")' 2>/dev/null && command -v $$name && break; done)
+  $$name -e 'assert(_VERSION == "Lua $(LUA_VERSION)")' >/dev/null 2>&1 && command -v $$name && break; done)
 
 # A library outside of the system's directories is also found there at run time.
 rpath := -Wl,-rpath,

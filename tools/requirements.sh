@@ -40,7 +40,7 @@ need_compiler() {
 
 need_lua() {
   need "the $lua_name interpreter" "$LUA_BIN" -e ''
-  need "the $lua_name headers" has_header lua.h
+  need "the $lua_name headers; if they are installed elsewhere, set LUA_INCDIR" has_header lua.h
 }
 
 need_test_tools() {

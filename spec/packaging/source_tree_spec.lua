@@ -1,7 +1,8 @@
--- The commands that people type in the source tree. spec/packaging/install also runs
--- `luarocks test`, and `busted` on a system that has only what the client needs.
+-- The commands that people type in the source tree. spec/packaging/install also runs them in
+-- full, on a system that has only what the client needs.
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
+local watchdog = require "spec.support.watchdog"
 
 local UNIT = "spec/unit/binding/values_spec.lua --filter='null light userdata'"
 local ONE_PASSES = "\n1 passed, 0 failed\nstatus 0\n$"
@@ -59,6 +60,32 @@ describe("busted", function()
         -e 'print(os.getenv "DQLITE_LOOP", (os.getenv "DQLITE_GUARD"))']])
   end)
 
+  it("takes the loop that most files prefer, unless there are unit specs", function()
+    local list = [[busted --list -p none -e 'print(os.getenv "DQLITE_LOOP")' spec/live/pool ]]
+    assert.matches("^luv\n", run(list))
+    assert.matches("^blocking\n", run("DQLITE_LOOP=luv " .. list .. "spec/unit/wire_spec.lua"))
+  end)
+
+  it("is not misled by CDPATH, LUA_INIT or --cpath", function()
+    assert.matches(ONE_PASSES, run [[mkdir -p $dir/spec/support; export CDPATH=$dir
+      LUA_INIT='print(1)' busted --cpath='./?.so' spec/unit/config/tls_spec.lua \
+        --filter=excludes]])
+  end)
+
+  -- Ctrl-C may also interrupt the first example, so the second one waits too. `cat` ends once no
+  -- process is left that holds the pipe.
+  for name, kill in pairs { ["Ctrl-C"] = "kill -INT -- -$!", SIGKILL = "kill -KILL $!" } do
+    it("ends the whole run after " .. name, function()
+      assert.equal("status 0\n", run(([[
+        echo 'local function wait() require "luv".sleep(%d) end
+          it("begins", function() io.stderr:write "ready\n" wait() end)
+          it("continues", function() wait() io.stderr:write "done\n" end)' >$dir/a_spec.lua
+        mkfifo $dir/pipe; set -m
+        busted $dir/a_spec.lua >/dev/null 2>$dir/pipe & disown; set +m
+        { grep -q ready; %s; cat; } <$dir/pipe]]):format(1000 * watchdog.SECONDS, kill)))
+    end)
+  end
+
   it("takes the Lua that a file needs", function()
     assert.matches("LuaJIT\n.*status 0\n$",
       run("busted --list spec/live/loop/neovim_spec.lua" .. SHOW_LUA))
@@ -71,12 +98,27 @@ describe("busted", function()
   end)
 
   it("says in one message what is missing for the specs that it is given", function()
-    assert.matches("^These specs need [^\n]*\n  %* the Lua 5.4 headers\nstatus 1\n$",
+    assert.matches("^These specs need [^\n]*\n  %* the Lua 5.4 headers[^\n]*\nstatus 1\n$",
       run "LUA_INCDIR=$dir busted")
     assert.matches("^These specs need [^\n]*\n  %* libuv[^\n]*\nstatus 1\n$",
       run "echo '#error' >$dir/uv.h; CPPFLAGS=-I$dir busted spec/live/client/values_spec.lua")
     assert.matches("^The specs need GNU make[^\n]*\nstatus 1\n$",
       run "ln -s /usr/bin/{bash,busted,dirname,lua} $dir; PATH=$dir busted")
+  end)
+end)
+
+describe("luarocks test", function()
+  it("refuses specs that need a node", function()
+    assert.matches("^`luarocks test` runs only unit specs.*status 1\n$",
+      run "BUILD=$dir luarocks test -- spec/live/client/values_spec.lua")
+  end)
+
+  it("uses the Lua and the tree of LuaRocks, and skips the specs of other rocks", function()
+    assert.matches("Lua 5.3\n.*\nSKIP [^\n]*lua%-dqlite%-tls.* 0 failed\nstatus 0\n$", run([[
+      install -D /dev/null $dir/tree/share/lua/5.3/own.lua
+      echo "rocks_trees = { '$dir/tree' }" >$dir/config.lua
+      export LUAROCKS_CONFIG=$dir/config.lua BUILD=$dir CFLAGS=-O0
+      luarocks --lua-version=5.3 test -- -e 'require "own"' spec/unit/config]] .. SHOW_LUA))
   end)
 end)
 

@@ -178,7 +178,7 @@ describe("the choice of suites", function()
     assert.equal(quick, files_in("gate", ", system$"))
   end)
 
-  it("delays another kind of call in each round of `make test-jitter`", function()
+  it("delays a different kind of call in each round of `make test-jitter`", function()
     local output = run [=[
       make -s BUILD=$dir/build jitter-library
       cat >$dir/calls.lua <<'END'

@@ -3,27 +3,36 @@
 # among busted's arguments need, and runs busted. It installs nothing. The first four arguments describe
 # the Lua of the caller, launch.lua. --client-rock tests only the client, with that Lua.
 set -uo pipefail
+unset CDPATH
 cd "$(dirname "$0")/../.." || exit 1
 . spec/support/environment.sh
-readonly caller=$1 caller_bin=$2 caller_path=$3 caller_cpath=$4
+caller=$1 caller_bin=$2 caller_path=$3 caller_cpath=$4
 shift 4
 arguments=() roots=() target=all
+
+fail() {
+  echo "$1" >&2
+  exit 1
+}
 
 # The build has a directory of its own, in which the specs find no modules of the node or of TLS.
 select_client_rock() {
   local version=${caller#lua} headers
-  headers=$(luarocks --lua-dir="${caller_bin%/*/*}" --lua-version="${version/jit/5.1}" \
-    config variables.LUA_INCDIR 2>/dev/null) && export LUA_INCDIR=$headers
+  local luarocks=(luarocks --lua-dir="${caller_bin%/*/*}" --lua-version="${version/jit/5.1}")
+  headers=$("${luarocks[@]}" config variables.LUA_INCDIR) && export LUA_INCDIR=$headers
+  # The user's variables come last here, since they may be meant for another version of Lua.
+  caller_path="$("${luarocks[@]}" path --lr-path);;$caller_path"
+  caller_cpath="$("${luarocks[@]}" path --lr-cpath);;$caller_cpath"
   export LUA=$caller LUA_BIN=$caller_bin BUILD=${BUILD:-build}/client-rock
   target=client
-}
+} 2>/dev/null
 
 parse_arguments() {
   while [ $# -gt 0 ]; do
     case $1 in
       --client-rock) select_client_rock ;;
-      --lua) shift && LUA=${1##*/} ;; # busted would change the interpreter, but not the build
-      --lua=*) LUA=${1##*[=/]} ;;
+      --lua) shift && LUA=$1 ;; # busted would change the interpreter, but not the build
+      --lua=*) LUA=${1#*=} ;;
       -C | --directory) shift ;; # this script has already changed to it
       --directory=*) ;;
       --filter | --filter-out) arguments+=("${@:1:2}") && shift ;; # a pattern may look like a path
@@ -33,23 +42,19 @@ parse_arguments() {
   done
 }
 
-# planned COLUMN: prints the distinct folders (1), Luas (2) or loops (3) of the selected files
-planned() {
-  cut -d ' ' -f "$1" <<<"$plan" | sort -u
-}
-
-# common COLUMN DEFAULT: prints the Lua or loop that all files prefer, or else the default
-common() {
-  local values
-  values=$(planned "$1")
-  if [[ -n $values && $values != *$'\n'* ]]; then echo "$values"; else echo "$2"; fi
+# preferred COLUMN DEFAULT: prints the Lua (2) or the loop (3) that most files of the plan prefer
+preferred() {
+  awk -v column="$1" -v best="$2" '
+    { files[$column] += NF - 4 }
+    END { for (name in files) if (files[name] > most) { best = name; most = files[name] }; print best }
+  ' <<<"$plan"
 }
 
 # The caller may have found busted and luv in a tree of LuaRocks.
 set_search_paths() {
   local variables
   variables=$(make -s env) && eval "$variables" || exit 1
-  [ "$LUA" != "$caller" ] || LUA_PATH+=$caller_path LUA_CPATH+=$caller_cpath
+  [ "$LUA" != "$caller" ] || LUA_PATH="${LUA_PATH%;}$caller_path;;" LUA_CPATH="${LUA_CPATH%;}$caller_cpath;;"
 }
 
 # require PURPOSE: ends this script with a list of what the system lacks, without make's own complaint
@@ -65,23 +70,28 @@ build() {
 
 prepare() {
   local purpose=unit
-  [[ $(planned 1) == ?(unit) ]] || purpose=live
-  [[ $(planned 1) != *nginx* ]] || purpose=nginx
+  [[ $folders == ?(unit) ]] || purpose=live
+  [[ $folders != *nginx* ]] || purpose=nginx
+  [[ $target = all || $purpose = unit ]] || fail '`luarocks test` runs only unit specs. Use `busted FILE`.'
   require $purpose
   build "$LUA" $target spec-modules
   [ $purpose = unit ] || { build lua5.4 all spec-modules && provide_lua54; } # for the nodes
   [ $purpose != nginx ] || build luajit all spec-modules
 }
 
-command -v make >/dev/null || { echo 'The specs need GNU make. Install it, and run them again.' >&2; exit 1; }
+command -v make >/dev/null || fail 'The specs need GNU make. Install it, and run them again.'
 parse_arguments "$@"
 plan=$(find "${roots[@]:-spec/unit}" -name '*_spec.lua' | sed -n 's|^\./||; \|^spec/.*/|p' |
   "$caller_bin" -e 'dofile "spec/support/selection.lua".print_suites("own", "own", "")') || exit 1
-[ "$(planned 1)" != unit ] || unset DQLITE_LOOP # unit specs choose their loops themselves
-export LUA=${LUA:-$(common 2 lua5.4)} DQLITE_LOOP=${DQLITE_LOOP:-$(common 3 blocking)}
+folders=$(cut -d ' ' -f 1 <<<"$plan" | sort -u)
+[[ $folders != *unit* ]] || DQLITE_LOOP=blocking # unit specs choose their loops themselves
+export LUA=${LUA:-$(preferred 2 lua5.4)} DQLITE_LOOP=${DQLITE_LOOP:-$(preferred 3 blocking)}
 export ONLY_SERVER=${ONLY_SERVER-ours}
 set_search_paths
 prepare
 # In this order, the servers start inside the network.
-wrappers=$(for folder in $(planned 1); do wrapper_of "$folder"; done | sort -u)
-exec $wrappers "$(make -s interpreter)" spec/support/run_specs.lua "${arguments[@]}"
+wrappers=$(for folder in $folders; do wrapper_of "$folder"; done | sort -u)
+# By itself, busted would continue with the next example after Ctrl-C. This shell ends at once, or when
+# the caller does, and takes busted with it.
+exec setpriv --pdeathsig KILL bash -c 'setpriv --pdeathsig KILL "$@" <&0 & wait $!' - \
+  $wrappers "$(make -s interpreter)" spec/support/run_specs.lua "${arguments[@]}"

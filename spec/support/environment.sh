@@ -1,9 +1,9 @@
 # The environment of the specs. Each script through which a user starts them sources this file.
 
-PATH+=:/usr/sbin:/sbin # nginx is there, and a user does not have them
+PATH+=:/usr/sbin:/sbin # nginx is there, but they are not in an ordinary user's PATH
 
-# The user's settings for `luadqlite` must not reach the nodes and commands of the specs.
-for name in "${!DQLITE_@}" NO_COLOR NOTIFY_SOCKET; do
+# The user's settings for Lua and `luadqlite` must not reach the nodes and commands of the specs.
+for name in "${!DQLITE_@}" "${!LUA_INIT@}" NO_COLOR NOTIFY_SOCKET; do
   case $name=${!name:-} in
     DQLITE_CFLAGS=* | DQLITE_LIBS=*) ;;                 # for the build
     DQLITE_LOOP=* | DQLITE_SERVERS=* | DQLITE_TLS=1) ;; # for the specs

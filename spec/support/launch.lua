@@ -9,5 +9,5 @@ local unpack = table.unpack or rawget(_G, "unpack")
 local words = { support .. "busted.sh", selection.LUA, subprocess.interpreter(), package.path,
   package.cpath, unpack(arg) }
 for i, word in ipairs(words) do words[i] = subprocess.quote(word) end
-local status = os.execute(table.concat(words, " "))
+local status = os.execute("exec " .. table.concat(words, " "))
 os.exit((status == true or status == 0) and 0 or 1)

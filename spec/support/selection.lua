@@ -20,6 +20,8 @@ local BLOCKING = { ["live/app"] = true, ["live/command"] = true, ["live/node"] =
 --- The running Lua, by its name in the Makefile.
 selection.LUA = rawget(_G, "jit") and "luajit" or "lua" .. _VERSION:match "%d%.%d"
 
+local BUILT_MODULES = package.cpath:match "[^;]*" -- before busted's --cpath is put in front of it
+
 local function folder_of(path)
   return path:match "spec/(.*)/"
 end
@@ -67,7 +69,7 @@ end
 -- for the C module of that rock. An installed one does not count: it is not the code under test.
 function selection.missing_rock(tag)
   if KINDS[tag] ~= "rock" then return nil end
-  local module = io.open((package.cpath:match "[^;]+":gsub("%?", "dqlite/" .. tag .. "_core")))
+  local module = io.open((BUILT_MODULES:gsub("%?", "dqlite/" .. tag .. "_core")))
   if not module then return ("it needs lua-dqlite-%s, which is not in this build"):format(tag) end
   module:close()
 end

@@ -1,7 +1,7 @@
 --- Programs in separate processes, run with the interpreter of the specs, and forked children.
 local subprocess = {}
 
---- Returns the command that has started this Lua.
+--- Returns the command that started this Lua.
 function subprocess.interpreter()
   local i = 0
   while arg[i - 1] do i = i - 1 end
