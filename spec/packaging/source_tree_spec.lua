@@ -66,6 +66,11 @@ describe("busted", function()
     assert.matches("^blocking\n", run("DQLITE_LOOP=luv " .. list .. "spec/unit/wire_spec.lua"))
   end)
 
+  it("runs a live spec on an adapter, as examples/adapters/README.md shows", function()
+    assert.matches("\n[1-9]%d* passed, 0 failed\nstatus 0\n$",
+      run(scratch.read "examples/adapters/README.md":match "DQLITE_LOOP=[^\n]* busted [^\n]*"))
+  end)
+
   it("is not misled by CDPATH, LUA_INIT or --cpath", function()
     assert.matches(ONE_PASSES, run [[mkdir -p $dir/spec/support; export CDPATH=$dir
       LUA_INIT='print(1)' busted --cpath='./?.so' spec/unit/config/tls_spec.lua \

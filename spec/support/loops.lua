@@ -111,16 +111,15 @@ end
 -- its own loops.
 local function prefer(loop)
   local library, forks = require "dqlite.loop", require "dqlite.core".forks
-  local select_other, beside_other, process = library.select, library.beside, forks()
+  local select_other, concurrent_other, process = library.select, library.concurrent, forks()
   loop.report = loop.report or require "dqlite.loop.suspend".report
   function library.select(name)
-    select_other "blocking" -- so that luv's loop is noticed before a fork
-    if name == nil and forks() == process then return loop end
+    if name == nil and forks() == process then name = loop end
     return select_other(name) -- a tail call, so that errors name the caller
   end
-  function library.beside()
-    if forks() == process then return loop end
-    return beside_other()
+  function library.concurrent()
+    if forks() == process then return select_other(loop) end
+    return concurrent_other()
   end
 end
 
