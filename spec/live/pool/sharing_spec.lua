@@ -141,6 +141,9 @@ live.each("reads that share a connection", function(server)
   it("stop running on the node once they have been sent again", function()
     open()
     if not live.is_guarded(server:connect()) then return pending "the node is not guarded" end
+    if require "dqlite.node_core".version_number() < 11803 then
+      return pending "before 1.18.3, no read can overtake a running statement"
+    end
     local COUNT = live.NUMBERS .. "SELECT count(*) FROM c"
     local function read(rows) return pool:fetchval(COUNT, rows) end
     eventually("a read was given up behind a slow one", function()
