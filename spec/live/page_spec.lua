@@ -11,7 +11,7 @@ local function run(text)
   return subprocess.output_of("spec/support/run_page.sh " .. path .. " 2>&1")
 end
 
-describe("a page #tools", function()
+describe("a page #tools #namespaces", function()
   for text, message in pairs {
     ["```lua\nprint(1 + 1) --> 3\n```"] = ":3: printed:\n2\nexpected:\n3\n",
     ["```lua\nrequire 'dqlite'.connect '10.0.0.1:9001':execute '?'\n```"] = "a statement failed",

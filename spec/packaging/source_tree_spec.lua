@@ -71,6 +71,13 @@ describe("busted", function()
       run(scratch.read "examples/adapters/README.md":match "DQLITE_LOOP=[^\n]* busted [^\n]*"))
   end)
 
+  it("skips an example only if the tool that it needs does not work", function()
+    local script = [[echo 'it("traces #strace", os.time)' >$dir/a_spec.lua; busted $dir/a_spec.lua]]
+    assert.matches(ONE_PASSES, run(script))
+    assert.matches("\nSKIP traces #strace: it needs strace.*\n0 passed, 0 failed\n",
+      run("ln -s /bin/false $dir/strace; " .. script))
+  end)
+
   it("is not misled by CDPATH, LUA_INIT or --cpath", function()
     assert.matches(ONE_PASSES, run [[mkdir -p $dir/spec/support; export CDPATH=$dir
       LUA_INIT='print(1)' busted --cpath='./?.so' spec/unit/config/tls_spec.lua \

@@ -39,17 +39,19 @@ static int do_exit(lua_State *L)
   _exit((int)luaL_checkinteger(L, 1));
 }
 
-/* deafen(fd): the socket gets no packet any more, not even an
- * acknowledgement */
+/* deafen(fd) -> false if it is not permitted. The socket gets no packet any
+ * more, not even an acknowledgement. */
 static int do_deafen(lua_State *L)
 {
   struct sock_filter nothing = BPF_STMT(BPF_RET | BPF_K, 0);
   struct sock_fprog program = {1, &nothing};
-  if (setsockopt((int)luaL_checkinteger(L, 1), SOL_SOCKET, SO_ATTACH_FILTER,
-                 &program, sizeof program)) {
+  int status = setsockopt((int)luaL_checkinteger(L, 1), SOL_SOCKET,
+                          SO_ATTACH_FILTER, &program, sizeof program);
+  if (status != 0 && errno != EPERM) {
     return luaL_error(L, "deafen: %s", strerror(errno));
   }
-  return 0;
+  lua_pushboolean(L, status == 0);
+  return 1;
 }
 
 DQL_EXPORT int luaopen_spec_support_fork(lua_State *L);

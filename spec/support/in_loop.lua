@@ -7,6 +7,7 @@
 local finalizers = require "spec.support.finalizers"
 local loops = require "spec.support.loops"
 local selection = require "spec.support.selection"
+local subprocess = require "spec.support.subprocess"
 local watchdog = require "spec.support.watchdog"
 
 local in_loop = {}
@@ -138,13 +139,27 @@ end
 local SQLITE_OPTIONS = { fts4 = "ENABLE_FTS3", fts5 = "ENABLE_FTS5", rtree = "ENABLE_RTREE",
   dbstat = "ENABLE_DBSTAT_VTAB", secure_delete = "SECURE_DELETE" }
 
--- Returns why a spec or a block cannot run with this system's libraries, or nil.
+-- The tags for specs that need more than `make test` installs, each with a command that tries it
+local TOOLS = {
+  chromium = "chromedriver --version",
+  namespaces = "spec/support/with_network.sh true",
+  prometheus = "promtool --version",
+  strace = "strace -o /dev/null true",
+}
+
+local function missing_tool(tag)
+  if not TOOLS[tag] then return nil end
+  local output = subprocess.output_of(TOOLS[tag] .. " 2>&1 && echo works")
+  return not output:find "works\n$" and ("it needs %s (%s)"):format(tag, output:match "[^\n]*")
+end
+
+-- Returns why a spec or a block cannot run on this system, or nil.
 local function reason_to_skip(busted, descriptor, element)
   if descriptor == "it" and lacks_returning(busted, element) then
     return "this libdqlite has no RETURNING"
   end
   for tag in element.name:gmatch "#([%w_]+)" do
-    local missing = selection.missing_rock(tag)
+    local missing = selection.missing_rock(tag) or missing_tool(tag)
     if missing then return missing end
     if tag == "quota" and not require "dqlite.node.library".has_quota then
       return "this libdqlite has no quota"

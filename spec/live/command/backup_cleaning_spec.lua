@@ -83,14 +83,14 @@ describe("a backup after a DELETE", function()
       luadqlite backup %s; exit]]):format(fault, parent, way))
   end
 
-  it("removes what a killed rewrite has left", function()
+  it("removes what a killed rewrite has left #strace", function()
     back_up_with("signal=KILL", "out", "shop out/a")
     assert.equal(".0.dqlite-incomplete\n", shell "ls -A out")
     shell "luadqlite backup shop out/b"
     assert_copies(1)
   end)
 
-  it("is kept, with a warning, if the disk has no room to rewrite it", function()
+  it("is kept, with a warning, if the disk has no room to rewrite it #strace", function()
     for way, parent in pairs {
       ["shop out/a"] = "out",
       ["--dir $DIR --all out/set"] = "out/set/.dqlite-incomplete",

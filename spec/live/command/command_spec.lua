@@ -571,6 +571,7 @@ END
 
   -- A node behind a proxy that demands the certificate that the command has made.
   it("speaks TLS, and makes the certificates", function()
+    if not nginx.has_stream_module() then pending "nginx has no stream module" end
     nodes = plan(1)
     shows("luadqlite certificates $HOME/tls --name db.test --name 10.0.0.1",
       "for db.test, 10.0.0.1, localhost, 127.0.0.1, ::1.", "DQLITE_TLS_SERVER_NAME=db.test\n")

@@ -83,7 +83,7 @@ tests:
           - { labels: '{instance="stopped"}', value: 1 }
 ]]
 
-describe("the alerting rules #tools", function()
+describe("the alerting rules #tools #prometheus", function()
   it("notice a backup timer that has stopped, or has never run", function()
     local place = scratch.new()
     finally(function() place:close() end)
@@ -95,7 +95,7 @@ describe("the alerting rules #tools", function()
   end)
 end)
 
-describe("the HTTP port of three nodes #tools", function()
+describe("the HTTP port of three nodes #tools #prometheus", function()
   setup(function()
     cluster = services.start(3)
     start_prometheus()

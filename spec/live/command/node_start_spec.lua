@@ -113,11 +113,11 @@ describe("luadqlite node", function()
     fails("", "latency", "--latency", "0.0001")
   end)
 
-  it("ends without asynchronous I/O", function()
+  it("ends without asynchronous I/O #strace", function()
     fails(failing("io_setup", "ENOSYS"), "asynchronous I/O.*fs.aio%-max%-nr")
   end)
 
-  it("waits at the limit for asynchronous I/O, and names it", function()
+  it("waits at the limit for asynchronous I/O, and names it #strace", function()
     local process = start(failing("io_setup", "EAGAIN"))
     await(process, "raise the sysctl fs.aio-max-nr")
     assert.is_true(process:is_running())
@@ -152,7 +152,7 @@ describe("luadqlite node", function()
       fails(SYSTEMD, "\nluadqlite: cannot listen", "--bind-address", "192.0.2.1:9001")
     end)
 
-    it("survives a brief obstacle that is followed by a slow start #slow", function()
+    it("survives a brief obstacle that is followed by a slow start #slow #strace", function()
       create_data()
       local process = start(SYSTEMD .. " strace -D -f -o /dev/null -e trace=bind,listen"
         .. " -e inject=bind:error=EADDRNOTAVAIL:when=1 -e inject=listen:delay_enter=6s:when=1")
@@ -178,7 +178,7 @@ describe("luadqlite node", function()
   end)
 
   for _, errno in ipairs { "ENOSYS", "EPERM" } do
-    it("runs where close_range fails with " .. errno, function()
+    it("runs where close_range fails with " .. errno .. " #strace", function()
       await(start(failing("close_range", errno)), "ready:")
     end)
   end

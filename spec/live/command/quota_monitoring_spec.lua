@@ -100,7 +100,7 @@ describe("a cluster that fills up", function()
     assert.equal(3, #node:events "quota")
   end)
 
-  it("has an alert for each state #tools", function()
+  it("has an alert for each state #tools #prometheus", function()
     local dir = cluster.place.path
     local metrics = node:await("/metrics", 200, "dqlite_quota_state")
     scratch.write(dir .. "/alerts.yml", scratch.read "examples/prometheus/alerts.yml")

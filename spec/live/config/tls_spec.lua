@@ -8,6 +8,8 @@ local scratch = require "spec.support.scratch"
 local tls = require "spec.support.tls"
 local uv = require "luv"
 
+if not nginx.has_stream_module() then return pending "TLS proxies: nginx has no stream module" end
+
 live.each("TLS", function(server)
   local made, proxies
 

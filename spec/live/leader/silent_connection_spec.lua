@@ -77,7 +77,10 @@ live.each("a connection that was forgotten", function(server)
     local conn = assert(dqlite.connect(front.address, opts))
     assert(conn:execute "CREATE TABLE t (a)")
     live.hide_pause()
-    fork.deafen(conn:pollfd())
+    if not fork.deafen(conn:pollfd()) then
+      conn:close()
+      return pending "this kernel lets only root filter a TCP socket"
+    end
     on_watch = 1
     assert.is_true(live.fails("closed", conn:execute "INSERT INTO t VALUES (1)").ambiguous)
   end)
