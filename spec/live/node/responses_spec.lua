@@ -7,6 +7,7 @@ local node_core = require "dqlite.node_core"
 local nodes = require "spec.support.nodes"
 local patient = require "spec.support.patient"
 local plain = require "spec.faults.harmful.plain"
+local preload = require "spec.support.preload"
 local scratch = require "spec.support.scratch"
 local tls = require "spec.support.tls"
 local wire = require "dqlite.wire"
@@ -82,6 +83,33 @@ describe("the responses of a node", function()
       local answers, is_closed = plain.talk(node, encode(queries) .. MALFORMED)
       assert.same({ true, count }, { is_closed, answers[count + 1].rows[1][1] })
     end
+  end)
+
+  -- Each batch is then overdue before the next frame is ready.
+  it("end at an INTERRUPT even if every turn of the loop is slow", function()
+    assert.equal("interrupted\n", preload([[
+      #include <sys/epoll.h>
+      #include <sys/syscall.h>
+      #include <unistd.h>
+      int epoll_pwait(int fd, struct epoll_event *events, int n, int ms, const sigset_t *mask) {
+        usleep(2000);
+        return syscall(SYS_epoll_pwait, fd, events, n, ms, mask, 8);
+      }
+      int epoll_wait(int fd, struct epoll_event *events, int n, int ms) {
+        return epoll_pwait(fd, events, n, ms, 0);
+      }]], ([[
+      local nodes, watchdog = require "spec.support.nodes", require "spec.support.watchdog"
+      nodes.open()
+      local node = nodes.start {}
+      assert(nodes.answer(node.address))
+      local raw = require "dqlite.session".connect(node.address, { timeout = watchdog.SECONDS })
+      assert(raw:send("OPEN", { database = "test" }) and raw:receive())
+      assert(raw:send("QUERY_SQL", { sql = %q }))
+      assert(raw:receive().name == "ROWS" and raw:send "INTERRUPT")
+      repeat until assert(raw:receive()).name == "EMPTY"
+      print "interrupted"
+      node:stop()
+      nodes.close()]]):format(ENDLESS .. " SELECT n, zeroblob(500) FROM c")))
   end)
 
   it("end when the client leaves in the middle of an endless result", function()

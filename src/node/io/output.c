@@ -82,6 +82,11 @@ static void on_batch_written(uv_write_t *request, int status)
     shutdown(fd, SHUT_RDWR);
 }
 
+int dqn_output_waiting(const struct dqn_output *output)
+{
+  return output->batch ? output->batch->n_responses : 0;
+}
+
 void dqn_output_flush(struct dqn_output *output)
 {
   struct dqn_batch *batch = output->batch;

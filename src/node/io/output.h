@@ -31,6 +31,9 @@ void dqn_output_init(struct dqn_output *output, uv_stream_t *handle);
 int dqn_output_write(struct dqn_output *output, uv_write_t *request,
                      uv_buf_t bytes, bool may_wait, uv_write_cb written);
 
+/* Returns the number of responses that wait. */
+int dqn_output_waiting(const struct dqn_output *output);
+
 /* Sends the responses that wait. */
 void dqn_output_flush(struct dqn_output *output);
 
