@@ -57,10 +57,14 @@ DELAYED(disk_ms, fdatasync, (int fd), fd)
 DELAYED(net_ms, listen, (int fd, int backlog), fd, backlog)
 DELAYED(net_ms, connect, (int fd, const struct sockaddr *to, socklen_t n), fd,
         to, n)
-DELAYED(net_ms, poll, (struct pollfd * fds, nfds_t n, int ms), fds, n, ms)
-DELAYED(net_ms, epoll_wait,
+
+/* Only a poll that may wait is delayed. A busy loop must keep its pace, since
+ * the node batches responses only within a millisecond. */
+DELAYED(ms ? net_ms : 0, poll, (struct pollfd * fds, nfds_t n, int ms), fds, n,
+        ms)
+DELAYED(ms ? net_ms : 0, epoll_wait,
         (int fd, struct epoll_event *events, int n, int ms), fd, events, n, ms)
-DELAYED(net_ms, epoll_pwait,
+DELAYED(ms ? net_ms : 0, epoll_pwait,
         (int fd, struct epoll_event *events, int n, int ms,
          const sigset_t *mask),
         fd, events, n, ms, mask)
