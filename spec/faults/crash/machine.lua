@@ -10,12 +10,18 @@ local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 local uv = require "luv"
 
-local machine = {}
+local machine = { FILE_SYSTEMS = { "ext4", "XFS", "Btrfs" } }
 
 local Machine = {}
 Machine.__index = Machine
 
 local DISK_MB = 400
+-- The size of an image in MB, and the command that formats it. Btrfs sets aside much of a disk.
+local FORMATS = {
+  ext4 = { DISK_MB, "mkfs.ext4 -qF -m0" },
+  XFS = { DISK_MB + 100, "mkfs.xfs -q" },
+  Btrfs = { DISK_MB + 500, "mkfs.btrfs -q" },
+}
 local LATENCY = 0.08 -- seconds; an election begins after 1.2 to 2.4 s of silence
 
 -- dqlite.app has no option for snapshots, and would take one only after 16 MB.
@@ -43,7 +49,8 @@ local function mount_image(path)
 end
 
 local function make_image(path)
-  local ok, output = sh("truncate -s %dM %s.img && mkfs.ext4 -qF -m0 %s.img", DISK_MB, path, path)
+  local megabytes, mkfs = table.unpack(FORMATS[machine.file_system])
+  local ok, output = sh("truncate -s %dM %s.img && %s %s.img", megabytes, path, mkfs, path)
   if not ok then return false, output end
   return mount_image(path)
 end
@@ -56,13 +63,22 @@ local function probe_power_switch()
     return false, "disks are mounted only inside spec/support/with_network.sh: run make test-crash"
   end
   sh "mkdir /run/probe"
-  local is_mounted, output = make_image "/run/probe"
-  return is_mounted, "a disk image cannot be mounted: " .. output:match "[^\n]*"
+  local works, output = make_image "/run/probe"
+  if works then works, output = pcall(power.cut, "/run/probe") end -- Btrfs needs a recent kernel
+  sh "umount /run/probe; rm -r /run/probe*"
+  return works, not works and ("an image with %s cannot be mounted and shut down: %s")
+    :format(machine.file_system, output:match "[^\n]*")
 end
 
---- True if a disk's power can be cut, and otherwise why not. Nodes are then only killed.
-machine.has_power_switch, machine.why_no_power_switch = probe_power_switch()
-if machine.can_mount then sh "umount /run/probe; rm -r /run/probe*" end
+--- Selects the `file_system` of new machines. Sets `has_power_switch` if their power can be cut,
+-- and otherwise `why_no_power_switch`. Nodes are then only killed.
+function machine.use_file_system(name)
+  machine.file_system = name
+  machine.has_power_switch, machine.why_no_power_switch = probe_power_switch()
+end
+
+local SEED = tonumber(os.getenv "SEED" or 1)
+machine.use_file_system(machine.FILE_SYSTEMS[(SEED - 1) % #machine.FILE_SYSTEMS + 1])
 
 local count = 0
 

@@ -1,4 +1,4 @@
-/* The module spec.faults.crash.power. cut(mount point) stops an ext4 or XFS file system
+/* The module spec.faults.crash.power. cut(mount point) stops an ext4, XFS or Btrfs file system
  * at once, without writing its journal or its dirty pages, as a power cut does. */
 #include <errno.h>
 #include <fcntl.h>
@@ -8,7 +8,7 @@
 
 #include "lua/compat.h"
 
-/* EXT4_IOC_SHUTDOWN and XFS_IOC_GOINGDOWN, with the flag NOLOGFLUSH */
+/* EXT4_IOC_SHUTDOWN, XFS_IOC_GOINGDOWN and BTRFS_IOC_SHUTDOWN, with the flag NOLOGFLUSH */
 #define SHUT_DOWN _IOR('X', 125, unsigned)
 #define WITHOUT_FLUSH 2
 

@@ -1,7 +1,8 @@
 -- In each round one, two or all three machines crash, most often by a power cut, at a moment that
 -- a scene chooses. They must come back by themselves, without a repair, and lose nothing.
--- SCALE=25 runs 100 rounds, SEED=n others, and SCENES="torn large" selects scenes. With
--- MIXED=/path/to/checkout, each start of a machine runs either that built version or this one.
+-- SCALE=25 runs 100 rounds, SEED=n others, and SCENES="torn large" selects scenes. The seeds 1, 2
+-- and 3 use ext4, XFS and Btrfs, and so on in turn. With MIXED=/path/to/checkout, each start of a
+-- machine runs either that built version or this one.
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local lingering = require "spec.support.lingering"
@@ -228,6 +229,7 @@ describe("three machines", function()
     rigs.close_all()
     print(("\n%d rounds: %d with a power cut, %d with all nodes down, %d at a chosen file call")
       :format(totals.rounds, totals.power_cuts, totals.all_down, totals.planned))
+    if machine.has_power_switch then print("The file system was " .. machine.file_system) end
     print(("%d atomic lists were confirmed"):format(totals.lists))
   end)
 
@@ -236,7 +238,7 @@ describe("three machines", function()
     local name, count = NAMES[(round - 1) % #NAMES + 1], choices:upto(3)
     local cuts_power = (choices:chance(0.6) or name:find "^torn") and machine.has_power_switch
     it(("lose nothing: SEED=%d, round %d, %s, %s of %d"):format(SEED, round, name,
-      cuts_power and "power cut" or "kill", count), function()
+      cuts_power and "power cut on " .. machine.file_system or "kill", count), function()
       if rounds_left == 0 then
         rigs.close_all()
         rig, rounds_left = rigs.start(3), ROUNDS_PER_CLUSTER
