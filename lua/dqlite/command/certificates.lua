@@ -108,9 +108,11 @@ local CREATE = ISSUE .. [[
 chmod 644 $new/*.pem
 [ $authority = . ] || append issued.txt $(checksum_of $new/ca.pem)
 [ $name = cluster ] || record $new $name
+sync $new/*.key $new/*.pem
 # Another command may have been faster.
 (set -C; : >$name.key) 2>/dev/null || fail "$exists"
 mv $new/*.key $new/*.pem .
+sync .
 echo "done $(pwd)"]]
 
 -- Our own authority expires with the certificate, so it is renewed too. It keeps its key and its
@@ -136,8 +138,10 @@ fi
 for file in $files; do
   chown $(stat -Lc %u:%g $file) $new/$file
   chmod $(stat -Lc %a $file) $new/$file
+  sync $new/$file
 done
 for file in $files; do mv -f $new/$file "$(readlink -f $file)"; done
+for file in $files; do sync $file "$(dirname "$(readlink -f $file)")"; done
 echo "names: $old_names-> $new_names"
 echo "done $(pwd)"]]
 
