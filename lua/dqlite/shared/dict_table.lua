@@ -28,8 +28,9 @@ local PURGE = [[ ON dqlite_dict BEGIN
     WHERE expires <= NOW ORDER BY expires DESC LIMIT 20 OFFSET 20);
 END;]]
 
+-- This fails if the table exists. A restore may be filling it, and adds the rest itself afterwards.
 local CREATE = entries.sql("BEGIN IMMEDIATE;" .. limits.with_reserve [[
-CREATE TABLE IF NOT EXISTS dqlite_dict (
+CREATE TABLE dqlite_dict (
   dict TEXT NOT NULL,
   key TEXT NOT NULL,
   value NOT NULL,
@@ -68,12 +69,14 @@ function entries.is_missing(err)
   return type(err) == "table" and err.raw == "no such table: dqlite_dict"
 end
 
---- Creates the table.
+--- Creates the table, unless it exists.
 -- @tparam table pool
 -- @tparam[opt] number busy_timeout seconds to wait for other writers
--- @return what `pool:script` returns
+-- @return a true value, or nil and the error
 function entries.create(pool, busy_timeout)
-  return pool:script(CREATE, { idempotent = true, busy_timeout = busy_timeout })
+  local done, err = pool:script(CREATE, { idempotent = true, busy_timeout = busy_timeout })
+  if err and err.raw == "table dqlite_dict already exists" then return true end
+  return done, err
 end
 
 -- A small write is too large if its trigger deletes large values.

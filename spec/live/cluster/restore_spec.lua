@@ -137,6 +137,51 @@ describe("cluster:restore", function()
     end
   end)
 
+  -- Replaces a database by its own copy, in several steps. Calls meddle(pool, name) between them.
+  local function restore_beside(meddle)
+    local name = new_name()
+    local pool = assert(object:pool { database = name })
+    assert(pool:execute "CREATE TABLE t AS SELECT zeroblob(6e6) AS v")
+    assert(pool:dict "settings":set("banner", "open"))
+    local path = copy_of(name)
+    assert(object:restore(name, path,
+      { replace = true, progress = function() meddle(pool, name) end }))
+    assert.same(run(path, SCHEMA), run(copy_of(name), SCHEMA))
+    assert.equal(6e6, pool:fetchval "SELECT sum(length(v)) FROM t")
+    assert.equal("open", (pool:dict "settings":get "banner"))
+    pool:close()
+  end
+
+  for what, meddle in pairs {
+    ["reads a dictionary"] = function(pool) pool:dict "settings":get "banner" end,
+    ["takes locks"] = function(pool) assert(pool:lock(new_name())) end,
+    ["creates its table"] = function(pool)
+      assert(pool:execute "CREATE TABLE IF NOT EXISTS t (v)")
+    end,
+    ["has found dqlite_dict missing a moment ago"] = function(pool)
+      assert(require "dqlite.shared.dict_table".create(pool))
+    end,
+  } do
+    it("finishes beside a program that " .. what, function() restore_beside(meddle) end)
+  end
+
+  it("waits for a program's write lock beyond busy_timeout", function()
+    local HOLD, holder = [[
+      local dqlite = require "dqlite"
+      local conn = assert(dqlite.connect(%q, require "spec.support.patient" { database = %q }))
+      assert(conn:execute "BEGIN IMMEDIATE")
+      print "locked"
+      io.flush()
+      dqlite.sleep(0.5)]], nil
+    object = assert(dqlite.cluster(three:addresses(), patient { busy_timeout = 0 }))
+    restore_beside(function(_, name)
+      if holder then return end
+      holder = io.popen(subprocess.lua_command("-e", HOLD:format(three:leader().address, name)))
+      assert.equal("locked", holder:read())
+    end)
+    holder:close()
+  end)
+
   it("refuses a file that really has a NULL in a NOT NULL column", function()
     for _, kind in ipairs { "", "WITHOUT ROWID" } do
       local path = new_file("CREATE TABLE t (k PRIMARY KEY, v /**/) " .. kind,

@@ -1,6 +1,8 @@
 --- Runs one plan (history.lua) on a node and on plain SQLite, and raises an error if they differ.
 local command = require "dqlite.command"
 local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local leashed = require "spec.support.leashed"
 local patient = require "spec.support.patient"
 local plain = require "spec.support.round_trip.plain"
 local restore = require "dqlite.cluster.restore"
@@ -107,6 +109,45 @@ local function round_trip(self, target)
   compare_database(self, "writes after the " .. stage, database, self.later)
 end
 
+-- A program that keeps running during a restore. It writes no rows, except those of its lock.
+local NEIGHBOR = [[
+  local dqlite = require "dqlite"
+  local pool = assert(dqlite.create_pool(%q, require "spec.support.patient" { database = %q }))
+  io.stdout:setvbuf "line"
+  while true do
+    pool:dict "settings":get "banner"
+    pool:lock("cron", function() end)
+    pool:execute "CREATE TABLE IF NOT EXISTS fixed_neighbor (a)"
+    print(pool:fetchval "SELECT count(*) FROM fixed_neighbor")
+    dqlite.sleep(0.002)
+  end]]
+-- A restore releases the pages of a database only if it has many.
+local PADDING = { errors = {}, statements = { "CREATE TABLE fixed_old AS SELECT zeroblob(2e5)" } }
+local DROP_NEIGHBOR =
+  { errors = {}, statements = { "DROP TABLE fixed_neighbor", "DROP TABLE dqlite_dict" } }
+
+local function with_neighbor(self, target, fn, ...)
+  local program = NEIGHBOR:format(self.node.address, self.name .. target)
+  local neighbor = leashed.start(subprocess.lua_command("-e", program), self.dir .. "/" .. target)
+  eventually("the neighbor runs", function() return neighbor:output():find "0\n" end)
+  local ok, problem = pcall(fn, self, ...)
+  neighbor:kill()
+  eventually("its last statement has ended", function()
+    local line = subprocess.lua_command(COMMAND, arguments(self, "clients"))
+    return not subprocess.output_of(line):find(self.name .. target, 1, true)
+  end)
+  check("beside a neighbor", not ok and problem)
+end
+
+local function round_trip_with_neighbor(self)
+  local path, database = self.dir .. "/with neighbor", self.name .. "old"
+  with_neighbor(self, "source", run_command, "backup", "backup", self.name .. "source", path)
+  run_on_node(self, "padding", database, PADDING)
+  with_neighbor(self, "old", restore_file, "restore", "old", path)
+  run_on_node(self, "the neighbor's tables", database, DROP_NEIGHBOR)
+  compare_database(self, "restore beside a neighbor", database, self.original)
+end
+
 local function expect_unrestorable(self)
   local _, problem = pcall(back_up, self, "backup")
   check("backup", not problem:find "STRICT table does not allow" and problem)
@@ -131,4 +172,5 @@ return function(plan, node, dir)
   round_trip(self, "new")
   run_on_node(self, "old history", self.name .. "old", { statements = plan.old })
   round_trip(self, "old")
+  if plan.has_neighbor then round_trip_with_neighbor(self) end
 end

@@ -5,6 +5,7 @@ local plain = require "spec.support.round_trip.plain"
 local random = require "spec.support.random"
 
 local LARGE_EVERY = 30 -- one seed in so many has more than 5 MB
+local NEIGHBOR_EVERY = 3 -- which includes all of those
 local LATER_WRITES = 8
 
 local history = {}
@@ -142,11 +143,12 @@ end
 --- Returns the plan of a round trip. It depends on the seed and on the version of SQLite.
 -- @treturn table `history` builds the database, `old` builds the one that it replaces, and `later`
 -- runs after the restore; all are lists of statements. `is_large`: it has more than 5 MB.
--- `from_dir` and `in_steps` each name one of the two restores, "new" or "old"
+-- `from_dir` and `in_steps` each name one of the two restores, "new" or "old". `has_neighbor`: the
+-- latter is repeated while another program uses the database
 function history.round_trip(seed)
   local generator = random(seed)
   local self = { random = generator, names = choose_names(generator) }
-  local plan = { is_large = seed % LARGE_EVERY == 0 }
+  local plan = { is_large = seed % LARGE_EVERY == 0, has_neighbor = seed % NEIGHBOR_EVERY == 0 }
   plan.step_bytes = generator:pick { 100, 400, 3000 }
   plan.from_dir, plan.in_steps = generator:pick { "new", "old" }, generator:pick { "new", "old" }
   plan.old = build(self, generator:pick { 3, 10, 25 })
