@@ -70,11 +70,17 @@ describe("among the backup sets of two clusters,", function()
     assert.equal("2001\n", years())
   end)
 
-  it("a rebuilt cluster replaces an undated set, and says so", function()
-    assert.matches("Note: the previous set in undated was of another cluster[^\n]*\n$",
-      ours "cp -a theirs undated; luadqlite backup --all undated")
-    assert.not_matches("Note", ours "luadqlite backup --all undated")
-  end)
+  for _, from in ipairs { "--all", "--all --dir $DIR" } do
+    it("an undated set is replaced only by its own cluster: " .. from, function()
+      local backup = ("luadqlite backup %s undated"):format(from)
+      assert.matches("undated contains a backup of another cluster.*Move.*status 1\n$",
+        ours("rm -rf undated moved; cp -a theirs undated; " .. backup))
+      assert.equal("", ours "diff -r theirs undated")
+      for _, before in ipairs { "mv undated moved", "true", "cp unnamed/* undated" } do
+        assert.not_matches("status 1", ours(before .. "; " .. backup))
+      end
+    end)
+  end
 
   it("a last good copy never comes from the other cluster", function()
     ours "luadqlite sql shop 'CREATE TABLE dqlite_restoring (id, step)'"
@@ -83,10 +89,6 @@ describe("among the backup sets of two clusters,", function()
       arrange(name, "theirs")
       assert.matches("\nolder shop 2001",
         ours "luadqlite backup --all --keep 1 sets; cat sets/*/M*")
-    end
-    ours "cp -a theirs reused"
-    for _ = 1, 2 do
-      assert.matches("\nmissing shop\n", ours "luadqlite backup --all reused; cat reused/MANIFEST")
     end
   end)
 end)
