@@ -54,7 +54,7 @@ end
 -- Returns the address of a node that has applied a new test write, or nil. Prefers a follower,
 -- since dumping the leader blocks writes. Only voters report which leader they follow.
 local function find_by_write(cluster, health)
-  local number = write_probe.write(cluster, health)
+  local number = health.nodes[1] and write_probe.write(cluster, health)
   if not number then return nil end
   local function has_applied(address)
     return write_probe.await_at(cluster, address, number, core.now() + HEARTBEAT_SECONDS)
@@ -89,7 +89,7 @@ end
 
 local function find_any_voter(health)
   for _, node in ipairs(health.nodes) do
-    if node.role == "voter" and node.answers then return node.address end
+    if node.role == "voter" and node.answers then return node end
   end
 end
 
@@ -213,7 +213,7 @@ end
 local function choose_node(context, health, database, path, must_be_current)
   local address, reason = find_current_node(context, health, database)
   if address then return address end
-  address = health.leader or find_any_voter(health)
+  address = health.leader or (find_any_voter(health) or {}).address
   if not address then return nil, copy.NO_RESPONSE end
   if must_be_current then return nil, reason .. ": see `luadqlite status`" end
   if copy.exists(path) then
@@ -222,6 +222,19 @@ local function choose_node(context, health, database, path, must_be_current)
   end
   warn(context, reason, ", so the copy may be out of date")
   return address
+end
+
+-- Returns the cluster's health, after waiting for an election. A rescue does not wait if a voter
+-- says that it has no leader. Behind a load balancer, only the search is sure to reach the leader,
+-- and the result then lists no nodes.
+local function survey(context, may_be_stale)
+  local health, err = context:health()
+  if not health or health.leader then return health, err end
+  local voter = may_be_stale and find_any_voter(health)
+  local leader = (not voter or voter.leader) and context:cluster():leader()
+  if not leader then return health end
+  health, err = context:health()
+  return health and (health.leader and health or { leader = leader.address, nodes = {} }), err
 end
 
 --- Writes a verified, clean copy from a node that is up to date.
@@ -234,10 +247,7 @@ end
 function copy.from_cluster(context, database, path, must_be_current)
   local cluster = context:cluster()
   context:progress "querying the nodes"
-  local health, err = context:health()
-  if must_be_current and health and not health.leader and cluster:leader() then -- an election
-    health, err = context:health()
-  end
+  local health, err = survey(context, not (must_be_current or copy.exists(path)))
   if not health then return nil, err end
   local size = 0
   if health.leader then size, err = copy.check_size(cluster, database) end

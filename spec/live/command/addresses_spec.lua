@@ -157,6 +157,24 @@ describe("a cluster behind other addresses", function()
     assert.equal(9, weight_at(three:node(reached.id).inner))
   end)
 
+  scenario("is backed up and restored through a load balancer alone", function()
+    local balancer, set = proxy.start(ports[1]), three.scratch:fresh "set"
+    local given = { balancer.address }
+    with_proxies "refuse"
+    for i, first in ipairs { followers[1], followers[2], leader } do
+      local function run_from_first(...)
+        balancer:lead_to(first.inner .. "," .. table.concat(ports, ","))
+        return run(given, ...)
+      end
+      local path = three.scratch:fresh "copy"
+      for _ = 1, 2 do assert.matches("^[^\n]+ kB\n$", run_from_first("backup", "shop", path)) end
+      assert.matches("shop.db: [^\n]+ kB\n$", run_from_first("backup", "--all", set))
+      assert.matches("^again.: restored\n$", run_from_first("restore", "again" .. i, path))
+      local output = run_from_first("restore", "--replace", "shop", path)
+      assert(os.remove((assert(output:match "saved in (%S+)\nshop: restored\n$", output))))
+    end
+  end)
+
   scenario("has not lost its quorum if only the command cannot reach it", function()
     with_proxies "refuse"
     for node, verdict in pairs { [leader] = "can survive the loss of 1 more voter",
