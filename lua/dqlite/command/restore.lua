@@ -151,6 +151,9 @@ end
 
 function restore.run(args, context)
   if args.all and args.file then context:misuse "--all accepts only a directory" end
+  if (args.file or args.database) == "-" then
+    context:misuse "a backup cannot be read from standard input: specify a path"
+  end
   if args.file then return restore_file(context, args.database, args.file) end
   if not args.all and not backup_set.is_directory(args.database) then
     context:misuse "specify a database and a file, or a directory that contains a backup set"
