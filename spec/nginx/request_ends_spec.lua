@@ -109,6 +109,39 @@ describe("the first request of a Lua VM", function()
     assert.equal(1, #server:errors()) -- that the cache is off
   end)
 
+  it("leaves nothing behind with lua_code_cache off if it is a slow timer", function()
+    server = nginx_cluster.start_inside(one, { workers = 1, http = "lua_code_cache off;" })
+    assert.equal(0, nginx_cluster.inside(server) [[
+      local done
+      ngx.timer.at(0, function()
+        local own = assert(dqlite.create_pool(where, { timeout = WATCHDOG }))
+        assert(own:ping())
+        ngx.sleep(require "dqlite.nginx.jobs".WAKE_SECONDS + 0.2)
+        done = own:ping()
+      end)
+      await(function() return done and ngx.timer.running_count() == 0 end)
+      return ngx.timer.pending_count()]])
+  end)
+
+  -- nginx frees the threads and sockets of a request or timer only when that ends.
+  for context, start in pairs { request = "watch()", timer = "ngx.timer.at(0, watch)" } do
+    it("leaves the search to the worker in a long outage, as a " .. context, function()
+      server = nginx_cluster.start_inside(one, { workers = 1 })
+      assert.same({ false, true }, { nginx_cluster.inside(server)([[
+        local jobs, dead, before, after = require "dqlite.nginx.jobs", {}, nil, nil
+        for i = 1, 60 do dead[i] = ("127.0.0.%d:1"):format(i) end
+        local function watch()
+          before = jobs.can_run_background()
+          repeat
+            dqlite.connect(dead, { timeout = 0.1 })
+            after = jobs.can_run_background()
+          until after
+        end ]] .. start .. [[
+        await(function() return after end)
+        return before, after]]) })
+    end)
+  end
+
   it("may end while it searches for the leader, and others wait for that, too", function()
     server = nginx_cluster.start_inside(one, { workers = 1 })
     one.nodes[1].proxy:black_hole()

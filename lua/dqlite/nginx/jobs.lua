@@ -41,7 +41,7 @@ local function in_first_request()
   local is_request, id = pcall(request_id)
   id = is_request and id or ngx.ctx
   if id == current then return true end
-  first = first or { id = id, is_request = is_request, at = now() }
+  first = first or { id = id, is_request = is_request, at = now(), threads = 0 }
   local is_its_timer = first.is_request and not is_request and now() < first.at + WAKE_SECONDS
   if id ~= first.id and not is_its_timer then first = false end
   return first ~= false
@@ -168,6 +168,9 @@ end
 -- of the current request.
 function jobs.start(fn)
   if in_first_request() then
+    -- Its threads are never freed if it runs forever, as a watch does, so the worker takes over.
+    first.threads = first.threads + 1
+    if first.threads >= MAX_THREADS_PER_TIMER then first = false end
     -- In a phase that cannot spawn light threads, call fn directly; it fails at its first wait.
     if phases.refusal() then fn() else spawn_detached(fn) end
   elseif current or phases.refusal() or suspend.refusal() then
