@@ -229,7 +229,11 @@ local function set_pragma(self, info)
   local setting, err = pragmas.parse(info.text)
   err = err or refresh_transaction(self)
   if err then return nil, err end
-  if info.sets_foreign_keys and self.has_begun then return {} end -- ignored, as in SQLite
+  if info.sets_foreign_keys and self.has_begun then
+    -- SQLite ignores it too, but has the keys off unless the program has turned them on.
+    if setting.value == "ON" or self.pragmas.foreign_keys then return {} end
+    return errors.refuse "foreign keys are on by default: turn them off before BEGIN"
+  end
   if self.conn or not self.db.accepted[info] then return try_and_record(self, info, setting) end
   self.settings:record(setting)
   if not info.yields_rows then return {} end

@@ -72,15 +72,29 @@ live.each("a PRAGMA of dqlite.lsqlite3", function(server)
   end)
 
   it("outlasts a transaction, in which foreign_keys has no effect", function()
-    run "PRAGMA cache_size = 7; PRAGMA cache_size = 8"
+    run "PRAGMA foreign_keys = ON; PRAGMA cache_size = 7; PRAGMA cache_size = 8"
     run "BEGIN; PRAGMA cache_size = 7; PRAGMA foreign_keys = OFF"
     assert.same({ 7, 1 }, { get "cache_size", get "foreign_keys" })
     run "ROLLBACK"
     assert.same({ 0, 7, 1 }, { in_use(), get "cache_size", get "foreign_keys" })
   end)
 
+  it("is refused in a transaction if it turns off keys that SQLite would have off", function()
+    for _, begin in ipairs { "BEGIN", "SAVEPOINT s", "BEGIN; PRAGMA foreign_keys = ON" } do
+      run(begin)
+      for _, text in ipairs { "foreign_keys = OFF", "main.Foreign_Keys(0)", "foreign_keys='no'" } do
+        assert.equal(sqlite3.ERROR, db:exec("PRAGMA " .. text))
+        assert.matches("before BEGIN", db:errmsg())
+      end
+      run "COMMIT"
+    end
+    run "PRAGMA foreign_keys = OFF; BEGIN; PRAGMA foreign_keys = OFF"
+    assert.equal(0, get "foreign_keys")
+  end)
+
   for action, expected in pairs { ROLLBACK = 0, ABORT = 1 } do
     it("knows whether a transaction is open after OR " .. action, function()
+      run "PRAGMA foreign_keys = ON"
       db:exec(("BEGIN; INSERT OR %s INTO p VALUES (1), (1)"):format(action))
       run "PRAGMA foreign_keys = OFF"
       db:exec "ROLLBACK"
