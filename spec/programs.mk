@@ -86,6 +86,8 @@ $(BUILD)/sanitize/spec/core/sqlite_test: LDLIBS += -lsqlite3
 node_parsers := $(patsubst %,$(BUILD)/sanitize/src/node/%.o,raft/message \
   $(addprefix storage/,configuration format metadata segment snapshot))
 $(patsubst %,$(BUILD)/sanitize/spec/core/%_test,raft_message segment node_files): $(node_parsers)
+$(patsubst %,$(BUILD)/sanitize/spec/core/%_test,memory_model retention large_messages copies \
+  throttle member_memory file_hooks): $(BUILD)/sanitize/src/node/os/memory_model.o
 $(BUILD)/sanitize/spec/core/retention_test: $(BUILD)/sanitize/src/node/storage/retention.o
 $(BUILD)/sanitize/spec/core/large_messages_test: \
   $(patsubst %,$(BUILD)/sanitize/src/node/%.o,state raft/large_messages raft/message)

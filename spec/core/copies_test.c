@@ -17,18 +17,17 @@ static uv_stream_t handle;
 static struct dqn_stream stream;
 static struct dqn_copy copy;
 static int64_t now;
-static uint64_t spare_bytes;
 
 int64_t dqn_now(void)
 {
   return now;
 }
 
-uint64_t dqn_spare_memory(int64_t memory_bytes, uint64_t data_bytes)
+static void set_spare(int64_t bytes)
 {
-  (void)memory_bytes;
-  (void)data_bytes;
-  return spare_bytes;
+  static struct dqn_member_memory memory;
+  memory.own = 95000000 + 2 * DATA_BYTES + bytes;
+  node.memory = &memory;
 }
 
 void dqn_stream_abort(struct dqn_stream *any)
@@ -57,7 +56,7 @@ static void begin(void)
   stream = (struct dqn_stream){
       .handle = &handle, .fd = -1, .plaintext.len = DATA_BYTES};
   copy.stream = NULL;
-  spare_bytes = 0;
+  set_spare(0);
   now += 100000;
   dqn_copy_begin(&node, &copy, &stream);
 }
@@ -72,7 +71,7 @@ static bool is_closed_for_dump_after(int64_t ms)
 static void admits_as_many_as_fit(void)
 {
   begin();
-  spare_bytes = 2 * DATA_BYTES;
+  set_spare(2 * DATA_BYTES);
   CHECK(dqn_admit_dump(&node));
   dqn_count_copy(&node, 1);
   CHECK(!dqn_admit_dump(&node));
@@ -139,7 +138,7 @@ static void lets_a_slow_copy_delay_a_snapshot_for_20_seconds(void)
 static void leaves_a_slow_copy_alone_if_snapshots_fit_beside_it(void)
 {
   begin();
-  spare_bytes = 2 * DATA_BYTES;
+  set_spare(2 * DATA_BYTES);
   CHECK(dqn_admit_snapshot(&node, 0));
   now += 60000;
   CHECK(dqn_admit_snapshot(&node, 0));

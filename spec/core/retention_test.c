@@ -1,6 +1,7 @@
 /* When snapshots are due, and how much of the log is kept */
 #include <stdbool.h>
 
+#include "node/os/memory_model.h"
 #include "node/storage/retention.h"
 #include "support/check.h"
 

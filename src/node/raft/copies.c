@@ -51,15 +51,12 @@ static void close_overdue(struct dqn_node *node)
   }
 }
 
-/* The spare memory excludes the first copy. As much again is left for the log and
- * for transactions. */
 static bool admit(struct dqn_node *node, uint64_t bytes)
 {
   int64_t memory = node->memory ? dqn_load(&node->memory->own) : 0;
   uint64_t count = (uint64_t)node->copies.count;
   bytes = MAX(bytes, (uint64_t)dqn_used_bytes(node));
-  if (count == 0 || bytes <= dqn_spare_memory(memory, bytes) / (count + 1))
-    return true;
+  if (dqn_copy_fits(memory, bytes, count)) return true;
   for (struct dqn_copy *each = node->copies.list; each; each = each->next)
     close_if_stalled(each);
   return false;

@@ -16,8 +16,6 @@
 #include "node/state.h"
 
 #define LARGE_PAYLOAD_BYTES 65536
-#define MIN_BATCH_BYTES (16 << 20)
-#define BATCHES_PER_SPARE_MEMORY 4
 
 struct dqn_large_write {
   struct dqn_large_write *next;
@@ -69,12 +67,10 @@ static void on_written(uv_write_t *request, int status)
   written(request, status);
 }
 
-/* A follower holds a message twice until it has stored it, beside its old log.
- * Raft sends the next part only after a heartbeat, so parts must not be small. */
 static uint64_t max_batch_bytes(const struct dqn_node *node)
 {
-  uint64_t share = dqn_least_spare_memory(node, 0) / BATCHES_PER_SPARE_MEMORY;
-  return MIN(MAX(share, MIN_BATCH_BYTES), DQN_MAX_PAYLOAD_BYTES);
+  uint64_t bytes = dqn_max_batch(dqn_least_spare_memory(node, 0));
+  return MIN(bytes, DQN_MAX_PAYLOAD_BYTES);
 }
 
 /* Returns how many buffers fit into one message. An AppendEntries has one for

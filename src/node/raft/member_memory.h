@@ -7,6 +7,7 @@
 
 #include <stdbool.h>
 
+#include "node/os/memory_model.h"
 #include "node/os/ticker.h"
 #include "node/raft/status.h"
 
@@ -67,21 +68,10 @@ bool dqn_member_with_memory(const struct dqn_node *node, int64_t bytes,
 void dqn_warn_unless_fits(const struct dqn_node *node, uint64_t snapshot_bytes,
                           uint64_t log_bytes);
 
-/* Returns what remains of a node's memory after DQN_BASE_MEMORY_BYTES, the data
- * and one copy of it. That is unlimited if `memory_bytes` is 0. */
-uint64_t dqn_spare_memory(int64_t memory_bytes, uint64_t data_bytes);
-
 /* Returns dqn_spare_memory for the smallest member, with `data_bytes` or the
  * current size of the data, whichever is larger. */
 uint64_t dqn_least_spare_memory(const struct dqn_node *node,
                                 uint64_t data_bytes);
-
-/* Returns the quota for a node with this much memory. */
-int64_t dqn_quota_for(int64_t memory_bytes);
-
-/* A node needs this much memory whatever its data, mostly for the log. */
-#define DQN_BASE_MEMORY_BYTES 95000000
-#define DQN_PROCESS_BYTES 30000000 /* the part that is not for the log */
 
 #pragma GCC visibility pop
 

@@ -4,16 +4,12 @@
 
 #include "node/server/throttle.h"
 
-#include <sys/param.h>
-
 #include "node/raft/lease.h"
 #include "node/raft/progress.h"
 #include "node/sql/quota.h"
 
 /* A share of the free memory can be written at full speed. Writers then get as
  * much again in each period, so that a snapshot that hangs does not stop them. */
-#define FREE_MEMORY_PER_BURST 10
-#define MIN_BURST_BYTES 3000000
 #define PERIOD_MS 10000
 
 /* The throttle delays a request without a deadline for at most this long. That
@@ -49,8 +45,7 @@ void dqn_throttle_on_entry(struct dqn_node *node, size_t bytes)
 static bool exceeds_allowance(const struct dqn_node *node)
 {
   if (!is_any_storing_snapshot(node)) return false;
-  int64_t share = dqn_free_bytes(node) / FREE_MEMORY_PER_BURST;
-  int64_t burst = MAX(share, MIN_BURST_BYTES);
+  int64_t burst = dqn_max_burst(dqn_free_bytes(node));
   int64_t excess = node->throttle.written_bytes - burst;
   return excess / (burst / PERIOD_MS) > dqn_now() - node->throttle.began_at;
 }

@@ -9,12 +9,10 @@
 
 #include <stdbool.h>
 
+#include "node/os/memory_model.h"
 #include "node/state.h"
 
 #pragma GCC visibility push(hidden)
-
-/* Any transaction may change this much, which DQN_BASE_MEMORY_BYTES covers. */
-#define DQN_MIN_REWRITE_BYTES 6000000
 
 /* All sizes are in bytes. */
 struct dqn_quota {
@@ -26,9 +24,6 @@ struct dqn_quota {
 };
 
 struct dqn_quota dqn_get_quota(const struct dqn_node *node);
-
-/* Returns how far deletions and marked transactions may exceed a quota. */
-int64_t dqn_reserve_of(struct dqn_quota quota);
 
 /* Records the size that an entry or a snapshot gives to a database. */
 void dqn_note_size(struct dqn_node *node, const char *name, uint32_t pages,

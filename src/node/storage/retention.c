@@ -6,46 +6,14 @@
  * shrinks further when memory is short. */
 #include "node/storage/retention.h"
 
-#include <sys/param.h>
-
+#include "node/os/memory_model.h"
 #include "node/raft/message.h"
-
-#define MIN_INTERVAL_BYTES (UINT64_C(16) << 20)
-#define MIN_INTERVALS_PER_DATA 3
-#define MAX_INTERVALS_PER_DATA 16
-
-/* The log holds just over two intervals, and so a third of the spare memory. */
-#define INTERVALS_PER_SPARE_MEMORY 6
-
-/* As much as the 8192 small entries that libdqlite keeps by default */
-#define MIN_TRAILING_BYTES (UINT64_C(32) << 20)
 
 /* Entries that are not in a closed segment yet count as one page each. */
 #define SMALL_ENTRY_BYTES 4200
 
-#define SEGMENT_BYTES (UINT64_C(8) << 20)
 #define MIN_TRAILING_ENTRIES 4 /* libdqlite's own minimum */
 #define MAX_ENTRIES 100000000
-
-uint64_t dqn_snapshot_interval(uint64_t data_bytes, uint64_t spare_bytes)
-{
-  uint64_t least =
-      MAX(data_bytes / MAX_INTERVALS_PER_DATA, MIN_INTERVAL_BYTES);
-  uint64_t wanted = MIN(data_bytes / MIN_INTERVALS_PER_DATA,
-                        spare_bytes / INTERVALS_PER_SPARE_MEMORY);
-  return MAX(wanted, least);
-}
-
-/* More than one interval is kept. Otherwise a node that has just received the
- * previous snapshot would miss an entry, and be sent the next one as well.
- * With large entries, an interval ends only when a segment is closed. */
-static uint64_t trailing_bytes(uint64_t interval, uint64_t spare_bytes)
-{
-  uint64_t least =
-      MIN(MIN_TRAILING_BYTES, spare_bytes / INTERVALS_PER_SPARE_MEMORY);
-  uint64_t rounded = (interval / SEGMENT_BYTES + 1) * SEGMENT_BYTES;
-  return MAX(MAX(interval / 8 * 9, rounded + SEGMENT_BYTES / 4), least);
-}
 
 /* Adds entries until a number of bytes is used up. */
 struct budget {
@@ -84,7 +52,8 @@ struct dqn_retention dqn_plan_retention(const struct dqn_log_summary *log,
 {
   uint64_t interval = dqn_snapshot_interval(log->data_bytes, spare_bytes);
   struct budget ahead = {.bytes_left = interval};
-  struct budget behind = {.bytes_left = trailing_bytes(interval, spare_bytes)};
+  struct budget behind = {.bytes_left =
+                              dqn_trailing_bytes(interval, spare_bytes)};
   uint64_t index = log->snapshot_index;
   uint64_t closed = log->n > 0 ? log->spans[log->n - 1].last : index;
   if (closed < index) behind.entries = index - closed;

@@ -30,10 +30,7 @@ struct dqn_retention {
   uint64_t new_bytes; /* of the closed segments since the last snapshot */
 };
 
-/* Returns how many bytes of log are written between two snapshots.
- * `spare_bytes` comes from dqn_spare_memory. */
-uint64_t dqn_snapshot_interval(uint64_t data_bytes, uint64_t spare_bytes);
-
+/* `spare_bytes` comes from dqn_spare_memory. */
 struct dqn_retention dqn_plan_retention(const struct dqn_log_summary *log,
                                         uint64_t spare_bytes);
 
