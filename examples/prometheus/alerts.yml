@@ -49,14 +49,14 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: The data is approaching its quota. Run `luadqlite status`.
+          summary: The data is approaching its quota. A database can still use its free pages. Run `luadqlite status`.
 
       - alert: DqliteQuotaFull
         expr: max by (job) (dqlite_quota_state{state="full"}) == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: The data has reached its quota, so writes that need more room fail. Run `luadqlite status`.
+          summary: The data has reached its quota, so writes that need more room fail. A database can still use its free pages. Run `luadqlite status`.
 
       - alert: DqliteQuotaNotEnforced
         expr: max by (job) (dqlite_quota_state{state="not_enforced"}) == 1

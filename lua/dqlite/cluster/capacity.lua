@@ -41,9 +41,9 @@ local PROBLEMS = {
 }
 
 local ADVICE = "give each node of that size more memory, and raise its memory_limit if that is set."
-  .. " Deleting rows that you no longer need makes room within their database, but the size falls"
-  .. " only after a VACUUM, or after `luadqlite backup` and `luadqlite restore --replace` with the"
-  .. " writers stopped"
+  .. " Deleting rows that you no longer need leaves free pages, which their database can still use."
+  .. " The size falls only after a VACUUM, or after `luadqlite backup` and `luadqlite restore"
+  .. " --replace` with the writers stopped"
 
 --- Returns the problem with a quota and the advice for it, or nil.
 -- @tparam table|nil quota

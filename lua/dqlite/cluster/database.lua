@@ -18,10 +18,11 @@ database.BLANK_BYTES = 4096
 --- Returns the size of a database in bytes. Uses PRAGMA statements, because a table can hide a
 -- table-valued function of the same name, such as pragma_page_count.
 -- @tparam table conn
+-- @tparam[opt="page_count"] string pragma which pages to count
 -- @treturn number|nil
 -- @treturn dqlite.error|nil
-function database.size(conn)
-  local count, err = conn:fetchval "PRAGMA page_count"
+function database.size(conn, pragma)
+  local count, err = conn:fetchval("PRAGMA " .. (pragma or "page_count"))
   if not count then return nil, err end
   local bytes, failed = conn:fetchval "PRAGMA page_size"
   return bytes and count * bytes, failed
