@@ -12,7 +12,7 @@ local quota = {
 
 --- Returns the memory with which a node has a quota of this many bytes.
 function quota.memory_for(bytes)
-  return math.min(16 * bytes, math.max(95e6 + 2.5 * bytes, 125e6 + 2 * bytes))
+  return math.min(16 * bytes, math.ceil(math.max(95e6 + bytes / 0.3, 125e6 + bytes / 0.375)))
 end
 
 --- Returns the variable that gives a node this quota.

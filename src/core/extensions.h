@@ -138,7 +138,7 @@ enum dqc_disk_state {
 #define DQC_DATABASE_FUNCTION "lua_dqlite_database"
 
 /* A transaction with one of these comments may grow beyond the quota, by the
- * ordinary reserve or by that of a restore (docs/internals/quota.md). */
+ * small or the large reserve (docs/internals/quota.md). */
 #define DQC_RESERVE_MARK "/* dqlite_reserve */"
 #define DQC_RESTORE_MARK "/* dqlite_restore */"
 

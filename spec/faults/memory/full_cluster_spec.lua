@@ -3,6 +3,7 @@
 -- Tags: #blocking #lua5.4
 local cgroups = require "spec.support.cgroups"
 local eventually = require "spec.support.eventually"
+local new_queue = require "spec.faults.memory.queue"
 local new_random = require "spec.support.random"
 local new_workload = require "spec.faults.memory.workload"
 local quota = require "spec.support.quota"
@@ -12,9 +13,9 @@ local services = require "spec.support.services"
 local subprocess = require "spec.support.subprocess"
 
 local FIRST_SEED = tonumber(os.getenv "SEED" or 1)
-local MEMORY_MB = { 180, 220, 400, 140, 260, 700 } -- by seed
+local MEMORY_MB = { 180, 220, 400, 140, 260, 700, 1100 } -- by seed
 
-local all, groups, disk, load, random, memory, rounds
+local all, groups, disk, load, queue, random, memory, rounds
 local bulk -- a database that is empty between the steps
 
 local function await_health()
@@ -73,14 +74,15 @@ end
 
 local function fill_half()
   local bytes = quota.show(all[1]).quota_bytes / 16
-  for _ = 1, 8 do load:insert(load.databases[1], bytes, random:pick { 200, 1300, 1e5 }) end
+  queue:add(math.min(bytes, 2e6))
+  for _ = 1, 7 do load:insert(load.databases[1], bytes, random:pick { 200, 1300, 1e5 }) end
 end
 
 -- ---- the largest transactions ----
 
 -- The first of these transactions are stopped early, and the next ones only at their commit.
 local function insert_largest(node, row_bytes)
-  local room = node.quota_bytes - node.quota_used_bytes
+  local room = math.max(node.quota_bytes - node.quota_used_bytes, 0)
   for _, excess in ipairs { 1, 0.25, 0.05 } do
     load:insert(bulk, room + excess * node.quota_bytes, row_bytes)
   end
@@ -149,6 +151,16 @@ local function back_up_during_catch_up()
   end
 end
 
+-- The operations that follow find the data as large as it can get.
+local function fill_reserves()
+  fill()
+  queue:work(20)
+  queue:purge()
+  queue:exhaust_reserves()
+  local node = quota.show((all:by_role()))
+  assert.is_true(node.quota_used_bytes > node.quota_bytes * 4 / 3 + node.quota_reserve_bytes - 1e6)
+end
+
 local OPERATIONS = {
   { "rewrites", rewrite },
   { "the largest transactions at the quota", strain },
@@ -197,6 +209,8 @@ local function start()
   await_health()
   assert.is_nil(load:add_database() or load:add_database())
   bulk = load:set_aside()
+  assert.is_nil(load:add_database())
+  queue = new_queue(load:set_aside().pool)
   return true
 end
 
@@ -206,12 +220,13 @@ local function step(title, operation)
     assert_no_kills(title)
     await_health()
     load:verify()
+    queue:verify()
   end, function(err) return debug.traceback(tostring(err)) end)
   assert_no_kills(title)
   assert(ok, ("during %s: %s"):format(title, err))
 end
 
-describe("a cluster that fills up #quota", function()
+describe("a cluster that fills up #quota #fts5", function()
   after_each(function()
     load:close()
     for _, node in ipairs(all) do
@@ -233,7 +248,9 @@ describe("a cluster that fills up #quota", function()
       step("the largest transactions at half of the quota", strain)
       step("filling", fill)
       local operations = { table.unpack(OPERATIONS) }
+      local with_reserves = #operations + 1 - random:upto(4)
       while operations[1] do
+        if #operations == with_reserves then step("filling both reserves", fill_reserves) end
         step(table.unpack(table.remove(operations, random:upto(#operations))))
       end
       step("more memory", add_memory)

@@ -89,7 +89,7 @@ describe("at the quota,", function()
     assert(full_node.pool(empty, "shop"):lock "job"):unlock()
   end)
 
-  it("an index that is too large for one commit is built in steps", function()
+  it("an index that takes nearly all of the quota is restored", function()
     local SUMMARY = "SELECT count(*) || ' ' || sum(rowid * v) || hex(max(v)) FROM t NOT INDEXED"
     local roomy, empty = start(400e6), start(40e6)
     local old, new = create(roomy, "shop"), full_node.pool(empty, "shop")
@@ -102,23 +102,19 @@ describe("at the quota,", function()
     assert.equal(7, new:fetchval "SELECT rowid FROM t INDEXED BY i WHERE v = 7")
   end)
 
-  -- Each of the 10,000 rows counts as two pages, which makes 17 steps.
-  for _, key in ipairs { "(-v, zeroblob(700))", "(v / 3 DESC, zeroblob(700))",
-    "(-v, zeroblob(700)) WHERE v > 0" } do
-    it("a large descending index stays dense: " .. key, function()
-      local roomy, node = start(400e6), start(8e6)
-      local old = create(roomy, "shop")
-      assert(full_node.insert(old, "INSERT INTO t SELECT i", 10000))
-      assert(old:execute("CREATE INDEX i ON t " .. key))
-      run(roomy, "backup", "shop", "shop.db")
-      local cluster, steps = assert(dqlite.cluster(node.address, patient())), 0
-      assert(cluster:restore("shop", place .. "/shop.db", { progress = function(copied, size)
-        if copied < size then steps = steps + 1 end
-      end }))
-      assert.is_true(steps >= 12)
-      assert.is_true(used(node) < 1.25 * used(roomy))
-    end)
-  end
+  it("indexes on random keys are built after their rows", function()
+    local old, node = start(28e6), start(28e6)
+    local SCHEMA = "CREATE TABLE t (v); CREATE INDEX i ON t (v); CREATE INDEX j ON t (v DESC)"
+    full_node.fill(create(old, "shop", SCHEMA), row(400), 2000)
+    run(old, "backup", "shop", "shop.db")
+    local indexed_at, pool = nil, full_node.pool(node, "shop")
+    local function progress()
+      indexed_at = indexed_at or pool:fetchval "SELECT count(*) FROM t INDEXED BY j"
+    end
+    local cluster = assert(dqlite.cluster(node.address, patient()))
+    assert(cluster:restore("shop", place .. "/shop.db", { progress = progress }))
+    assert.equal(count(old, "shop"), indexed_at)
+  end)
 
   it("a restore releases the pages that VACUUM cannot, and drop releases all", function()
     local dir = nodes.fresh_dir()

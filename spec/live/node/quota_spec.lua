@@ -3,6 +3,7 @@ local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local patient = require "spec.support.patient"
 local quota = require "spec.support.quota"
+local scratch = require "spec.support.scratch"
 local selection = require "spec.support.selection"
 local services = require "spec.support.services"
 
@@ -163,21 +164,82 @@ describe("a node with a quota #quota", function()
     start()
     fill(conn)
     local RESTORE = "INSERT /* dqlite_restore */ INTO t VALUES (zeroblob(?))"
-    refused(conn:execute(RESTORE, 2.8e6))
-    assert(conn:execute(RESTORE, 2.5e6))
+    refused(conn:execute(RESTORE, 3.5e6))
+    assert(conn:execute(RESTORE, 3.3e6))
+  end)
+
+  describe("and a trigger that makes deletions grow", function()
+    local DELETE = "DELETE FROM t WHERE rowid = (SELECT min(rowid) FROM t)"
+    local MARKED = "INSERT /* dqlite_reserve */ INTO audit VALUES (zeroblob(100000))"
+    local SMALL, LARGE = 2.24e6, 6.24e6
+
+    -- Returns by how much the quota is then exceeded, and the error.
+    local function exhaust(sql)
+      local done, err
+      repeat done, err = conn:execute(sql) until not done
+      return show(one[1]).quota_used_bytes - 12e6, refused(done, err)
+    end
+
+    before_each(function()
+      start(quota.variable_for(12e6))
+      assert(conn:script [[CREATE TABLE audit (a); CREATE TRIGGER audit AFTER DELETE ON t
+        BEGIN INSERT INTO audit VALUES (zeroblob(100000)); END]])
+      fill(conn)
+    end)
+
+    it("lets them go beyond marked writes, without renewing the reserve of those", function()
+      assert.near(SMALL, exhaust(MARKED), 150000)
+      assert(conn:execute(DELETE))
+      refused(conn:execute(MARKED))
+      local excess, err = exhaust(DELETE)
+      assert.near(LARGE, excess, 150000)
+      assert.matches("full%-text index or a trigger", err.message)
+      assert.not_matches("Delete rows", err.message)
+      restart()
+      assert.is_true(exhaust(DELETE) < LARGE + SMALL + 150000)
+    end)
+
+    it("leaves the small reserve to locks while the large one lasts", function()
+      for _ = 1, 40 do assert(conn:execute(DELETE)) end
+      local before = show(one[1]).quota_used_bytes - 12e6
+      assert.near(before + SMALL, exhaust(MARKED), 150000)
+    end)
+  end)
+
+  it("deletes from a full-text index beyond its reserve by the advice #fts5", function()
+    start "DQLITE_MEMORY_LIMIT=0"
+    assert(conn:script [[CREATE VIRTUAL TABLE search USING fts5 (a, content = t);
+      CREATE TRIGGER g AFTER DELETE ON t
+      BEGIN INSERT INTO search (search, rowid, a) VALUES ('delete', old.rowid, old.a); END;
+      WITH RECURSIVE n (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT 16000)
+      INSERT INTO t SELECT replace(hex(randomblob(200)), '0', ' ') FROM n;
+      INSERT INTO search (search) VALUES ('rebuild'); VACUUM]])
+    restart "DQLITE_MEMORY_LIMIT=64000000"
+    local DELETE = "DELETE FROM t WHERE rowid IN (SELECT rowid FROM t WHERE rowid % 2 LIMIT 500)"
+    local merge, refusals = scratch.read "docs/limits.md":match "`(INSERT[^`]*'merge'[^`]*)`", 0
+    while count() > 8000 do
+      local done, err = conn:execute(DELETE)
+      if not done then
+        refusals = refusals + 1
+        assert.is_true(refusals < 10)
+        assert.matches("merge that index", err.message)
+        for _ = 1, 300 do assert(conn:execute(merge)) end
+      end
+    end
+    assert.is_true(refusals > 0)
   end)
 
   -- In these two, there would be enough memory once the commit has ended.
   it("refuses growth whose commit would not fit in memory", function()
-    start(quota.variable_for(50e6))
-    local _, err = conn:execute(INSERT, 47, 1e6)
+    start(quota.variable_for(120e6))
+    local _, err = conn:execute(INSERT, 115, 1e6)
     assert.matches("use smaller transactions", err.message)
-    assert(conn:execute(INSERT, 42, 1e6))
+    assert(conn:execute(INSERT, 100, 1e6))
   end)
 
   it("refuses a VACUUM whose commit would not fit in memory", function()
-    start "DQLITE_MEMORY_LIMIT=170000000"
-    for _ = 1, 20 do assert(conn:execute(INSERT, 250, 4000)) end
+    start "DQLITE_MEMORY_LIMIT=220000000"
+    for _ = 1, 28 do assert(conn:execute(INSERT, 250, 4000)) end
     vacuum_after_refusal()
   end)
 
@@ -220,11 +282,11 @@ describe("a node with a quota #quota", function()
     assert.matches("leader", (one:run "status"))
   end)
 
-  it("holds 45 MB in eight databases with 220 MB, and knows their size after a restart", function()
+  it("holds 33 MB in eight databases with 220 MB, and knows their size after a restart", function()
     start "DQLITE_MEMORY_LIMIT=220000000"
     for i = 1, 8 do
       local other = assert(connect("d" .. i))
-      assert(other:execute "CREATE TABLE t (a)" and other:execute(INSERT, 45, 1e6 / 8))
+      assert(other:execute "CREATE TABLE t (a)" and other:execute(INSERT, 33, 1e6 / 8))
       other:close()
     end
     fill(conn)

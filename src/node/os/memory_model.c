@@ -7,7 +7,7 @@
 
 #define BASE_BYTES 95000000
 #define PROCESS_BYTES 30000000 /* the part of that which is not for the log */
-#define QUOTA_PERCENT 40
+#define QUOTA_PERCENT 30
 #define MIN_OVERHEAD_BYTES 125000000
 #define MAX_MEMORY_PER_DATA 16
 #define MIN_RESERVE_BYTES 2000000
@@ -17,7 +17,7 @@
 int64_t dqn_quota_for(int64_t memory)
 {
   int64_t quota = (memory - BASE_BYTES) / 100 * QUOTA_PERCENT;
-  int64_t most = (memory - MIN_OVERHEAD_BYTES) / 2;
+  int64_t most = (memory - MIN_OVERHEAD_BYTES) / 8 * 3;
   return MAX(MIN(quota, most), memory / MAX_MEMORY_PER_DATA);
 }
 
@@ -28,14 +28,14 @@ int64_t dqn_small_reserve(int64_t quota)
 
 int64_t dqn_large_reserve(int64_t quota)
 {
-  return dqn_small_reserve(quota) + quota / 7;
+  return dqn_small_reserve(quota) + quota / 3;
 }
 
 int64_t dqn_memory_to_load(int64_t memory, int64_t snapshot, int64_t log)
 {
   int64_t quota = dqn_quota_for(memory);
   if (PROCESS_BYTES + 2 * snapshot + log <= memory &&
-      snapshot <= quota + quota / 8)
+      snapshot <= quota + quota / 2)
     return 0;
   return MIN_OVERHEAD_BYTES + (snapshot + log) / QUOTA_PERCENT * 100;
 }

@@ -6,9 +6,10 @@
  * log, further copies of the data, and transactions, which take several times
  * their size while they commit and then stay in the log.
  *
- * The quota is 40% of the memory beyond the base, so a full node has half as
- * much spare memory as data. The other limits are shares of the spare memory if
- * they must always hold, and otherwise of what is free at the moment. */
+ * The quota is 30% of the memory beyond the base. Deletions and restores have a
+ * large reserve, up to about 40%, where half as much is spare as the data takes.
+ * Locks and marked writes have a small one. The other limits are shares of the
+ * spare memory if they must always hold, and otherwise of the free memory. */
 #ifndef DQN_MEMORY_MODEL_H
 #define DQN_MEMORY_MODEL_H
 
