@@ -229,6 +229,16 @@ describe("a node with a quota #quota", function()
     assert.is_true(refusals > 0)
   end)
 
+  it("gives connections a small page cache only below 512 MB", function()
+    start "DQLITE_MEMORY_LIMIT=511000000"
+    assert(conn:script "CREATE TABLE u (a); VACUUM")
+    assert.equal(-256, conn:fetchval "PRAGMA cache_size")
+    assert(conn:execute "PRAGMA cache_size = -900")
+    assert.equal(-900, conn:fetchval "PRAGMA cache_size")
+    restart "DQLITE_MEMORY_LIMIT=512000000"
+    assert.equal(-2000, conn:fetchval "PRAGMA cache_size")
+  end)
+
   -- In these two, there would be enough memory once the commit has ended.
   it("refuses growth whose commit would not fit in memory", function()
     start(quota.variable_for(120e6))

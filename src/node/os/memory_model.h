@@ -20,6 +20,7 @@
 
 /* Any transaction may change this much, which the base covers. */
 #define DQN_MIN_REWRITE_BYTES 6000000
+#define DQN_SMALL_NODE_BYTES 512000000 /* below this, page caches are small */
 
 /* Return the quota, and how far each reserve extends beyond it. */
 int64_t dqn_quota_for(int64_t memory);

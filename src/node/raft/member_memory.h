@@ -32,6 +32,7 @@ struct dqn_member_memory {
   /* A flag: the data has fitted the quota of all members, so it is enforced
    * for good. Members pass this on to each other. */
   int is_binding;
+  int is_small; /* A flag: this node has less than DQN_SMALL_NODE_BYTES. */
 
   pthread_mutex_t lock; /* Protects the rest. Never held during I/O. */
   bool is_unsaved, knows_members;
