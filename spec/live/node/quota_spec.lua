@@ -239,6 +239,17 @@ describe("a node with a quota #quota", function()
     assert.equal(-2000, conn:fetchval "PRAGMA cache_size")
   end)
 
+  it("finds the limit of a system container in /proc/meminfo #namespaces", function()
+    start "LANG=C"
+    local path = one.place:fresh "meminfo"
+    scratch.write(path, "MemTotal:         250000 kB\n")
+    scratch.write(path .. ".sh", ('mount --bind %s /proc/meminfo && exec "$@"'):format(path))
+    restart(("unshare -rm sh %s.sh env"):format(path))
+    assert.equal(256e6, show(one[1]).memory_limit_bytes)
+    restart "DQLITE_MEMORY_LIMIT=0"
+    assert.same({ -256 }, { conn:fetchval "PRAGMA cache_size", show(one[1]).quota_bytes })
+  end)
+
   -- In these two, there would be enough memory once the commit has ended.
   it("refuses growth whose commit would not fit in memory", function()
     start(quota.variable_for(120e6))

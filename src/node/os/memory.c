@@ -92,7 +92,11 @@ static void lower_to_cgroup(int64_t *limit, char *group, bool is_v2)
  * controllers for version 2 (see cgroups(7)). */
 int64_t dqn_memory_limit(void)
 {
-  int64_t limit = (int64_t)sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE);
+  int64_t kb = (int64_t)sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE) / 1024;
+  if (kb > INTPTR_MAX / 1024) kb = INTPTR_MAX / 1024; /* 2 GB with 32 bits */
+  /* With lxcfs, this shows a limit that the cgroup namespace may hide. */
+  lower_to(&kb, "/proc", "", "meminfo", "MemTotal:");
+  int64_t limit = kb < 0 ? -1 : kb * 1024;
   char line[PATH_MAX];
   FILE *file = open_setting("/proc/self/cgroup", &limit);
   while (file && fgets(line, sizeof line, file)) {

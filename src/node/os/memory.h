@@ -19,8 +19,8 @@ void dqn_release_free_memory(void);
 uint64_t dqn_resident_bytes(void);
 
 /* Returns the memory that the process may use, without swap: the least of the
- * machine's, and the limits of its cgroup and that group's ancestors. Returns -1
- * if it cannot tell for lack of descriptors. */
+ * machine's or container's, its address space, and the limits of its cgroup and
+ * that group's ancestors. Returns -1 if it cannot tell for lack of descriptors. */
 int64_t dqn_memory_limit(void);
 
 #pragma GCC visibility pop
