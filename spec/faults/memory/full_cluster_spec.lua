@@ -14,6 +14,7 @@ local subprocess = require "spec.support.subprocess"
 
 local FIRST_SEED = tonumber(os.getenv "SEED" or 1)
 local MEMORY_MB = { 180, 220, 400, 140, 260, 700, 1100 } -- by seed
+local MAX_DELETED_ROWS = 20000 -- each may rewrite a page of the index
 
 local all, groups, disk, load, queue, random, memory, rounds
 local bulk -- a database that is empty between the steps
@@ -128,7 +129,10 @@ local function follow_advice()
   assert.matches("Delete rows that you no longer need from this database", err.message)
   for _ = 1, 3 do
     local numbers = {}
-    for number = 1, database.last do numbers[#numbers + 1] = database.batches[number] and number end
+    for number = 1, database.last do
+      local batch = database.batches[number]
+      numbers[#numbers + 1] = batch and batch.n <= MAX_DELETED_ROWS and number or nil
+    end
     if numbers[1] then load:delete(database, random:pick(numbers)) end
   end
   assert.is_nil(load:insert(database, 20000, 20000))

@@ -88,8 +88,8 @@ describe("a cluster that fills up", function()
     assert(insert(700000))
     assert(conn:execute "DELETE FROM t WHERE rowid = 1")
     assert_state("nearly_full", "free pages, which their database can still use")
-    for _, argument in ipairs { "--strict", "default" } do
-      assert.matches("SIZE +FREE.*\ndefault +3.4 MB +2.7 MB", (cluster:run("status", argument)))
+    for _, argument in ipairs { "--strict", "shop" } do
+      assert.matches("SIZE +FREE.*\nshop +3.4 MB +2.7 MB", (cluster:run("status", argument)))
     end
     assert.equal(4096 * conn:fetchval "PRAGMA freelist_count",
       cjson.decode((cluster:run("status", "--json"))).databases[1].free_bytes)

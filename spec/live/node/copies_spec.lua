@@ -14,7 +14,7 @@ local uv = require "luv"
 local wire = require "dqlite.wire"
 
 local DATA_BYTES = 24 * 250 * 4096 -- much more than the buffers of a connection
-local SHORT, AMPLE = "180000000", "4000000000" -- the first leaves room for one copy
+local SHORT, AMPLE = "193000000", "4000000000" -- the first leaves room for one copy
 local DUMP = wire.encode("DUMP", { database = "default" })
 
 local nodes, leader, sockets

@@ -124,7 +124,7 @@ describe("the quota of a cluster #quota", function()
       { ":memory:", "memory/memory.limit_in_bytes" },
       { ":memory:", "memory/memory.stat", "cache 4096\nhierarchical_memory_limit " } } do
       if own:find(file[1]) then
-        limit = limit - 50e6
+        limit = limit - 60e6
         set(file[2], (file[3] or "") .. ("%.0f"):format(quota.memory_for(limit)))
         await(all[1], "quota_bytes", limit)
       end
