@@ -93,10 +93,9 @@ end
 
 -- Sets `found` if the target responds at this address. Otherwise returns the error.
 local function try(self, name, dials)
-  local channel, err = dial(self, name)
-  if not channel then return err end
-  local theirs, failed
-  if not self.is_over then
+  local theirs
+  local channel, failed = dial(self, name)
+  if channel and not self.is_over then
     theirs, failed = requests.identity(channel, self.deadline, self.cluster.settings)
   end
   local mismatch = theirs and member.mismatch(self.target, theirs, name)
@@ -105,8 +104,10 @@ local function try(self, name, dials)
     self.cluster:observe(theirs)
     return nil
   end
-  channel:close()
-  if mismatch == "mismatched" and dials > 1 then return try(self, name, dials - 1) end
+  if channel then channel:close() end
+  local is_down = failed and (failed.kind == "closed" or failed.kind == "connect")
+  local may_be_other = mismatch == "mismatched" or is_down and not self.is_over
+  if may_be_other and dials > 1 then return try(self, name, dials - 1) end
   return failed or member.refusal(mismatch, name)
 end
 

@@ -159,11 +159,11 @@ describe("a cluster behind other addresses", function()
 
   scenario("is backed up and restored through a load balancer alone", function()
     local balancer, set = proxy.start(ports[1]), three.scratch:fresh "set"
-    local given = { balancer.address }
+    local given, DEAD = { balancer.address }, "127.0.0.1:1"
     with_proxies "refuse"
     for i, first in ipairs { followers[1], followers[2], leader } do
       local function run_from_first(...)
-        balancer:lead_to(first.inner .. "," .. table.concat(ports, ","))
+        balancer:lead_to(("%s,%s,%s"):format(first.inner, DEAD, table.concat(ports, ",")))
         return run(given, ...)
       end
       local path = three.scratch:fresh "copy"
