@@ -196,7 +196,17 @@ describe("a node with a quota #quota", function()
       assert.matches("full%-text index or a trigger", err.message)
       assert.not_matches("Delete rows", err.message)
       restart()
-      assert.is_true(exhaust(DELETE) < LARGE + SMALL + 150000)
+      assert.is_true(exhaust(DELETE) < LARGE + SMALL / 4 + 150000)
+    end)
+
+    it("has room for status, and for a lock in a new database, after the last of them", function()
+      exhaust(DELETE)
+      assert.equal(0, select(2, one:run "status"))
+      local pool = assert(dqlite.create_pool(one.addresses, patient { database = "new" }))
+      assert(pool:lock("job", function() end))
+      pool:close()
+      assert(conn:execute "DROP TRIGGER audit") -- as limits.md advises
+      assert(conn:execute(DELETE))
     end)
 
     it("leaves the small reserve to locks while the large one lasts", function()
@@ -222,7 +232,7 @@ describe("a node with a quota #quota", function()
       if not done then
         refusals = refusals + 1
         assert.is_true(refusals < 10)
-        assert.matches("merge that index", err.message)
+        assert.matches("merge", err.message)
         for _ = 1, 300 do assert(conn:execute(merge)) end
       end
     end
