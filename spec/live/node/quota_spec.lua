@@ -205,7 +205,7 @@ describe("a node with a quota #quota", function()
       local pool = assert(dqlite.create_pool(one.addresses, patient { database = "new" }))
       assert(pool:lock("job", function() end))
       pool:close()
-      assert(conn:execute "DROP TRIGGER audit") -- as limits.md advises
+      assert(conn:execute "DROP TRIGGER audit") -- as docs/limits.md advises
       assert(conn:execute(DELETE))
     end)
 

@@ -1,5 +1,5 @@
 /* Estimates of a node's memory, as pure functions of sizes in bytes.
- * spec/core/memory_model_test.c has examples.
+ * Any thread may call them. spec/core/memory_model_test.c has examples.
  *
  * A node needs a base of 95 MB, its data, and one copy of the data while it
  * loads, sends or receives a snapshot or a dump. The rest is spare. It holds the
