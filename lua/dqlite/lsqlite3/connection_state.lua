@@ -232,7 +232,7 @@ local function set_pragma(self, info)
   if info.sets_foreign_keys and self.has_begun then
     -- SQLite ignores it too, but has the keys off unless the program has turned them on.
     if setting.value == "ON" or self.pragmas.foreign_keys then return {} end
-    return errors.refuse "foreign keys are on by default: turn them off before BEGIN"
+    return errors.refuse "foreign keys cannot be turned off in a transaction: do that before BEGIN"
   end
   if self.conn or not self.db.accepted[info] then return try_and_record(self, info, setting) end
   self.settings:record(setting)
