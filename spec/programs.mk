@@ -20,7 +20,7 @@ built:
 
 .PHONY: spec-modules
 spec-modules: $(patsubst %,$(out)/spec/%.so,$(addprefix support/,fork faults pauses) \
-  faults/crash/power faults/harmful/mistakes/routes live/app/new_version)
+  faults/crash/power faults/harmful/mistakes/routes live/app/new_version $(if $(has_dqlite),support/tiny))
 	@:
 .PHONY: jitter-library
 jitter-library: $(out)/spec/support/jitter.so

@@ -84,7 +84,7 @@ dqlite.create_pool = accept_strings(clusters.create_pool)
 -- The node and its files (in `TMPDIR`) are removed when the pool is closed or garbage-collected, or
 -- the program ends. Raises if the lua-dqlite-node rock is not installed.
 -- @function temporary
--- @tparam[opt] PoolOptions opts any except `tls`
+-- @tparam[opt] TemporaryOptions opts any except `tls`
 -- @treturn[nodiscard] dqlite.pool|nil
 -- @treturn dqlite.error|nil why the node did not start; in nginx, always "unsupported"
 dqlite.temporary = clusters.temporary
@@ -376,6 +376,11 @@ end
 --- Options for `create_pool`.
 -- @table PoolOptions
 -- @extends ClusterPoolOptions ClusterOptions
+
+--- Options for `temporary`.
+-- @table TemporaryOptions
+-- @extends PoolOptions
+-- @tfield[opt] {string,...} extensions paths of SQLite extensions, as for dqlite.node.new
 
 --- Options for any pool. If `init` or `setup` raises an error, or returns `nil, err` or
 -- `false, err`, the call that acquires the connection fails in the same way.

@@ -61,6 +61,7 @@ static void sql(void)
   CHECK_TEXT(DQC_DATABASE_FUNCTION, "lua_dqlite_database");
   CHECK_TEXT(DQC_RESERVE_MARK, "/* dqlite_reserve */");
   CHECK_TEXT(DQC_RESTORE_MARK, "/* dqlite_restore */");
+  CHECK_TEXT(DQC_FUNCTION_WRITES, "a function in this query writes");
 }
 
 static void raft_messages(void)

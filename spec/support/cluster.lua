@@ -194,6 +194,7 @@ local function launch(self, id, role)
     guarded = self.guarded,
     snapshot_entries = self.snapshot_entries,
     memory_limit = self.memory_limit,
+    extension = self.extension,
   }
   self.nodes[#self.nodes + 1] = node
   if self.proxied then node.proxy = proxy.start(node.address) end
@@ -372,7 +373,7 @@ end
 -- node listens; `faulty`: nodes of the kind "node" can have full disks and wrong clocks;
 -- `guarded = false`: harmful statements end them, as they end those of others;
 -- `snapshot_entries`: the number of log entries between two snapshots, and kept after one;
--- `memory_limit`, a string
+-- `memory_limit`, a string; `extension`, a path
 -- @tparam[opt=3] number tries for demos, which rarely fail to form a cluster on a busy machine
 -- @treturn table `nodes`, a list; each has `address`, `id`, `pid`, `dir`, `role` and `proxy`
 function cluster.start(opts, tries)
@@ -387,6 +388,7 @@ function cluster.start(opts, tries)
     guarded = opts.guarded,
     snapshot_entries = opts.snapshot_entries,
     memory_limit = opts.memory_limit,
+    extension = opts.extension,
     scratch = scratch.new(),
   }, Cluster)
   running[self] = true

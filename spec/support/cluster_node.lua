@@ -52,6 +52,9 @@ function NODE.command(self)
     or self.checkout and subprocess.lua_of(self.checkout) or lua_command()
   local command = lua .. " " .. table.concat(words, " ")
   if not self.guarded then command = "env DQLITE_GUARD=0 " .. command end
+  if self.extension then
+    command = ("env DQLITE_EXTENSIONS=%s %s"):format(quote(self.extension), command)
+  end
   if self.memory_limit then
     command = ("env DQLITE_MEMORY_LIMIT=%s MALLOC_MMAP_THRESHOLD_=1048576 %s") -- docs/limits.md
       :format(self.memory_limit, command)
@@ -140,7 +143,7 @@ end
 -- @tparam table fields `kind`, "node" or "demo"; `id`; `role`; `scratch`; `latency` in seconds;
 -- `first`, if it starts a new cluster; `join`, addresses for a demo; `cuttable`, if the other
 -- nodes also reach it through its proxy; `faulty`, see set_fault; `snapshot_entries`;
--- `memory_limit`
+-- `memory_limit`; `extension`
 -- @treturn table
 function cluster_node.start(fields)
   local self = setmetatable({
@@ -157,6 +160,7 @@ function cluster_node.start(fields)
     guarded = fields.guarded ~= false, -- does it survive harmful statements?
     snapshot_entries = fields.snapshot_entries,
     memory_limit = fields.memory_limit,
+    extension = fields.extension, -- a path, which its next start loads
     release = nil, -- of Debian, whose libdqlite its next start uses; spec/suites.sh builds for it
     checkout = nil, -- another built version, which its next start uses
     join = fields.join,

@@ -24,6 +24,7 @@ local server, err = node.new {
   latency = latency,
   bind_address = bind,
   memory_limit = tonumber(os.getenv "DQLITE_MEMORY_LIMIT" or ""),
+  extensions = { os.getenv "DQLITE_EXTENSIONS" },
   snapshot = entries and { threshold = entries, trailing = entries },
 }
 if not server then fail(err) end

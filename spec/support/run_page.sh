@@ -8,7 +8,7 @@ cd "$(dirname "$0")/../.."
 . spec/support/environment.sh
 # The page uses what is installed, even after `make env`.
 unset "${!LUA_PATH@}" "${!LUA_CPATH@}"
-PATH=/usr/local/bin:$PATH
+export PATH=/usr/local/bin:$PATH SOURCE_TREE=$PWD
 [ "$(id -u)" -eq 0 ] || as_root=--map-root-user
 exec unshare ${as_root:-} --net --mount --pid --fork --kill-child --mount-proc bash -euc '
   for dir in /run /var/{lib,log,backups} /etc/cron.daily; do mount -t tmpfs none "$dir"; done

@@ -32,6 +32,7 @@ local function tables()
     ["dqlite.ClusterOptions"] = cluster,
     ["dqlite.ClusterPoolOptions"] = union(connect, pool),
     ["dqlite.PoolOptions"] = union(cluster, pool),
+    ["dqlite.TemporaryOptions"] = union(cluster, pool, { extensions = true }),
     ["dqlite.lsqlite3.Options"] = union(cluster, pool, { memory = true }),
     ["dqlite.TransactionOptions"] = options.TRANSACTION,
     ["dqlite.PoolTransactionOptions"] = option("POOL_TRANSACTION", OF_POOL),

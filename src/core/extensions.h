@@ -142,6 +142,10 @@ enum dqc_disk_state {
 #define DQC_RESERVE_MARK "/* dqlite_reserve */"
 #define DQC_RESTORE_MARK "/* dqlite_restore */"
 
+/* How the message begins if a query was rolled back for lack of the write lock
+ * (node/sql/loadable.h) */
+#define DQC_FUNCTION_WRITES "a function in this query writes"
+
 /* ---- Raft messages (node/raft/message.h) ---- */
 
 /* Bits of the previous index in a ping. No log is that long. */

@@ -130,14 +130,19 @@ end
 --- Runs a list as part of the current call, with what is left of its deadline and `busy_timeout`.
 -- @tparam table conn
 -- @tparam table plan from dqlite.client.atomic
+-- @tparam[opt] table mode WRITING once the node has said that a function in a query writes
 -- @treturn table|nil the results
 -- @treturn table|nil the error
-function fallback.run(conn, plan)
+function fallback.run(conn, plan, mode)
   if not conn.channel.stream then return nil, conn.channel:closed_error() end
-  local mode = mode_of(plan)
+  mode = mode or mode_of(plan)
   local ready, err = preflight.send(conn, request.info(conn, mode.begin))
   if not ready then return nil, err end
-  return savepoints.run(conn, mode, run_statements, plan)
+  local can_repeat = mode == READING and not (conn.level or conn.core:transaction())
+  local results, failed = savepoints.run(conn, mode, run_statements, plan)
+  local needs_lock = failed and failed.message:find(extensions.FUNCTION_WRITES, 1, true)
+  if can_repeat and needs_lock then return fallback.run(conn, plan, WRITING) end
+  return results, failed
 end
 
 return fallback

@@ -65,6 +65,7 @@ local function run_all(conn, list)
     local _, surely_open = conn.core:transaction()
     if info.kind == "rollback" and info.control then has_written = false end
     has_written = has_written or info.writes and not info.control and not info.alters
+      or info.is_read and conn.core:has_write_lock() -- a function of an extension can then write
     has_committed = has_committed or has_written and not surely_open
   end
   return #list

@@ -32,16 +32,28 @@ local function is_corruption(err)
     or err.message:find "not a database"
 end
 
+-- "No query solution" is the message for a WITHOUT ROWID table whose collation is missing.
+local MISSING = { "no such function", "unknown function", "arguments to function", "no such module",
+  "no such collation", "no query solution", "no such tokenizer", "unknown tokenizer" }
+
+--- Returns true if a message from SQLite is about something that an extension could define.
+function file_check.lacks_extension(message)
+  for _, text in ipairs(MISSING) do
+    if message:find(text, 1, true) then return true end
+  end
+  return false
+end
+
 -- No version of SQLite accepts a schema with these faults.
 local BROKEN_SCHEMA = { "^invalid rootpage", "^orphan index", "^no such table", " already exists$" }
 
 --- Returns true if an error, from a node or a file, means that SQLite does not understand a
--- statement in the schema. A newer version may.
+-- statement in the schema. A newer version, or one with an extension, may.
 -- @param err may be nil
 function file_check.is_schema_error(err)
   local message = errors.is_error(err) and err.message or ""
   local cause = message:match "malformed database schema %(.*%) %- (.*)"
-  if not cause then return message:find "unknown function: " ~= nil end
+  if not cause then return file_check.lacks_extension(message) end
   for _, pattern in ipairs(BROKEN_SCHEMA) do
     if cause:find(pattern) then return false end
   end
@@ -50,7 +62,7 @@ end
 
 --- Explains such an error from a local file.
 function file_check.describe_schema(err)
-  return ("%s cannot read the schema (%s), which may need a newer version of SQLite")
+  return ("%s cannot read the schema, which may need a newer version of SQLite or an extension: %s")
     :format(local_sqlite(), reason_of(err))
 end
 

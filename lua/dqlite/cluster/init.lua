@@ -51,7 +51,7 @@ local options = require "dqlite.config.options"
 local pools = require "dqlite.pool"
 local cluster_state = require "dqlite.cluster.state"
 
-local getmetatable, ipairs, require, type = getmetatable, ipairs, require, type
+local getmetatable, ipairs, pairs, require, type = getmetatable, ipairs, pairs, require, type
 
 local clusters = {}
 
@@ -200,14 +200,16 @@ local NO_TEMPORARY_IN_NGINX = "nginx's sockets cannot reach a temporary database
 --- Implements dqlite.temporary.
 -- @local
 function clusters.temporary(opts)
-  local for_connections, pool_opts = pool_options.split(opts)
+  local for_connections, given, pool_opts = {}, pool_options.split(opts)
+  for name, value in pairs(given) do for_connections[name] = value end
+  for_connections.extensions = nil
   if for_connections.tls then errors.misuse "option 'tls' is not for a temporary database" end
   local settings = options.cluster(for_connections)
   if in_nginx then
     return nil, errors.new { kind = "unsupported", message = NO_TEMPORARY_IN_NGINX }
   end
   native.load "dqlite.node_core" -- says what to install
-  local address, remove_node = require "dqlite.node.temporary".start()
+  local address, remove_node = require "dqlite.node.temporary".start(given.extensions)
   if not address then return nil, remove_node end
   pool_opts.remove_node = remove_node
   return pools.new(new(address, settings), settings, pool_opts)
@@ -265,6 +267,8 @@ end
 -- @tparam[opt=false] bool opts.replace drop the database's contents, in the first transaction
 -- @tparam[opt] function opts.save called before the old contents are dropped, so that it can back
 -- them up. It returns true, or nil and an error that ends the restore
+-- @tparam[opt] {string,...} opts.extensions paths of the SQLite extensions that the file's schema
+-- needs. They are loaded into this process to check the file; the nodes need them too
 -- @tparam[opt] number opts.timeout seconds for each statement; default: the cluster's
 -- @tparam[opt] fun(copied:int,size:int,longest:number) opts.progress called after each transaction
 -- with the bytes copied so far, the size of the file, and the seconds for which building the

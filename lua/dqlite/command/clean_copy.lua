@@ -51,10 +51,10 @@ local function vacuum_into(file, path)
   for _, entry in ipairs(tables) do compare_rowids(file, entry) end
 end
 
-local function rewrite(from, to, staging)
+local function rewrite(from, to, staging, extensions)
   local path = staging .. "/copy"
   expect(storage().overwrite(path, "")) -- SQLite would create it readable by everyone
-  local file = expect(source.open(from))
+  local file = expect(source.open(from, extensions))
   local ok, err = pcall(vacuum_into, file, path)
   file:close()
   expect(ok, err)
@@ -79,14 +79,15 @@ end
 -- @function clean_copy
 -- @tparam string|int from the name or the descriptor of a file that has passed the integrity check
 -- @tparam string to may be the same file
+-- @tparam[opt] {string,...} extensions
 -- @treturn number|nil the size in bytes
 -- @treturn string|nil why nothing was written
-return function(from, to)
+return function(from, to, extensions)
   local parent = to:match "^.*/" or "./"
   local prefix = ("%s.%.0f"):format(parent, core.random() * 1e15)
   remove_abandoned(parent)
   local ok, result = pcall(backup_files.with_staging, prefix, function(staging)
-    return rewrite(from, to, staging)
+    return rewrite(from, to, staging, extensions)
   end)
   if ok then return result end
   return nil, errors.describe(result)

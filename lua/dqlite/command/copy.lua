@@ -148,7 +148,7 @@ end
 function copy.clean(context, file, database, path)
   if not copy.can_verify() then return nil end
   context:progress("rewriting " .. database)
-  local size, reason = clean_copy(file, path)
+  local size, reason = clean_copy(file, path, context.extensions)
   if size then return size end
   warn(context, "the copy of ", errors.visible(database), " may contain deleted rows, because it",
     " could not be rewritten: ", reason)
@@ -188,7 +188,7 @@ end
 function copy.verify(context, file, origin, database, path)
   if not copy.can_verify() then return nil end
   context:progress("verifying " .. database)
-  local verdict, err = source.classify(file)
+  local verdict, err = source.classify(file, context.extensions)
   if err or verdict.kind == "schema" then
     return ("it cannot be verified: %s. %s"):format(errors.describe(err or verdict.detail),
       keep(file, path .. backup_set.REJECTED))
@@ -199,11 +199,11 @@ function copy.verify(context, file, origin, database, path)
     warn(context, errors.visible(database), " has a stale index, which a restore rebuilds: ",
       verdict.detail, ". To repair the database: ", copy.advise_reindex(database, verdict.indexes))
   end
-  if source.is_unfinished(file) then
+  if source.is_unfinished(file, context.extensions) then
     return "a restore of this database is running, or was interrupted and must be repeated (it has"
       .. " the table dqlite_restoring, whose name is reserved)"
   end
-  local obstacle = verdict.violation or select(2, schemas.rehearse_file(file))
+  local obstacle = verdict.violation or select(2, schemas.rehearse_file(file, context.extensions))
   return obstacle
     and keep_unrestorable(context, file, database, path .. backup_set.UNRESTORABLE, obstacle)
 end

@@ -93,8 +93,8 @@ end
 
 -- A copy with a stale index or an unreadable schema is still compared: another version of SQLite
 -- explains those only if all replicas have the same pages.
-local function check_integrity(replica, path)
-  local verdict, err = source.classify(path)
+local function check_integrity(job, replica, path)
+  local verdict, err = source.classify(path, job.context.extensions)
   replica.verdict = verdict
   if verdict and verdict.kind == "damaged" then fail(replica, "corrupt", verdict.detail) end
   return not err, err
@@ -109,7 +109,7 @@ local function fetch(job, replica, checks_integrity)
     local done, failed = copy.from_node(job.cluster, replica.address, job.database, path,
       { progress = progress })
     job.context:progress("checking " .. replica.address)
-    if done and checks_integrity then done, failed = check_integrity(replica, path) end
+    if done and checks_integrity then done, failed = check_integrity(job, replica, path) end
     if not done then return nil, failed end
     return checksum_pages(path)
   end)

@@ -67,6 +67,7 @@ local function restore_file(context, database, path)
   context:progress("verifying " .. path)
   local done, err = context:cluster():restore(database, path, {
     replace = context.args.replace,
+    extensions = context.extensions,
     save = not context.args.no_save and function()
       saved, unsaved = save(context, database)
       return saved, unsaved
@@ -101,10 +102,10 @@ local function restore_entry(context, entry)
 end
 
 -- Returns the files' headers by database. A file that cannot be read fails later.
-local function read_headers(entries)
+local function read_headers(context, entries)
   local headers = {}
   for _, entry in ipairs(entries) do
-    local file = entry.path and source.open(entry.path)
+    local file = entry.path and source.open(entry.path, context.extensions)
     if file then
       headers[entry.database] = file.header
       file:close()
@@ -117,7 +118,7 @@ end
 -- All names are opened now, since nodes refuse new ones before the reserve is used up.
 local function prepare_set(context, entries)
   local cluster, ordered, shrinking = context:cluster(), {}, 0
-  local quota, err = check_quota(cluster, read_headers(entries), context.args.replace)
+  local quota, err = check_quota(cluster, read_headers(context, entries), context.args.replace)
   if err then return nil, err end
   for i, entry in ipairs(entries) do
     local size = quota and quota.databases[entry.database]
@@ -154,6 +155,7 @@ function restore.run(args, context)
   if (args.file or args.database) == "-" then
     context:misuse "a backup cannot be read from standard input: specify a path"
   end
+  context:load_extensions()
   if args.file then return restore_file(context, args.database, args.file) end
   if not args.all and not backup_set.is_directory(args.database) then
     context:misuse "specify a database and a file, or a directory that contains a backup set"

@@ -106,8 +106,8 @@ options.TRANSACTION = {
   on_error = check.one_of("rollback", "commit"),
 }
 
-local RESTORE =
-  { timeout = check.seconds, progress = check.fn, replace = check.flag, save = check.fn }
+local RESTORE = { timeout = check.seconds, progress = check.fn, replace = check.flag,
+  save = check.fn, extensions = check.paths }
 
 local RETRY = { timeout = check.seconds, retries = check.count_or_none, loop = check.loop }
 
@@ -286,7 +286,7 @@ function options.over(given, settings)
 end
 
 --- Validates the options of `cluster:restore`.
--- @tparam[opt] table given `timeout`, `progress`, `replace`, `save`
+-- @tparam[opt] table given `timeout`, `progress`, `replace`, `save`, `extensions`
 -- @treturn table
 function options.restore(given)
   return check.options(given, RESTORE)

@@ -7,7 +7,7 @@ local node_problem = require "dqlite.config.tls".node_problem
 local numbers = require "dqlite.util.number"
 
 local math, string, ipairs, pairs = math, string, ipairs, pairs
-local tonumber, type = tonumber, type
+local table, tonumber, type = table, tonumber, type
 
 local UINT32_MAX = 4294967295
 local INT_MAX = 2147483647
@@ -93,6 +93,11 @@ end
 
 local function memory_limit(value)
   return whole(value), check.memory_limit(value)
+end
+
+local function paths(value)
+  local expected = check.paths(value)
+  return not expected and value[1] and table.concat(value, ":") or nil, expected
 end
 
 local function strategy(value)
@@ -197,6 +202,7 @@ local NEW = {
   idle_in_transaction_timeout = milliseconds(0, 4294967),
   max_wal_size = integer(0, 1e15),
   memory_limit = memory_limit,
+  extensions = paths,
   tls = tls,
 }
 

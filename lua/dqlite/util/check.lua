@@ -191,6 +191,17 @@ function check.nodes(value)
   if type(value) ~= "table" and type(value) ~= "string" then return "a table or a string" end
 end
 
+-- The C modules take them as one string, separated by colons.
+function check.paths(value)
+  local expected, count = "a list of file names without colons, of at most 4000 bytes in all", 0
+  if type(value) ~= "table" then return expected end
+  for _ in pairs(value) do
+    count = count + 1
+    if type(value[count]) ~= "string" or not value[count]:find "^[^:%c]+$" then return expected end
+  end
+  if #table.concat(value, ":") > 4000 then return expected end
+end
+
 function check.fn(value)
   if type(value) ~= "function" then return "a function" end
 end

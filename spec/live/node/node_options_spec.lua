@@ -40,6 +40,8 @@ describe("dqlite.node", function()
       { "idle_in_transaction_timeout", -1, false },
       { "max_wal_size", -1, 1.5, "1" },
       { "memory_limit", -1, 400, 32e6 - 1, 1e16, "64000000" },
+      { "extensions", "a.so", { 1 }, { "" }, { "a:b" }, { "a\0" }, { [2] = "a" }, { a = "a" },
+        { ("a"):rep(4001) } },
     }
 
     for _, case in ipairs(WRONG) do
@@ -139,7 +141,7 @@ describe("dqlite.node", function()
 
     it("list what the loaded library supports", function()
       local names = { "ipv6", "snapshot_strategy", "statement_timeout", "transaction_size",
-        "idle_in_transaction_timeout", "max_wal_size", "memory_limit" }
+        "idle_in_transaction_timeout", "max_wal_size", "memory_limit", "extensions" }
       for _, name in ipairs(ALWAYS) do
         names[#names + 1] = name
         assert.is_true(node.features[name])

@@ -278,7 +278,8 @@ describe("certificates with rights #fts5 #rtree", function()
 
   it("show a node's versions, clock and disk without admin, but no counters or sizes", function()
     local rows = assert(open_session "reader":request("QUERY_SQL", { sql = "SHOW NODE" })).rows
-    assert.same({ "id", "version", "libdqlite_version", "sqlite_version", "is_tested", "clock",
+    assert.same({ "id", "version", "libdqlite_version", "sqlite_version", "extensions",
+      "is_tested", "clock",
       "disk", "disk_wait_seconds", "can_store", "revoked", "revoked_checksum", "revoked_bad_line",
       "certificate_reload_failed" }, rows.columns)
   end)

@@ -158,6 +158,7 @@ describe("a script that fails", function()
       ["SELECT 1; BEGIN; DELETE FROM lost; COMMIT"] = { 3, true, false },
       ["DELETE FROM t; SELECT a FROM lost"] = { 2, false, false, true },
       ["BEGIN; DELETE FROM t; COMMIT; SELECT a FROM lost"] = { 4, false, false, true },
+      ["BEGIN IMMEDIATE; SELECT 1; COMMIT; SELECT a FROM lost"] = { 4, false, false, true },
       ["BEGIN; DELETE FROM t; ROLLBACK; SELECT a FROM lost"] = { 4, true, false },
       ["PRAGMA foreign_keys = ON; BEGIN; COMMIT; SELECT a FROM lost"] = { 4, true, false },
     } do

@@ -229,6 +229,7 @@ static void push_extensions(lua_State *L)
   EXPORT(lua_pushstring, DATABASE_FUNCTION);
   EXPORT(lua_pushstring, RESERVE_MARK);
   EXPORT(lua_pushstring, RESTORE_MARK);
+  EXPORT(lua_pushstring, FUNCTION_WRITES);
 }
 
 void dql_register_wire(lua_State *L)

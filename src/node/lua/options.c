@@ -6,6 +6,7 @@
 
 #include <errno.h>
 #include <limits.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -121,6 +122,13 @@ int dqn_option_apply(lua_State *L, const void *library, struct dqn_node *node)
     if (strcmp(own_options[i].name, name) != 0) continue;
     *(int64_t *)((char *)&node->limits + own_options[i].offset) =
         (int64_t)dqn_check_word(L, 3, INT64_MAX);
+    return 0;
+  }
+  if (strcmp(name, "extensions") == 0) {
+    const char *paths = luaL_checkstring(L, 3);
+    const char *names = luaL_checkstring(L, 4);
+    snprintf(node->extensions, DQN_EXTENSIONS_SIZE, "%s", paths);
+    snprintf(node->extension_names, DQN_EXTENSIONS_SIZE, "%s", names);
     return 0;
   }
   if (strcmp(name, "latency") == 0)

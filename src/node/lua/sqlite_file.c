@@ -14,6 +14,7 @@
 #include "node/lua/module.h"
 #include "node/lua/values.h"
 #include "node/sql/functions.h"
+#include "node/sql/loadable.h"
 
 static const char FILE_TYPE[] = "dqlite.sqlite_file";
 
@@ -274,14 +275,16 @@ static void choose_temp_store(sqlite3 *db)
   sqlite3_free(name);
 }
 
-/* sqlite_file(path or descriptor) -> file | nil, message. A path is opened for
- * writing if that is allowed: otherwise SQLite does not roll back what a
- * killed program has left. Other VFS
- * than "unix" may belong to a node in this process. */
+/* sqlite_file(path or descriptor[, extensions]) -> file | nil, message. A path
+ * is opened for writing if that is allowed: otherwise SQLite does not roll back
+ * what a killed program has left. Other VFS than "unix" may belong to a node in
+ * this process. The extensions are paths, separated by colons. */
 static int core_sqlite_file(lua_State *L)
 {
   bool is_descriptor = lua_type(L, 1) == LUA_TNUMBER;
   const char *path = is_descriptor ? ":memory:" : luaL_checkstring(L, 1);
+  const char *extensions = luaL_optstring(L, 2, "");
+  char message[DQN_MESSAGE_SIZE];
   struct file *file = dql_newuserdata(L, sizeof *file, 0);
   memset(file, 0, sizeof *file);
   dql_setclass(L, FILE_TYPE);
@@ -289,6 +292,11 @@ static int core_sqlite_file(lua_State *L)
   if (!file->db) return luaL_error(L, "not enough memory");
   if (rc) return failed(L, file);
   choose_temp_store(file->db);
+  if (!dqn_load_extensions(file->db, extensions, message)) {
+    lua_pushnil(L);
+    lua_pushstring(L, message);
+    return 2;
+  }
   dqn_define_functions(file->db); /* a schema may use them */
   int error = is_descriptor ? map(file, (int)lua_tointeger(L, 1)) : 0;
   return error ? dqn_push_os_error(L, "cannot map the file", error) : 1;

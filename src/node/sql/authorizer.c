@@ -11,6 +11,7 @@
 #include <strings.h>
 
 #include "core/refusal.h"
+#include "node/sql/loadable.h"
 #include "node/sql/schema.h"
 
 /* Greater than 0 while libdqlite runs statements of its own */
@@ -188,6 +189,7 @@ static int authorize(void *data, int action, const char *a, const char *b,
   struct dqn_client *client = data;
   (void)trigger;
   if (is_trusted) return SQLITE_OK;
+  if (dqn_check_nested_action(client, action, a)) return SQLITE_DENY;
   if (client->transaction.rollback_reason &&
       check_after_rollback(client, action, a))
     return SQLITE_DENY;

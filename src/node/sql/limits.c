@@ -178,8 +178,8 @@ int dqn_check_limits(struct dqn_client *client)
     return dqn_refuse_for_limit(client, SQLITE_ABORT,
                                 "the statement took longer than the node's "
                                 "statement_timeout: add an index or a LIMIT");
-  int rc =
-      client->request.writer ? dqn_check_transaction_size(client) : SQLITE_OK;
+  bool may_write = client->request.writer || client->step.may_write;
+  int rc = may_write ? dqn_check_transaction_size(client) : SQLITE_OK;
   if (rc || now - client->request.polled_ms < POLL_INTERVAL_MS) return rc;
   client->request.polled_ms = now;
   return check_client(client, elapsed_ms);
