@@ -101,6 +101,18 @@ alerts_on_failure() {
       grep "^node_systemd_timer_last_trigger_seconds{name=\"dqlite-backup.timer\"}" /tmp/metrics'
 }
 
+# From here on, backups and restores need the extension too.
+add_extension() {
+  local i
+  as_user "$(block extensions -lpcre2-8)" || return
+  for i in 1 2 3; do
+    add_settings $i extensions DQLITE_EXTENSIONS= &&
+      on $i 'install /shared/src/regexp.so /usr/local/lib; systemctl restart dqlite' &&
+      eventually is_healthy || return
+  done
+  on 1 "luadqlite sql demo \"CREATE TABLE parts (code CHECK (code REGEXP '^A')); INSERT INTO parts VALUES ('A1')\""
+}
+
 lose_data() { # MACHINE
   on "$1" 'systemctl stop dqlite; rm -r "${DQLITE_DIR:-/var/lib/dqlite}"'
 }
@@ -161,6 +173,7 @@ step 'files of root are taken over' fail_over 'systemctl stop dqlite; chown -R 0
 procedure 'a reboot of all machines' reboot_all
 step 'a node does not start without its disk' needs_its_disk
 procedure 'renewing the certificates' renew_certificates
+procedure 'adding an extension' add_extension
 procedure 'the off-site copy' copy_off_site
 step 'a failed copy can raise an alert' alerts_on_failure
 procedure 'replacing a machine' replace_machine
