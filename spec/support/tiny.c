@@ -2,7 +2,7 @@
  *
  *   twice(n)       returns 2 * n
  *   run(sql, ...)  runs each text, ignores errors, and counts the successes
- *   abandon(sql)   steps a statement once, and leaves it until the next call
+ *   abandon(sql)   steps a statement once, and never finalizes it
  *   backwards      a collation
  *   box            an empty virtual table, whose shadow table is NAME_data
  *
@@ -33,8 +33,7 @@ static void run(sqlite3_context *context, int n, sqlite3_value **args)
 
 static void abandon(sqlite3_context *context, int n, sqlite3_value **args)
 {
-  static sqlite3_stmt *stmt;
-  sqlite3_finalize(stmt);
+  sqlite3_stmt *stmt = NULL;
   sqlite3_prepare_v2(sqlite3_context_db_handle(context),
                      (const char *)sqlite3_value_text(args[0]), -1, &stmt,
                      NULL);

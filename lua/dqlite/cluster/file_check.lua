@@ -32,9 +32,8 @@ local function is_corruption(err)
     or err.message:find "not a database"
 end
 
--- "No query solution" is the message for a WITHOUT ROWID table whose collation is missing.
 local MISSING = { "no such function", "unknown function", "arguments to function", "no such module",
-  "no such collation", "no query solution", "no such tokenizer", "unknown tokenizer" }
+  "no such collation", "no such tokenizer", "unknown tokenizer" }
 
 --- Returns true if a message from SQLite is about something that an extension could define.
 function file_check.lacks_extension(message)

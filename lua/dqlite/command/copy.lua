@@ -199,7 +199,7 @@ function copy.verify(context, file, origin, database, path)
     warn(context, errors.visible(database), " has a stale index, which a restore rebuilds: ",
       verdict.detail, ". To repair the database: ", copy.advise_reindex(database, verdict.indexes))
   end
-  if source.is_unfinished(file, context.extensions) then
+  if source.is_unfinished(file) then
     return "a restore of this database is running, or was interrupted and must be repeated (it has"
       .. " the table dqlite_restoring, whose name is reserved)"
   end

@@ -214,7 +214,7 @@ function node.run(args, context)
   local node_core = context:load_node()
   local is_json, http_address = context.json or settings.log_format == "json", settings.http
   settings.log_format, settings.http, settings.stderr = nil, nil, false
-  settings.tls, settings.extensions = context:tls(), context:load_extensions()
+  settings.tls, settings.extensions = context:tls(), context.extensions
   local log = new_logger(is_json and format_json or format_text, node_core)
   local service = new_service()
   function settings.on_event(event)

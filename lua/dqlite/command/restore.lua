@@ -155,7 +155,6 @@ function restore.run(args, context)
   if (args.file or args.database) == "-" then
     context:misuse "a backup cannot be read from standard input: specify a path"
   end
-  context:load_extensions()
   if args.file then return restore_file(context, args.database, args.file) end
   if not args.all and not backup_set.is_directory(args.database) then
     context:misuse "specify a database and a file, or a directory that contains a backup set"

@@ -166,7 +166,6 @@ describe("a function that runs SQL", function()
     end))
     refused("writes", conn:fetch("SELECT abandon(?)", { INSERT .. " RETURNING a" }))
     assert_rows ""
-    assert(conn:fetch "SELECT abandon('')")
   end)
 
   for _, statement in ipairs { "SELECT run(?, ?)", "INSERT INTO t SELECT 10 + run(?, ?)" } do
@@ -197,6 +196,34 @@ describe("a function that runs SQL", function()
     end
   end
 
+  it("cannot leave a write unfinished", function()
+    local params = { INSERT .. " RETURNING a" }
+    refused("unfinished", conn:execute("INSERT INTO t SELECT abandon(?)", params))
+    refused("unfinished", conn:atomic { { "SELECT abandon(?)", params = params } })
+    assert(conn:execute "INSERT INTO t VALUES (1)")
+    assert_rows "1"
+  end)
+
+  it("leaves nothing behind if its statement fails in a group", function()
+    assert(db:script "CREATE TABLE u (a UNIQUE); INSERT INTO u VALUES (0), (1)")
+    local tasks = {}
+    for i = 1, 40 do
+      tasks[i] = dqlite.spawn(db.execute, db, "INSERT INTO u VALUES (run(?))", { INSERT })
+    end
+    for _, task in ipairs(tasks) do refused("UNIQUE", task:wait()) end
+    assert_rows ""
+  end)
+
+  it("can keep a statement while its client disconnects in a transaction", function()
+    local raw = keep(require "dqlite.session".connect(three:leader().address, patient()))
+    assert(raw:request("OPEN", { database = "db" .. databases }))
+    assert(raw:request("EXEC_SQL", { sql = "BEGIN IMMEDIATE" }))
+    assert(raw:request("EXEC_SQL", { sql = "INSERT INTO t SELECT abandon('SELECT 1 WHERE 0')" }))
+    raw:close()
+    assert_rows ""
+    for _, node in ipairs(three.nodes) do assert(node:is_running()) end
+  end)
+
   it("can use a savepoint, but cannot commit with one", function()
     assert(db:atomic { { "SELECT run('SAVEPOINT s', ?, 'RELEASE s')", params = { INSERT } } })
     refused("must not", conn:script "SAVEPOINT s; DELETE FROM t; SELECT run('RELEASE s')")
@@ -208,7 +235,7 @@ describe("a function that runs SQL", function()
     assert(conn:script [[ALTER TABLE t RENAME b TO a; /* */ BEGIN IMMEDIATE; SAVEPOINT s;
       INSERT INTO t VALUES (1); ROLLBACK TO s; INSERT INTO t VALUES (2); END; ANALYZE]])
     assert(conn:fetch "EXPLAIN COMMIT")
-    assert.equal(1, conn:fetchval "SELECT run('PRAGMA journal_mode')")
+    assert.equal(1, conn:fetchval "SELECT run('BEGIN; PRAGMA journal_mode; COMMIT')")
     refused("UNIQUE", conn:atomic { { "INSERT OR ROLLBACK INTO t VALUES (2)" } })
     assert_rows "2"
   end)

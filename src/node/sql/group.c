@@ -243,6 +243,9 @@ static struct dqn_write *run_member(struct run *run, struct dqn_write *write)
     sqlite3_set_last_insert_rowid(db, write->previous_rowid);
   int rc =
       write->list_flags ? run_list(run, write) : run_statement(run, write);
+  /* A failed statement does not undo what its functions have written. */
+  if (!rc && *run->client->node->extensions && !write->list_flags)
+    rc = has_failed(write);
   /* A savepoint makes full-text indexes store what they have buffered, as a
    * commit would. */
   if (rc || affects_other_writes(db) || execute(run, "SAVEPOINT flush") ||

@@ -10,8 +10,6 @@
 
 #include "node/sql/schema.h"
 
-int dqn_has_extensions;
-
 /* ---- loading ---- */
 
 /* SQLite loads libraries through the VFS, and that of libdqlite has stubs. */
@@ -50,7 +48,6 @@ bool dqn_load_extensions(sqlite3 *db, const char *paths,
 {
   bool is_loaded = true;
   if (!*paths) return true;
-  dqn_set_flag(&dqn_has_extensions, true);
   add_loader(db);
   /* A write during an extension's initialization would not be replicated. */
   sqlite3_exec(db, "PRAGMA query_only = ON", NULL, NULL, NULL);
@@ -70,14 +67,13 @@ bool dqn_load_extensions(sqlite3 *db, const char *paths,
 
 /* ---- SQL that functions run ---- */
 
-static const char NEEDS_LOCK[] =
-    DQC_FUNCTION_WRITES ": call it inside `transaction`, `atomic` or a "
-                        "migration, or after BEGIN IMMEDIATE";
-
+#define ADVICE                                                                \
+  ": call it inside `transaction` (in the default mode), `atomic` or a "      \
+  "migration, or after BEGIN IMMEDIATE"
+static const char NEEDS_LOCK[] = DQC_FUNCTION_WRITES ADVICE;
 static const char OWN_TRANSACTION[] =
-    "a function must not begin or end a transaction: call it inside "
-    "`transaction`, `atomic` or a migration, or after BEGIN IMMEDIATE, and "
-    "tell it not to use a transaction of its own";
+    "a function must not begin or end a transaction" ADVICE
+    ", and tell it not to use a transaction of its own";
 
 static bool has_write_lock(sqlite3 *db)
 {
@@ -101,9 +97,8 @@ static void note_violation(struct dqn_client *client, const char *rule)
  * the function might not report. Some PRAGMAs only seem to write. */
 static int trace_write(unsigned event, void *client, void *stmt, void *text)
 {
-  (void)event;
   (void)text;
-  if (!sqlite3_stmt_readonly(stmt) &&
+  if (event == SQLITE_TRACE_STMT && !sqlite3_stmt_readonly(stmt) &&
       !dqn_begins_with(sqlite3_sql(stmt), "PRAGMA"))
     note_violation(client, NEEDS_LOCK);
   return 0;
@@ -126,13 +121,14 @@ static bool has_lost_transaction(const struct dqn_client *client)
   return client->step.is_in_transaction && sqlite3_get_autocommit(client->db);
 }
 
-/* BEGIN fails by itself inside a transaction, and VACUUM uses it. */
+/* A function may end only a read transaction of its own, as rtreecheck does. */
 int dqn_check_nested_action(struct dqn_client *client, int action,
                             const char *argument)
 {
   if (!client->step.is_running) return 0;
-  if (has_lost_transaction(client) ||
-      (action == SQLITE_TRANSACTION && strcmp(argument, "BEGIN") != 0))
+  bool ends = action == SQLITE_TRANSACTION && strcmp(argument, "BEGIN") != 0;
+  bool is_clients = client->step.is_in_transaction || client->step.may_write;
+  if ((ends && is_clients) || has_lost_transaction(client))
     note_violation(client, OWN_TRANSACTION);
   return client->step.violation != NULL;
 }
@@ -151,6 +147,18 @@ int dqn_check_nested_commit(struct dqn_client *client)
   return client->step.violation != NULL;
 }
 
+/* An unfinished write would keep later ones from committing. */
+static void reset_other_writes(struct dqn_client *client, sqlite3_stmt *own)
+{
+  sqlite3_stmt *each = NULL;
+  while ((each = sqlite3_next_stmt(client->db, each))) {
+    if (each == own || !sqlite3_stmt_busy(each) || sqlite3_stmt_readonly(each))
+      continue;
+    note_violation(client, "a function has left a write unfinished");
+    sqlite3_reset(each);
+  }
+}
+
 int dqn_end_step(struct dqn_client *client, sqlite3_stmt *stmt, int rc)
 {
   if (!client->step.is_running) return rc;
@@ -161,12 +169,10 @@ int dqn_end_step(struct dqn_client *client, sqlite3_stmt *stmt, int rc)
   if (has_begun || (has_succeeded && has_lost_transaction(client)))
     note_violation(client, OWN_TRANSACTION);
   check_write(client);
+  if (sqlite3_txn_state(client->db, NULL) == SQLITE_TXN_WRITE)
+    reset_other_writes(client, stmt);
   struct dqn_step_state step = client->step;
-  /* The commit hook rolls back any write that is still unfinished. */
-  sqlite3_stmt *each = NULL;
-  while (step.violation && (each = sqlite3_next_stmt(client->db, each))) {
-    if (each == stmt || !sqlite3_stmt_readonly(each)) sqlite3_reset(each);
-  }
+  if (step.violation) sqlite3_reset(stmt);
   client->step = (struct dqn_step_state){0};
   if (!step.violation) return rc;
   sqlite3_exec(client->db, "ROLLBACK", NULL, NULL, NULL);

@@ -12,9 +12,6 @@
 
 #pragma GCC visibility push(hidden)
 
-/* A flag that is set once this process has loaded an extension */
-extern int dqn_has_extensions;
-
 /* Loads the files in `paths`, which are separated by colons. Returns false,
  * and the reason in `message`, if one fails. */
 bool dqn_load_extensions(sqlite3 *db, const char *paths,
