@@ -46,7 +46,7 @@ local function multiply(pool, i)
   most = math.max(most, busy)
   local sum = 0
   for k = 1, QUERIES do
-    local product = assert(pool:fetchval("SELECT ? * ?", i, k))
+    local product = assert(pool:fetchval("SELECT ? * ?", { i, k }))
     sum = sum + product
   end
   busy = busy - 1

@@ -22,7 +22,7 @@ local function multiply(conn, i)
   most = math.max(most, busy)
   local sum, right = 0, true
   for k = 1, QUERIES do
-    local product = assert(conn:fetchval("SELECT ? * ?", i, k))
+    local product = assert(conn:fetchval("SELECT ? * ?", { i, k }))
     sum, right = sum + product, right and product == i * k
   end
   busy = busy - 1

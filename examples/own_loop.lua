@@ -16,7 +16,7 @@ local host = dqlite.host.new()
 
 local function count(pool, name)
   for n = 1, 10 do
-    assert(pool:execute("INSERT INTO counts VALUES (?, ?)", name, n))
+    assert(pool:execute("INSERT INTO counts VALUES (?, ?)", { name, n }))
   end
 end
 

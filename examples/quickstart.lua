@@ -13,7 +13,7 @@ end
 
 local conn = assert(dqlite.connect(address, { database = "quickstart" }))
 assert(conn:execute "CREATE TABLE IF NOT EXISTS greetings (id INTEGER PRIMARY KEY, text TEXT)")
-assert(conn:execute("INSERT INTO greetings (text) VALUES (?)", "hello"))
+assert(conn:execute("INSERT INTO greetings (text) VALUES (?)", { "hello" }))
 
 for _, row in ipairs(assert(conn:fetch "SELECT id, text FROM greetings")) do
   print(row.id, row.text)

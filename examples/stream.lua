@@ -39,10 +39,10 @@ print(("rows: read %d, the sum is %.0f"):format(n, sum))
 print(("rows: %.0f KB before, at most %.0f KB more while reading"):format(before, most - before))
 assert(most - before < 1024, "memory use has grown")
 
-local list = assert(conn:fetchall(SQL, ROWS))
+local list = assert(conn:fetchall(SQL, { ROWS }))
 print(("fetchall: %.0f KB more for %d rows"):format(memory() - before, #list))
 
-for row in conn:rows(SQL, ROWS) do
+for row in conn:rows(SQL, { ROWS }) do
   print("by name", row.n, row.text)
   if row.n == 3 then break end
 end

@@ -71,7 +71,7 @@ dqlite.run(function()
   local conn = assert(dqlite.connect(here, { database = "wire_proxy", direct = true }))
   -- The first time, the client sends the SQL text; the second time, it also prepares
   -- the statement; from then on, it sends only the id.
-  for i = 1, 3 do print("twice", assert(conn:fetchval("SELECT ? * 2 AS twice", i))) end
+  for i = 1, 3 do print("twice", assert(conn:fetchval("SELECT ? * 2 AS twice", { i }))) end
   print("rejected", select(2, conn:fetch "SELECT a FROM nowhere"))
   conn:close()
   proxy:close()

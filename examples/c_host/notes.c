@@ -22,8 +22,10 @@ static const char notes[] =
     "assert(pool:execute [[\n"
     "  CREATE TABLE IF NOT EXISTS notes (text TEXT PRIMARY KEY)]])\n"
     "for line in io.lines() do\n"
-    "  assert(pool:execute('INSERT OR IGNORE INTO notes VALUES (?)', line))\n"
-    "  print(pool:fetchval('SELECT text FROM notes WHERE text = ?', line))\n"
+    "  assert(pool:execute('INSERT OR IGNORE INTO notes VALUES (?)',\n"
+    "    { line }))\n"
+    "  print(pool:fetchval('SELECT text FROM notes WHERE text = ?',\n"
+    "    { line }))\n"
     "end\n"
     "pool:close()\n"
     "app:close()\n";

@@ -5,7 +5,7 @@
 --    local host = require("dqlite.host").new()
 --    host:spawn(function()
 --      local conn = assert(dqlite.connect("127.0.0.1:9001", { loop = host }))
---      print(conn:fetchval("SELECT 1 + ?", 41))
+--      print(conn:fetchval("SELECT 1 + ?", { 41 }))
 --    end)
 --    repeat
 --      -- poll host:pollfds() among others, host:timeout() seconds at most

@@ -2,7 +2,7 @@
 --
 --    local dqlite = require "dqlite"
 --    local conn = assert(dqlite.connect("127.0.0.1:9001"))
---    print(conn:fetchval("SELECT 1 + ?", 41))
+--    print(conn:fetchval("SELECT 1 + ?", { 41 }))
 --
 -- Runtime failures return nil and an error (@{dqlite.error}); programming mistakes raise an error
 -- at the caller's line. Times are in seconds, and a timeout covers a whole call. The modules
@@ -359,8 +359,8 @@ end
 -- @extends CachedOptions RowsOptions
 
 --- Creates the options of a statement, to be passed as the last argument of the call:
--- `db:fetch(sql, a, b, dqlite.options { timeout = 5 })`. Request data cannot be mistaken for the
--- result, which can be kept in a constant and shared by any calls.
+-- `db:fetch(sql, { a, b }, dqlite.options { timeout = 5 })`. Request data cannot be mistaken for
+-- the result, which can be kept in a constant and shared by any calls.
 -- @function options
 -- @tparam StatementOptions opts raises for an unknown name or an invalid value. A call raises if an
 -- option does not apply to it

@@ -5,7 +5,7 @@
 --    local db = dqlite:new()
 --    db:set_timeout(1000)
 --    local ok, err = db:connect { host = "10.0.0.1", port = 9001, database = "shop" }
---    local rows, err, errcode, name = db:query("SELECT name FROM items WHERE id = ?", 7)
+--    local rows, err, errcode, name = db:query("SELECT name FROM items WHERE id = ?", { 7 })
 --    db:set_keepalive(10000, 100)
 --
 -- An object belongs to one request. Its queries run on the worker's connections, which all requests

@@ -31,11 +31,11 @@ end
 local function write_and_read(writer)
   local conn = conns[writer]
   for number = 1, ROWS do
-    assert(conn:execute("INSERT INTO log VALUES (?, ?)", writer, number))
+    assert(conn:execute("INSERT INTO log VALUES (?, ?)", { writer, number }))
     local seen = assert(conn:fetchval "SELECT count(*) FROM log")
     if seen > highest then highest = seen end
   end
-  local sum = conn:fetchval("SELECT sum(number) FROM log WHERE writer = ?", writer)
+  local sum = conn:fetchval("SELECT sum(number) FROM log WHERE writer = ?", { writer })
   assert(sum == ROWS * (ROWS + 1) / 2)
   finished = finished + 1
 end

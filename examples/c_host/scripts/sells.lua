@@ -4,8 +4,8 @@ local dqlite = require "dqlite"
 
 local function sell(pool, item)
   return assert(pool:transaction(function(conn)
-    local left = assert(conn:fetchval("SELECT pieces FROM stock WHERE item = ?", item))
-    assert(conn:execute("UPDATE stock SET pieces = ? WHERE item = ?", left - 1, item))
+    local left = assert(conn:fetchval("SELECT pieces FROM stock WHERE item = ?", { item }))
+    assert(conn:execute("UPDATE stock SET pieces = ? WHERE item = ?", { left - 1, item }))
     return left - 1
   end))
 end
@@ -13,7 +13,7 @@ end
 dqlite.run(function()
   local pool = assert(dqlite.create_pool(address, { max_size = 2 }))
   assert(pool:execute "CREATE TABLE stock (item TEXT PRIMARY KEY, pieces INTEGER NOT NULL)")
-  assert(pool:execute("INSERT INTO stock VALUES (?, ?), (?, ?)", "lamp", 10, "chair", 20))
+  assert(pool:execute("INSERT INTO stock VALUES (?, ?), (?, ?)", { "lamp", 10, "chair", 20 }))
   local tasks = {}
   for i = 1, 6 do
     tasks[i] = dqlite.spawn(sell, pool, i % 3 == 0 and "chair" or "lamp")

@@ -3,7 +3,7 @@
 -- applied are retried.
 --
 --    local pool = assert(dqlite.create_pool({ "10.0.0.1:9001", "10.0.0.2:9001" }))
---    assert(pool:execute("INSERT INTO t (text) VALUES (?)", "hello"))
+--    assert(pool:execute("INSERT INTO t (text) VALUES (?)", { "hello" }))
 --    pool:transaction(function(conn) ... end)
 --
 -- @classmod dqlite.pool
@@ -267,7 +267,7 @@ end
 
 --- Sends statements without waiting for each response. See `conn:pipeline`.
 -- @function Pool:pipeline
--- @tparam {PipelineEntry,...} list entries `{ sql, params... }`
+-- @tparam {PipelineEntry,...} list entries `{ sql, params = {...} }`
 -- @tparam[opt] PipelineOptions opts
 -- @treturn {PipelineAnswer,...}|nil for each entry, what fetch or execute would return, or
 -- `{ error = err }`
@@ -275,7 +275,7 @@ end
 
 --- Runs a list of statements as one transaction. See `conn:atomic`.
 -- @function Pool:atomic
--- @tparam {AtomicEntry,...} list entries `{ sql, params... }`, optionally with `required = true`
+-- @tparam {AtomicEntry,...} list entries `{ sql, params = {...} }`; `required = true` is optional
 -- @tparam[opt] PipelineOptions opts
 -- @treturn {AtomicAnswer,...}|nil for each entry, what fetch or execute would return
 -- @treturn dqlite.error|nil the error; `index` identifies the entry, if one has caused it
