@@ -36,6 +36,21 @@ describe("the site on a phone", function()
     end)
   end
 
+  it("keeps both sidebars within a desktop's screen, or hides them behind a button", function()
+    finally(function() page:look(PHONE) end)
+    for _, width in ipairs { 1100, 1280, 1366, 1400, 1536, 1600, 1700, 1920, 2560 } do
+      page:look { width = width, height = 900 }
+      visit "docs/pools.html"
+      assert.is_true(page:run [[
+        const box = (selector) => document.querySelector(selector).getBoundingClientRect();
+        const hasButton = [...document.querySelectorAll(".toc-overlay-icon")]
+          .some((each) => each.offsetWidth > 0);
+        return box(".sidebar-container").left >= 0 &&
+          box(hasButton ? "article" : ".toc-drawer").right <= document.documentElement.clientWidth
+      ]], width)
+    end
+  end)
+
   it("names the column in a table cell, unless the table's header is shown", function()
     local IS_NAMED = "return document.querySelector('td .column-name').offsetWidth > 0"
     finally(function() page:look(PHONE) end)
