@@ -170,17 +170,9 @@ end
 
 -- ---- a leader is deposed with no write pending, and only its successor gets writes ----
 
-local function leader_of_this_version(cluster)
-  return eventually("a node of this version leads", function()
-    local leader = cluster:leader()
-    if not leader.checkout then return leader end
-    transfer(cluster, assign(cluster, cluster.nodes[1], "voter"))
-  end)
-end
-
 local function quietly(begin, finish)
   return function(cluster, workload)
-    local old = leader_of_this_version(cluster)
+    local old = cluster:leader()
     workload:go_quiet()
     dqlite.sleep(0.6)
     begin(cluster, old)

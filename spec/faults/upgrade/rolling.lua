@@ -66,7 +66,7 @@ end
 
 local function version_of(node)
   local libdqlite, guard = node:await_event("libdqlite", "guard").message:match "^(.-) %((.*)%)$"
-  assert(guard == "guarded" or guard:find "^on: [^;]*$", "the node is not guarded")
+  assert(guard == "guarded", "the node is not guarded")
   return ("%s with libdqlite %s"):format(node.checkout:match "[^/]*$", libdqlite), libdqlite
 end
 

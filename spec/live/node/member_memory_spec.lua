@@ -131,7 +131,7 @@ describe("the quota of a cluster #quota", function()
     end
   end)
 
-  -- Like a node of 3.0.0, one that has been down since the upgrade has never reported its memory.
+  -- A node that has been down since the upgrade of libdqlite has never reported its memory.
   it("only warns if the last node to be upgraded is too small for the data", function()
     all = services.plan(3, "DQLITE_MEMORY_LIMIT=0")
     local prefix, set = imitate_cgroup()
@@ -160,7 +160,7 @@ describe("the quota of a cluster #quota", function()
     insert()
   end)
 
-  -- Nodes without a quota stand in for those of 3.0.0.
+  -- Nodes without a quota stand in for those with an older libdqlite.
   it("only warns until the data has been below it, even if all nodes are replaced", function()
     all = services.plan(3, "DQLITE_MEMORY_LIMIT=0")
     local prefix, set = imitate_cgroup()

@@ -178,7 +178,7 @@ describe("all nodes have the same tenants #quota", function()
       for _ = 1, ROUNDS do play_round() end
       for _, node in ipairs(three.nodes) do
         compare_with_model(node)
-        if not node.checkout then await_unloading(node) end
+        await_unloading(node)
       end
       for _, node in ipairs(three.nodes) do node:assert_stops() end
     end)
