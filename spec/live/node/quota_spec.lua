@@ -398,9 +398,11 @@ describe("a node with a quota #quota", function()
       BEGIN SELECT randomblob(3e8); END; DELETE FROM t WHERE rowid = 1]],
     ["a growing string"] = "DELETE FROM t WHERE a = (SELECT group_concat(printf('%5000s', x.rowid))"
       .. " FROM t AS x, t AS y, t AS z WHERE z.rowid <= 8)",
+    -- Near the length limit, group_concat reallocates for each value, which ASan makes a copy.
     ["a full-text index"] = [[CREATE VIRTUAL TABLE f USING fts5 (a, content = '');
       WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 800000)
-      INSERT INTO f SELECT group_concat(i, ' ') FROM n]],
+      INSERT INTO f SELECT group_concat(words, ' ')
+      FROM (SELECT group_concat(i, ' ') AS words FROM n GROUP BY i / 1000)]],
   } do
     it("limits the memory of a statement with " .. title, function()
       start()
