@@ -196,6 +196,11 @@ describe("a function that runs SQL", function()
     end
   end
 
+  it("cannot run ROLLBACK in a write that returns rows", function()
+    refused("must not", conn:fetch "INSERT INTO t VALUES (1 + run('ROLLBACK')) RETURNING a")
+    assert_rows ""
+  end)
+
   it("cannot leave a write unfinished", function()
     local params = { INSERT .. " RETURNING a" }
     refused("unfinished", conn:execute("INSERT INTO t SELECT abandon(?)", params))
@@ -234,7 +239,7 @@ describe("a function that runs SQL", function()
     assert(db:execute "ALTER TABLE t RENAME a TO b")
     assert(conn:script [[ALTER TABLE t RENAME b TO a; /* */ BEGIN IMMEDIATE; SAVEPOINT s;
       INSERT INTO t VALUES (1); ROLLBACK TO s; INSERT INTO t VALUES (2); END; ANALYZE]])
-    assert(conn:fetch "EXPLAIN COMMIT")
+    assert(conn:transaction(function() return conn:fetch "EXPLAIN COMMIT" end))
     assert.equal(1, conn:fetchval "SELECT run('BEGIN; PRAGMA journal_mode; COMMIT')")
     refused("UNIQUE", conn:atomic { { "INSERT OR ROLLBACK INTO t VALUES (2)" } })
     assert_rows "2"
