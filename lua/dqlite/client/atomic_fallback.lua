@@ -17,7 +17,7 @@ local ipairs, setmetatable = ipairs, setmetatable
 local fallback = {}
 
 local CONSTRAINT_REQUIRED = extensions.CONSTRAINT_REQUIRED
-local BEGIN = "BEGIN"
+local BEGIN, FUNCTION_WRITES = "BEGIN", extensions.FUNCTION_WRITES
 
 --- Gives an error the index of its entry, unless it concerns the connection. Returns the error.
 function fallback.blame(err, index)
@@ -140,7 +140,7 @@ function fallback.run(conn, plan, mode)
   if not ready then return nil, err end
   local can_repeat = mode == READING and not (conn.level or conn.core:transaction())
   local results, failed = savepoints.run(conn, mode, run_statements, plan)
-  local needs_lock = failed and failed.message:find(extensions.FUNCTION_WRITES, 1, true)
+  local needs_lock = errors.is_error(failed) and failed.message:find(FUNCTION_WRITES, 1, true)
   if can_repeat and needs_lock then return fallback.run(conn, plan, WRITING) end
   return results, failed
 end
