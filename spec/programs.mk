@@ -38,6 +38,9 @@ bytecode:
 	@for file in $(shell find lua -name '*.lua'); do \
 	  luac5.4 -o $(BUILD)/bytecode/$${file#lua/} '$(CURDIR)'/$$file || exit; done
 
+# A new process borrows a part of its parent's stack, and never returns. ASan would leave that part poisoned.
+$(out)/obj/node/os/spawn.o: private compile += $(if $(findstring -fsanitize=address,$(CFLAGS)),-fno-sanitize=address)
+
 .PHONY: musl-syntax
 musl-syntax:
 	@spec/packaging/cross/musl.sh -std=c99 $(warnings)
