@@ -14,7 +14,8 @@
 
 #pragma GCC diagnostic ignored "-Wunused-parameter"
 
-SQLITE_EXTENSION_INIT1
+/* SQLITE_EXTENSION_INIT1 would export this, and a spec loads two copies. */
+static const sqlite3_api_routines *sqlite3_api;
 
 static void twice(sqlite3_context *context, int n, sqlite3_value **args)
 {
