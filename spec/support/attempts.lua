@@ -1,7 +1,7 @@
 --- For specs of behaviour that itself depends on real time, such as a timeout in another process.
--- A failed attempt is retried only if a pause of the machine or an unplanned election was detected
--- while it ran, and at most three times. Every retry is printed. The function makes its assertions
--- as usual, and must not depend on what an earlier attempt has left behind.
+-- A failed attempt is retried only if a pause of the machine, a CPU stall or an unplanned election
+-- was detected while it ran, and at most three times. Every retry is printed. The function makes
+-- its assertions as usual, and must not depend on what an earlier attempt has left behind.
 local pauses = require "spec.support.pauses" -- in C; `make spec-modules` builds it
 local print_retry = require "spec.support.print_retry"
 
@@ -11,6 +11,17 @@ local MARGIN_SECONDS = 0.5
 local PAUSE_PER_MARGIN = 1 / 5
 
 local attempts = {}
+
+--- Returns the total time during which some process has had to wait for a processor. The monitor
+-- of pauses sees little of that, because the scheduler favors threads that mostly sleep.
+-- @treturn number seconds, or 0 if the kernel has no pressure stall information
+function attempts.cpu_stall_time()
+  local file = io.open "/proc/pressure/cpu"
+  if not file then return 0 end
+  local microseconds = (file:read "*l" or ""):match "total=(%d+)"
+  file:close()
+  return tonumber(microseconds or 0) / 1e6
+end
 
 local function reports_election(err)
   return tostring(err):find "not_leader: " ~= nil
@@ -26,14 +37,22 @@ local function disturbance(opts, pause, leader, err)
   end
 end
 
+-- Describes a stall that may have used up a timeout, or returns nil.
+local function stall(seconds, timeout)
+  if timeout and seconds >= timeout / 2 then
+    return ("a CPU stall of %.0f ms"):format(1000 * seconds)
+  end
+end
+
 local function run(fn, opts, timeout)
   for retries = 0, MAX_RETRIES do
     local leader = opts.cluster and opts.cluster:leader()
-    local monitor = pauses.watch()
+    local stalled, monitor = attempts.cpu_stall_time(), pauses.watch()
     local ok, result = pcall(fn, timeout)
     local pause = pauses.stop(monitor)
     if ok then return result end
-    local cause = retries < MAX_RETRIES and disturbance(opts, pause, leader, result)
+    local cause = retries < MAX_RETRIES and (disturbance(opts, pause, leader, result)
+      or stall(attempts.cpu_stall_time() - stalled, timeout))
     if not cause then error(result, 0) end
     print_retry(fn, cause, result)
     timeout = timeout and 2 * timeout
@@ -51,7 +70,7 @@ function attempts.until_undisturbed(fn, opts)
 end
 
 --- For a timeout that has to expire, but only after something else has happened. Calls a function
--- with the timeout, and with twice as much if it raises after a pause.
+-- with the timeout, and with twice as much if it raises after a pause or a CPU stall.
 -- @tparam number seconds the first timeout, which must be enough on a busy machine
 -- @tparam function fn
 -- @return the result of `fn`

@@ -4,6 +4,8 @@ local subprocess = require "spec.support.subprocess"
 local PRELUDE = [[
   local attempts, pauses = require "spec.support.attempts", require "spec.support.pauses"
   local function pretend_pause(seconds) pauses.stop = function() return seconds end end
+  local stalled = 0
+  function attempts.cpu_stall_time() return stalled end
   local function fail(timeout) error("failed " .. (timeout or "") .. "\nin detail", 0) end
 ]]
 
@@ -33,6 +35,15 @@ describe("a failed attempt", function()
         if timeout > 0.1 then return "done" end
         os.execute "kill -STOP $PPID; sleep 0.3; kill -CONT $PPID"
         fail()
+      end)]])
+  end)
+
+  it("gets a longer timeout if processes waited for a processor for half of it", function()
+    assert.equal("RETRY a CPU stall of 600 ms: failed 1\nfailed 2\nin detail\n", output_of [[
+      pretend_pause(0)
+      attempts.with_growing_timeout(1, function(timeout)
+        stalled = stalled + 0.6
+        fail(timeout)
       end)]])
   end)
 
