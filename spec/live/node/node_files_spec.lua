@@ -214,6 +214,17 @@ describe("dqlite.node", function()
     assert.is_nil(err.name)
     assert.matches(closed.name .. ": Is a directory", err.message, 1, true)
   end)
+
+  -- On Btrfs, an empty directory has a size of 0, as those in /proc do.
+  it("does not take a directory for an empty file", function()
+    for _, name in ipairs { closed.name, snapshot.name, snapshot.name .. ".meta" } do
+      sh("mv %s kept; ln -s /proc/sys %s", name, name)
+      local _, err = nodes.make { dir = dir }:start()
+      assert.matches(name .. ": Is a directory", err.message, 1, true)
+      assert.is_nil(err.name)
+      sh("rm %s; mv kept %s", name, name)
+    end
+  end)
 end)
 
 describe("the copy of a running node", function()

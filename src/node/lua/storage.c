@@ -118,6 +118,8 @@ static struct resources *open_file(lua_State *L)
   file->fd = open(path, O_RDONLY | O_CLOEXEC);
   if (file->fd < 0 || fstat(file->fd, &info) != 0)
     file->error = errno;
+  else if (S_ISDIR(info.st_mode)) /* on Btrfs, its size can be 0 */
+    file->error = EISDIR;
   else
     file->segment.size = (uint64_t)info.st_size;
   file->segment.move = move_window;
