@@ -41,6 +41,23 @@ static void check_message(struct dqc_bytes input,
   HOLDS(!m->is_transfer || m->type == DQN_REQUEST_VOTE);
 }
 
+static void check_removal(struct dqc_bytes input,
+                          const struct dqn_raft_message *whole)
+{
+  uint64_t count = (whole->last.index - whole->previous_index + 1) / 2;
+  if (whole->type != DQN_APPEND_ENTRIES || count == 0) return;
+  struct dqc_bytes copy =
+      fuzz_copy((struct dqc_bytes){input.ptr, whole->header_size});
+  struct dqn_raft_message rest = *whole;
+  size_t offset = dqn_raft_remove_first((uint8_t *)copy.ptr, &rest, count);
+  HOLDS(offset + rest.header_size == whole->header_size);
+  HOLDS(rest.previous_index == whole->previous_index + count);
+  HOLDS(rest.term == whole->term && rest.payload_size <= whole->payload_size);
+  HOLDS(rest.last.index == whole->last.index);
+  HOLDS(rest.last.term == whole->last.term);
+  fuzz_drop(copy);
+}
+
 static void check_timeout_now(const struct dqn_raft_message *message)
 {
   uint8_t bytes[DQN_TIMEOUT_NOW_SIZE];
@@ -60,6 +77,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
   struct dqn_raft_message message;
   while (dqn_raft_parse(input, &message) == DQN_PARSED) {
     check_message(input, &message);
+    check_removal(input, &message);
     check_timeout_now(&message);
     if (message.payload_size > input.len - message.header_size) break;
     input.ptr += message.header_size + message.payload_size;

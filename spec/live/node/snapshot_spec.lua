@@ -2,6 +2,7 @@
 local ask = require "spec.support.ask"
 local cluster = require "spec.support.cluster"
 local damage = require "spec.support.damage"
+local dqlite = require "dqlite"
 local embedded = require "dqlite.node"
 local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
@@ -14,6 +15,8 @@ local watchdog = require "spec.support.watchdog"
 
 local PAGE_BYTES = 4096
 local ENTRIES = 8 -- between two snapshots
+-- Raft queues three heartbeats for an absent node. After that, a new leader sends its whole log.
+local QUEUE_OVERFLOW_SECONDS = 12 * cluster.STEADY
 
 local nodes, held
 
@@ -150,6 +153,52 @@ describe("a node that is sent a snapshot", function()
     assert.matches("stopped", tostring(held))
     assert.equal(failure.message, select(2, held:stop()).message)
     assert.is_true(held:stop())
+  end)
+end)
+
+describe("a follower that has compacted its log", function()
+  it("takes the new entries from a message that begins with the first", function()
+    local leader, node = start(2)
+    nodes:compact_log(node)
+    leader:kill()
+    node:stop()
+    local last, BARRIER = salvage.plan(node.dir), 2
+    local WORDS = 1000 -- of each entry, so that a message takes several reads
+    node:restart()
+    local function log_up_to(count)
+      local headers, data = {}, {}
+      for i = 1, count do
+        headers[i] = raft_wire.words(last.term, BARRIER + 8 * WORDS * 2 ^ 32)
+        data[i] = ("mark%04d"):format(i):rep(WORDS)
+      end
+      return { raft_wire.APPEND_ENTRIES, 40 + 16 * count, last.term, 0, 0, 0, count,
+        table.concat(headers), table.concat(data) }
+    end
+    local new = last.index + 1
+    raft_wire.send(leader, node, log_up_to(0), log_up_to(1), log_up_to(node:snapshot().index),
+      log_up_to(last.index), log_up_to(new), log_up_to(new))
+    eventually("the new entry is stored", function()
+      return damage.is_stored(node.dir, ("mark%04d"):format(new))
+    end)
+    node:stop()
+    assert.equal(new, salvage.plan(node.dir).index)
+    assert.falsy(damage.is_stored(node.dir, ("mark%04d"):format(last.index)))
+  end)
+
+  it("catches up with a new leader that has no snapshot", function()
+    nodes = cluster.start { snapshot_entries = 100000, latency = cluster.STEADY }
+    local successor, node = nodes.nodes[2], nodes.nodes[3]
+    node:stop()
+    node.snapshot_entries = ENTRIES
+    node:restart()
+    run "CREATE TABLE t (v); INSERT INTO t VALUES ('first')"
+    nodes:compact_log(node)
+    node:stop()
+    nodes:transfer_to(successor)
+    dqlite.sleep(QUEUE_OVERFLOW_SECONDS)
+    run "INSERT INTO t VALUES ('second')"
+    node:restart()
+    assert_leads_with(node, "first,second")
   end)
 end)
 

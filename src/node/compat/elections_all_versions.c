@@ -13,11 +13,20 @@ static io_callback *raft_tick;
 static receive_callback *raft_receive;
 static size_t members_offset, status_offset; /* in struct raft; 0 if unknown */
 
+static const struct raft_status *status_of(const struct raft *raft)
+{
+  return (const void *)((const char *)raft + status_offset);
+}
+
 static bool is_in_state(const struct raft *raft, int state)
 {
-  const struct raft_status *status =
-      (const void *)((const char *)raft + status_offset);
-  return status_offset && status->state == state;
+  return status_offset && status_of(raft)->state == state;
+}
+
+static uint64_t commit_index(const struct dqn_node *node)
+{
+  if (!node->raft_io || !status_offset) return 0;
+  return status_of(node->raft_io->raft)->commit_index;
 }
 
 /* ---- messages that are dropped ---- */
@@ -139,4 +148,5 @@ const struct dqn_compat dqn_elections_all_versions = {
     .on_create = wrap_io,
     .must_drop = must_drop,
     .has_stale_leader = has_stale_leader,
+    .commit_index = commit_index,
 };

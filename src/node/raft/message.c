@@ -6,6 +6,8 @@
  * InstallSnapshot. */
 #include "node/raft/message.h"
 
+#include <string.h>
+
 #include "core/extensions.h"
 #include "core/take.h"
 
@@ -188,12 +190,15 @@ enum dqn_parse_result dqn_raft_parse(struct dqc_bytes input,
 
 /* ---- encoding ---- */
 
+/* Offsets in an AppendEntries, including its preamble */
+enum { SIZE = 8, PREVIOUS = 24, COMMIT_INDEX = 40, COUNT = 48, ENTRIES = 56 };
+enum { ENTRY_HEADER_BYTES = 16 };
+
 /* The commit index must not go beyond the entries that are left, since the
  * follower may have others there. */
 size_t dqn_raft_shorten(uint8_t *bytes, const struct dqn_raft_message *message,
                         uint64_t count)
 {
-  enum { SIZE = 8, COMMIT_INDEX = 40, COUNT = 48, ENTRY_HEADER_BYTES = 16 };
   uint64_t last_index = message->previous_index + count;
   size_t size =
       message->header_size -
@@ -203,6 +208,21 @@ size_t dqn_raft_shorten(uint8_t *bytes, const struct dqn_raft_message *message,
   if (dqc_load64(bytes + COMMIT_INDEX) > last_index)
     dqc_store64(bytes + COMMIT_INDEX, last_index);
   return size;
+}
+
+size_t dqn_raft_remove_first(uint8_t *bytes, struct dqn_raft_message *message,
+                             uint64_t count)
+{
+  size_t removed = (size_t)count * ENTRY_HEADER_BYTES;
+  size_t size = message->header_size - removed;
+  uint64_t term = dqc_load64(bytes + ENTRIES + removed - ENTRY_HEADER_BYTES);
+  bytes = memmove(bytes + removed, bytes, ENTRIES);
+  dqc_store64(bytes + SIZE, size - PREAMBLE_BYTES);
+  dqc_store64(bytes + PREVIOUS, message->previous_index + count);
+  dqc_store64(bytes + PREVIOUS + DQC_WORD, term);
+  dqc_store64(bytes + COUNT, dqc_load64(bytes + COUNT) - count);
+  dqn_raft_parse((struct dqc_bytes){bytes, size}, message);
+  return removed;
 }
 
 void dqn_raft_disregard_leader(uint8_t *bytes,

@@ -73,6 +73,11 @@ enum dqn_parse_result dqn_raft_parse(struct dqc_bytes input,
 size_t dqn_raft_shorten(uint8_t *bytes, const struct dqn_raft_message *message,
                         uint64_t count);
 
+/* Removes the first `count` entries, at least one, from such a header, and
+ * updates `message`. Returns the offset at which the message now begins. */
+size_t dqn_raft_remove_first(uint8_t *bytes, struct dqn_raft_message *message,
+                             uint64_t count);
+
 /* Makes a RequestVote that has parsed apply even if the receiver has a leader. */
 void dqn_raft_disregard_leader(uint8_t *bytes,
                                const struct dqn_raft_message *request);

@@ -39,6 +39,7 @@ struct dqn_peer {
   struct dqn_raft_message message; /* the current one */
   /* bytes left of its payload; 0 if a header comes next */
   uint64_t payload_left;
+  uint64_t discard_left; /* bytes of removed entries, which precede those */
   /* the false payload size shown to libdqlite, or 0 */
   size_t size_placeholder;
   struct dqn_copy snapshot; /* while that is the payload */
@@ -245,6 +246,21 @@ static enum dqn_parse_result parse_next(struct dqn_peer *peer)
   }
 }
 
+/* Hazard: "is sent the first entry again" */
+static void remove_committed_entries(struct dqn_peer *peer)
+{
+  struct dqn_raft_message *message = &peer->message;
+  if (message->type != DQN_APPEND_ENTRIES || message->previous_index) return;
+  uint64_t count = 0, payload_size = message->payload_size;
+  DQN_FOR_EACH_COMPAT (compat, commit_index)
+    count = compat->commit_index(peer->node);
+  if (count > message->last.index) count = message->last.index;
+  if (count == 0) return;
+  uint8_t *bytes = peer->stream->input.bytes;
+  dqn_stream_skip(peer->stream, dqn_raft_remove_first(bytes, message, count));
+  peer->discard_left = payload_size - message->payload_size;
+}
+
 static size_t feed_header(struct dqn_peer *peer)
 {
   const struct dqn_input *input = &peer->stream->input;
@@ -258,6 +274,7 @@ static size_t feed_header(struct dqn_peer *peer)
                       ? !begin_snapshot(peer, input->bytes)
                       : must_hold(peer);
   if (peer->is_held) return 0;
+  remove_committed_entries(peer);
   peer->payload_left = message->payload_size;
   DQN_FOR_EACH_COMPAT (compat, has_stale_leader) {
     if (message->type == DQN_REQUEST_VOTE &&
@@ -283,6 +300,12 @@ size_t dqn_peer_feed(struct dqn_peer *peer)
   if (peer->size_placeholder && !restore_snapshot_size(peer)) {
     dqn_stream_fail(peer->stream, UV_EMSGSIZE);
     return 0;
+  }
+  if (peer->discard_left > 0) {
+    size_t n = size < peer->discard_left ? size : (size_t)peer->discard_left;
+    dqn_stream_skip(peer->stream, n);
+    peer->discard_left -= n;
+    size -= n;
   }
   if (peer->payload_left == 0) return feed_header(peer);
   peer->is_held = must_wait_for_snapshot(peer->node, &peer->message);
