@@ -1,6 +1,7 @@
 /* Raft's messages: the result depends on the header alone, and on all of it. Input: a
  * stream of messages. */
 #include <stdbool.h>
+#include <string.h>
 
 #include "fuzz.h"
 #include "node/raft/message.h"
@@ -55,6 +56,9 @@ static void check_removal(struct dqc_bytes input,
   HOLDS(rest.term == whole->term && rest.payload_size <= whole->payload_size);
   HOLDS(rest.last.index == whole->last.index);
   HOLDS(rest.last.term == whole->last.term);
+  enum { PREVIOUS_TERM = 32, ENTRIES = 56 };
+  HOLDS(!memcmp(copy.ptr + offset + PREVIOUS_TERM,
+                input.ptr + ENTRIES + 16 * (count - 1), 8));
   fuzz_drop(copy);
 }
 
