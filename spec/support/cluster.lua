@@ -33,6 +33,10 @@ cluster.NO_ELECTIONS = watchdog.SECONDS / 6
 -- 3 seconds of silence.
 cluster.STEADY = 0.2
 
+--- With that latency, a new leader has dropped a heartbeat for an absent node after this time. It
+-- then sends its whole log, unless it has a snapshot.
+cluster.QUEUE_OVERFLOW_SECONDS = 15 * cluster.STEADY
+
 --- Seconds within which voters replace a leader whose process has ended, even on a busy machine.
 cluster.FAST_FAILOVER = watchdog.SECONDS / 12
 

@@ -70,6 +70,21 @@ local function write_alone(leader, followers, sql)
   conn:close()
 end
 
+-- Kills a leader that has stored some entries alone. Returns its successor and the third node.
+local function depose_with_stale_entries(old, followers)
+  local stale = {}
+  for i = 1, 4 do stale[i] = old:connect { database = "stale" .. i } end
+  for _, each in ipairs(followers) do each:kill() end
+  for _, conn in ipairs(stale) do
+    conn:execute("CREATE TABLE t (v)", {}, { timeout = 0.1 })
+    conn:close()
+  end
+  old:kill()
+  for _, each in ipairs(followers) do each:restart() end
+  local new = nodes:wait_for_leader(old)
+  return new, new == followers[1] and followers[2] or followers[1]
+end
+
 -- Sends a write without waiting for its result.
 local function send(node, sql)
   sent = node:send("EXEC_SQL", { sql = sql }, "d")
@@ -150,17 +165,7 @@ describe("a cluster", function()
   -- The former leader has a longer log than the new one, but cannot store anything more.
   it("confirms no write because of a follower's stale entries", function()
     local old, followers = start { faulty = true, latency = 0.2 }
-    local stale = {}
-    for i = 1, 4 do stale[i] = old:connect { database = "stale" .. i } end
-    for _, each in ipairs(followers) do each:kill() end
-    for _, conn in ipairs(stale) do
-      conn:execute("CREATE TABLE t (v)", {}, { timeout = 0.1 })
-      conn:close()
-    end
-    old:kill()
-    for _, each in ipairs(followers) do each:restart() end
-    local new = nodes:wait_for_leader(old)
-    local third = new == followers[1] and followers[2] or followers[1]
+    local new, third = depose_with_stale_entries(old, followers)
     local conn = new:connect { database = "d" }
     assert(conn:fetchval "SELECT 1")
     old:set_fault("plan", "hang 0 0 append *")
@@ -174,6 +179,32 @@ describe("a cluster", function()
     subprocess.output_of(("(sleep 0.3; kill -CONT %d) >/dev/null 2>&1 &"):format(old.pid))
     assert.is_nil((conn:execute("INSERT INTO t VALUES ('on one disk')", {}, { timeout = 1.5 })))
     conn:close()
+  end)
+
+  -- The new leader sends its whole log in several messages. The first has nothing new.
+  it("confirms no write because of stale entries beyond a shortened message", function()
+    local old, followers = start { faulty = true, latency = cluster.STEADY,
+      snapshot_entries = 100000, memory_limit = "200000000" }
+    assert(execute(old, "CREATE TABLE large (v)"))
+    for _ = 1, 40 do
+      assert(execute(old, "REPLACE INTO large (rowid, v) VALUES (1, randomblob(1e6))"))
+    end
+    assert(execute(old, "INSERT INTO t VALUES ('second')"))
+    await_values "first,second"
+    local new, third = depose_with_stale_entries(old, followers)
+    eventually("it has applied its log", function() return values_at(new) == "first,second" end)
+    dqlite.sleep(cluster.QUEUE_OVERFLOW_SECONDS)
+    for _, each in ipairs { old, third } do each:set_fault("plan", "hang 0 0 append *") end
+    send(new, "INSERT INTO t VALUES ('unconfirmed')")
+    await_fault(third)
+    old:restart()
+    eventually("it has responded", function()
+      return faults.first_hit(old.dir) or values_at(new) ~= "first,second"
+    end)
+    assert.equal("first,second", values_at(new))
+    old:set_fault "plan"
+    assert.equal("RESULT", assert(sent:receive()).name)
+    third:set_fault "plan"
   end)
 
   -- Figure 8 of the Raft paper

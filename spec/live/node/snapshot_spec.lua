@@ -15,8 +15,6 @@ local watchdog = require "spec.support.watchdog"
 
 local PAGE_BYTES = 4096
 local ENTRIES = 8 -- between two snapshots
--- Raft queues three heartbeats for an absent node. After that, a new leader sends its whole log.
-local QUEUE_OVERFLOW_SECONDS = 12 * cluster.STEADY
 
 local nodes, held
 
@@ -195,7 +193,7 @@ describe("a follower that has compacted its log", function()
     nodes:compact_log(node)
     node:stop()
     nodes:transfer_to(successor)
-    dqlite.sleep(QUEUE_OVERFLOW_SECONDS)
+    dqlite.sleep(cluster.QUEUE_OVERFLOW_SECONDS)
     run "INSERT INTO t VALUES ('second')"
     node:restart()
     assert_leads_with(node, "first,second")

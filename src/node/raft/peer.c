@@ -154,6 +154,7 @@ static void track_log(struct dqn_node *node,
                       const struct dqn_raft_message *message)
 {
   node->log.offered_term = message->last.term;
+  node->log.offered_index = message->last.index;
   if (message->term < node->log.leader_term) return;
   node->leader_heard_at = dqn_now();
   if (node->log.leader_term > 0 &&
@@ -247,7 +248,7 @@ static enum dqn_parse_result parse_next(struct dqn_peer *peer)
 }
 
 /* Hazard: "is sent the first entry again" */
-static void remove_committed_entries(struct dqn_peer *peer)
+static void remove_committed_entries(struct dqn_peer *peer, uint8_t *bytes)
 {
   struct dqn_raft_message *message = &peer->message;
   if (message->type != DQN_APPEND_ENTRIES || message->previous_index) return;
@@ -256,7 +257,6 @@ static void remove_committed_entries(struct dqn_peer *peer)
     count = compat->commit_index(peer->node);
   if (count > message->last.index) count = message->last.index;
   if (count == 0) return;
-  uint8_t *bytes = peer->stream->input.bytes;
   dqn_stream_skip(peer->stream, dqn_raft_remove_first(bytes, message, count));
   peer->discard_left = payload_size - message->payload_size;
 }
@@ -274,7 +274,7 @@ static size_t feed_header(struct dqn_peer *peer)
                       ? !begin_snapshot(peer, input->bytes)
                       : must_hold(peer);
   if (peer->is_held) return 0;
-  remove_committed_entries(peer);
+  remove_committed_entries(peer, input->bytes);
   peer->payload_left = message->payload_size;
   DQN_FOR_EACH_COMPAT (compat, has_stale_leader) {
     if (message->type == DQN_REQUEST_VOTE &&
