@@ -118,6 +118,7 @@ local function recycle(self, entry)
   for i = 1, entry.n do entry[i] = nil end
   entry.owner, entry.slot, entry.value, entry.err = false, false, false, false
   entry.call, entry.waits_since, entry.reported_at, entry.list = false, false, false, false
+  entry.next, entry.previous = false, false -- they would keep other callers from being collected
   entry.exchange, entry.spare, self.spare = false, self.spare, entry
 end
 

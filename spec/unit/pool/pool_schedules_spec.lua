@@ -31,6 +31,11 @@ describe("a schedule of a pool", function()
     return table.concat(trace, "\n"):find("close the pool", 1, true)
   end
 
+  -- In this one, a coroutine times out in the queue, and is later dropped inside a transaction.
+  it("frees the connection of a dropped coroutine that once left the queue", function()
+    stderr.of(function() assert.is_nil((pool_schedule.run(23111315))) end)
+  end)
+
   it("has the same trace each time", function()
     local compared, texts = 0, {}
     stderr.of(function()
