@@ -1,7 +1,12 @@
 --- For specs of behaviour that itself depends on real time, such as a timeout in another process.
 -- A failed attempt is retried only if a pause of the machine, a CPU stall or an unplanned election
--- was detected while it ran, and at most three times. Every retry is printed. The function makes
--- its assertions as usual, and must not depend on what an earlier attempt has left behind.
+-- was detected while it ran, and at most three times. Every retry is printed. The function must
+-- not depend on what an earlier attempt has left behind.
+--
+-- A retry must never excuse a wrong answer about an ambiguous write, a right, a stale read or lost
+-- data. The function sets up the situation, verifies that without the response under test, and
+-- returns what it has seen; the spec asserts that afterwards. A check that holds however slow the
+-- machine is can instead stay in place, inside `without_retry`.
 local pauses = require "spec.support.pauses" -- in C; `make spec-modules` builds it
 local print_retry = require "spec.support.print_retry"
 
@@ -11,6 +16,8 @@ local MARGIN_SECONDS = 0.5
 local PAUSE_PER_MARGIN = 1 / 5
 
 local attempts = {}
+
+local may_retry = true -- the current attempt
 
 --- Returns the total time during which some process has had to wait for a processor. The monitor
 -- of pauses sees little of that, because the scheduler favors threads that mostly sleep.
@@ -48,10 +55,11 @@ local function run(fn, opts, timeout)
   for retries = 0, MAX_RETRIES do
     local leader = opts.cluster and opts.cluster:leader()
     local stalled, monitor = attempts.cpu_stall_time(), pauses.watch()
+    may_retry = true
     local ok, result = pcall(fn, timeout)
     local pause = pauses.stop(monitor)
     if ok then return result end
-    local cause = retries < MAX_RETRIES and (disturbance(opts, pause, leader, result)
+    local cause = may_retry and retries < MAX_RETRIES and (disturbance(opts, pause, leader, result)
       or stall(attempts.cpu_stall_time() - stalled, timeout))
     if not cause then error(result, 0) end
     print_retry(fn, cause, result)
@@ -76,6 +84,14 @@ end
 -- @return the result of `fn`
 function attempts.with_growing_timeout(seconds, fn)
   return run(fn, { margin = math.min(seconds, MARGIN_SECONDS) }, seconds)
+end
+
+--- Calls a function with assertions. If it raises, the current attempt is the last one.
+function attempts.without_retry(fn)
+  local ok, err = pcall(fn)
+  if ok then return end
+  may_retry = false
+  error(err, 0)
 end
 
 return attempts

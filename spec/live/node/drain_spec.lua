@@ -10,6 +10,7 @@ local scratch = require "spec.support.scratch"
 local uv = require "luv"
 
 local ABORT, NOT_LEADER = 4, 10250
+local TRANSACTION_SECONDS, MAX_DRAIN_SECONDS = 1, 1.8 -- src/node/server/drain.c
 local INSERT = "INSERT INTO t VALUES (1)"
 
 local nodes, leader, followers, conn
@@ -27,8 +28,9 @@ local function stop()
 end
 
 local function response_of(raw)
-  local response = assert(raw:receive())
+  local response, err = raw:receive()
   raw:close()
+  if not response then return tostring(err) end
   return response.name == "FAILURE" and tonumber(response.code) or response.name
 end
 
@@ -49,84 +51,127 @@ local function await_refusals()
   end)
 end
 
--- The drain's limits are real time.
-local function it_drains(title, fn)
-  it(title, function()
-    attempts.until_undisturbed(function()
-      stop()
-      start()
-      fn()
-    end)
+-- Returns once the leader has stored the first commit of the request, which cannot finish yet.
+local function begin_commit(sql)
+  local before = leader:last_index()
+  for _, node in ipairs(followers) do node:freeze() end
+  local write = leader:send("EXEC_SQL", { sql = sql }, "default")
+  eventually("the leader has the entry", function() return leader:last_index() > before end)
+  return write
+end
+
+-- Runs a handover on a new cluster, and returns what the function has seen. The drain's limits are
+-- real time, so the function raises if it has missed one. It must not judge what it has seen.
+local function observe(fn)
+  return attempts.until_undisturbed(function()
+    stop()
+    start()
+    return fn()
   end)
+end
+
+local function assert_within(seconds, began)
+  assert(core.now() - began < seconds, "the drain may have reached its limit")
+end
+
+local function assert_no_election()
+  assert.equal(leader.address, ask(followers[2].address, "LEADER").address)
 end
 
 describe("a handover", function()
   after_each(stop)
 
-  it_drains("waits for the commit in progress", function()
-    for _, node in ipairs(followers) do node:freeze() end
-    local write = leader:send("EXEC_SQL", { sql = INSERT }, "default")
-    core.sleep(0.1)
-    local transfer = begin_transfer()
-    core.sleep(0.1)
-    followers[1]:thaw()
-    assert.same({ "RESULT", "EMPTY" }, { response_of(write), response_of(transfer) })
+  it("waits for the commit in progress", function()
+    assert.equal("RESULT", observe(function()
+      local write, began = begin_commit(INSERT), core.now()
+      local transfer = begin_transfer()
+      core.sleep(0.1)
+      followers[1]:thaw()
+      local response = response_of(write)
+      assert_within(MAX_DRAIN_SECONDS, began)
+      assert.equal("EMPTY", response_of(transfer))
+      return response
+    end))
   end)
 
-  it_drains("does not report a request that was partly committed as not applied", function()
-    for _, node in ipairs(followers) do node:freeze() end
-    local write = leader:send("EXEC_SQL", { sql = INSERT .. ";" .. INSERT }, "default")
-    core.sleep(0.1)
-    local transfer = begin_transfer()
-    await_refusals()
-    for _, node in ipairs(followers) do node:thaw() end
-    assert.same({ ABORT, "EMPTY", 1 }, { response_of(write), response_of(transfer), count_rows() })
+  it("does not report a request that was partly committed as not applied", function()
+    local response = observe(function()
+      local write, began = begin_commit(INSERT .. ";" .. INSERT), core.now()
+      local transfer = begin_transfer()
+      await_refusals()
+      for _, node in ipairs(followers) do node:thaw() end
+      local response = response_of(write)
+      assert_within(MAX_DRAIN_SECONDS, began)
+      assert.equal("EMPTY", response_of(transfer))
+      return response
+    end)
+    assert.same({ ABORT, 1 }, { response, count_rows() })
   end)
 
-  it_drains("lets an open transaction commit", function()
-    assert(conn:begin())
-    local transfer = begin_transfer()
-    core.sleep(0.2)
-    assert(conn:execute(INSERT))
-    assert(conn:commit())
-    assert.same({ "EMPTY", 1 }, { response_of(transfer), count_rows() })
+  it("lets an open transaction commit", function()
+    local err = observe(function()
+      assert(conn:begin())
+      local began, transfer = core.now(), begin_transfer()
+      core.sleep(0.2)
+      local err = select(2, conn:execute(INSERT)) or select(2, conn:commit())
+      assert_within(TRANSACTION_SECONDS, began)
+      assert.equal("EMPTY", response_of(transfer))
+      return err
+    end)
+    assert.is_nil(err)
+    assert.equal(1, count_rows())
   end)
 
-  it_drains("refuses a transaction that stays open, and the writes behind it", function()
-    local holder = leader:send("EXEC_SQL", { sql = "BEGIN; " .. INSERT }, "default")
-    assert.equal("RESULT", holder:receive().name)
-    local transfer = begin_transfer()
+  it("refuses a transaction that stays open, and the writes behind it", function()
     local large = { "INSERT INTO t VALUES (?)", ("x"):rep(70000) }
-    -- A coroutine in which another spec has left a transaction open would not wait for the lock.
-    local results = assert(coroutine.wrap(conn.pipeline)(conn, { large, { INSERT }, { INSERT } }))
-    for _, result in ipairs(results) do
+    local seen = observe(function()
+      local holder = leader:send("EXEC_SQL", { sql = "BEGIN; " .. INSERT }, "default")
+      assert.equal("RESULT", holder:receive().name)
+      local began, transfer = core.now(), begin_transfer()
+      -- A coroutine in which another spec has left a transaction open would not wait for the lock.
+      local writes, err = coroutine.wrap(conn.pipeline)(conn, { large, { INSERT }, { INSERT } })
+      assert_within(MAX_DRAIN_SECONDS, began)
+      assert(holder:send("EXEC_SQL", { sql = "COMMIT" }))
+      local commit = response_of(holder)
+      assert.equal("EMPTY", response_of(transfer))
+      return { writes = writes, err = err, commit = commit }
+    end)
+    assert(seen.writes, seen.err)
+    for _, result in ipairs(seen.writes) do
       local err = result.error
       assert.same({ "not_leader", true, false }, { err.kind, err.retryable, err.ambiguous })
     end
-    assert(holder:send("EXEC_SQL", { sql = "COMMIT" }))
-    assert.equal(NOT_LEADER, response_of(holder))
-    assert.same({ "EMPTY", 0 }, { response_of(transfer), count_rows() })
+    assert.same({ NOT_LEADER, 0 }, { seen.commit, count_rows() })
   end)
 
-  it_drains("makes a pool repeat a pipeline of which only reads have succeeded", function()
-    local pool = assert(dqlite.create_pool(nodes:addresses(), patient()))
-    finally(function() pool:close() end)
-    assert(pool:ping())
-    followers[1]:freeze()
-    local transfer = begin_transfer()
-    await_refusals()
-    local results = assert(pool:pipeline { { "SELECT 1" }, { INSERT }, { "SELECT 1" } })
-    transfer:close()
-    assert.same({ 1, 1 }, { results[2].rows_affected, count_rows() })
+  it("makes a pool repeat a pipeline of which only reads have succeeded", function()
+    local seen = observe(function()
+      local pool = assert(dqlite.create_pool(nodes:addresses(), patient()))
+      finally(function() pool:close() end)
+      assert(pool:ping())
+      followers[1]:freeze()
+      local transfer = begin_transfer()
+      await_refusals()
+      local results, err = pool:pipeline { { "SELECT 1" }, { INSERT }, { "SELECT 1" } }
+      transfer:close()
+      assert_no_election()
+      return { results = results, err = err }
+    end)
+    assert(seen.results, seen.err)
+    assert.same({ 1, 1 }, { seen.results[2].rows_affected, count_rows() })
   end)
 
-  it_drains("that fails leaves the leader serving", function()
-    followers[1]:freeze()
-    local transfer = begin_transfer()
-    await_refusals()
-    assert.equal(0, conn:fetchval "SELECT count(*) FROM t")
-    assert.is_number(response_of(transfer))
-    assert(conn:execute(INSERT))
+  it("that fails leaves the leader serving", function()
+    assert.same({ read = { 0 } }, observe(function()
+      followers[1]:freeze()
+      local transfer = begin_transfer()
+      await_refusals()
+      local read = { conn:fetchval "SELECT count(*) FROM t" }
+      assert.is_number(response_of(transfer))
+      local _, err = conn:execute(INSERT)
+      assert_no_election()
+      return { read = read, write_error = err }
+    end))
   end)
 end)
 

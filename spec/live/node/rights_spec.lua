@@ -227,15 +227,23 @@ describe("certificates with rights #fts5 #rtree", function()
   end)
 
   it("need admin to make a node prepare for a handover", function()
-    local three = services.start(3, ca:variables "cluster")
-    finally(function() three:stop() end)
-    attempts.until_undisturbed(function() -- after a pause, the node may hand over by itself
+    local three
+    finally(function() return three and three:stop() end)
+    local seen = attempts.until_undisturbed(function()
+      if three then three:stop() end
+      three = services.start(3, ca:variables "cluster")
       local raw = assert(keep(session.connect(three[1].address, options "reader")))
       local before = three[1]:events "transfer"
-      refused('lacks the right "admin"', raw:request("TRANSFER", { id = 0 }))
+      attempts.without_retry(function()
+        refused('lacks the right "admin"', raw:request("TRANSFER", { id = 0 }))
+      end)
       three[1]:await_event("refused", '"admin"')
-      assert.same(before, three[1]:events "transfer")
+      local after = three[1]:events "transfer"
+      -- After a pause, the node may take its disk for hung, and hand over by itself.
+      assert.not_matches("stepping down", (three[1].process:output()))
+      return { before = before, after = after }
     end)
+    assert.same(seen.before, seen.after)
   end)
 
   it("need admin to list the databases, even with a right to the status database", function()
@@ -421,13 +429,15 @@ describe("certificates with rights #fts5 #rtree", function()
   end)
 
   it("make status say which checks it has skipped", function()
-    attempts.until_undisturbed(function() -- a node that responds slowly is not healthy
+    local output = attempts.until_undisturbed(function() -- a slow node is not healthy
       local output = run_as("reader", "status", "shop", "vault", "--strict")
-      for _, text in ipairs { "The node is healthy", "Skipped a test write",
-        "Skipped writes to shop", "Skipped vault", "Skipped lag, locks", "status 0\n" } do
-        assert.matches(text, output, 1, true)
-      end
+      assert.matches("The node is healthy", output, 1, true)
+      return output
     end)
+    for _, text in ipairs { "Skipped a test write", "Skipped writes to shop", "Skipped vault",
+      "Skipped lag, locks", "status 0\n" } do
+      assert.matches(text, output, 1, true)
+    end
     assert.not_matches("Skipped", run_as("ops", "status", "shop"))
   end)
 

@@ -2,6 +2,7 @@
 -- spec/live/node/serializability_spec.lua compares the results of groups with those of SQLite.
 local attempts = require "spec.support.attempts"
 local cluster = require "spec.support.cluster"
+local damage = require "spec.support.damage"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"
@@ -361,37 +362,37 @@ describe("a leader with waiting writes", function()
       { waiting[1]:receive().name, waiting[2]:receive().name, waiting[3]:receive().name })
   end)
 
-  it("tells a group that it is in doubt, and those behind it that they were not applied", function()
-    local is_repeated = false
-    attempts.until_undisturbed(function() -- a group takes no more writes after 10 ms
+  -- Leaves three writes in one entry that cannot be committed, with other statements queued behind
+  -- them. The second write violates a constraint. Returns the clients.
+  local function begin_group_commit(opts, ...)
+    local list, is_repeated = { insert(1), insert(1), insert "'ends the group'", ... }, false
+    return attempts.until_undisturbed(function() -- a group takes no more writes after 10 ms
       if is_repeated then stop() end
       is_repeated = true
-      start { latency = 0.2 }
-      local waiting = queue { insert(1), insert(1), "BEGIN IMMEDIATE", insert(2), insert(3) }
-      freeze_followers()
-      assert(gate:execute "ROLLBACK")
-      for i, each in ipairs(waiting) do
-        assert.equal(i <= 2 and LEADERSHIP_LOST or NOT_LEADER, each:receive().code)
-      end
-    end, { margin = 0.01 })
-  end)
-
-  it("does not tell a group that it was not applied when it stops during the commit", function()
-    local is_repeated = false
-    attempts.until_undisturbed(function() -- a group takes no more writes after 10 ms
-      if is_repeated then stop() end
-      is_repeated = true
-      start { nodes = 2, latency = 0.5 }
-      local waiting, before = queue { insert(1), insert(2) }, node:last_index()
+      start(opts)
+      local waiting, before = queue(list), node:last_index()
       freeze_followers()
       assert(gate:execute "ROLLBACK")
       eventually("the leader has the entry", function() return node:last_index() > before end)
-      node:stop()
-      for _, each in ipairs(waiting) do
-        local response = each:poll() -- or the connection is closed without one
-        assert.equal(LEADERSHIP_LOST, response and response.code or LEADERSHIP_LOST)
-      end
+      assert(damage.is_stored(node.dir, "ends the group"), "the group has ended early")
+      return waiting
     end, { margin = 0.01 })
+  end
+
+  it("tells a group that it is in doubt, and those behind it that they were not applied", function()
+    local waiting = begin_group_commit({ latency = 0.2 }, "BEGIN IMMEDIATE", insert(2), insert(3))
+    for i, each in ipairs(waiting) do
+      assert.equal(i <= 3 and LEADERSHIP_LOST or NOT_LEADER, each:receive().code)
+    end
+  end)
+
+  it("does not tell a group that it was not applied when it stops during the commit", function()
+    local waiting = begin_group_commit { nodes = 2, latency = 0.5 }
+    node:stop()
+    for _, each in ipairs(waiting) do
+      local response = each:poll() -- or the connection is closed without one
+      assert.equal(LEADERSHIP_LOST, response and response.code or LEADERSHIP_LOST)
+    end
   end)
 
   it("tells those behind an open transaction when it has handed over", function()

@@ -29,6 +29,16 @@ describe("a failed attempt", function()
       output_of "pretend_pause(0.2) attempts.with_growing_timeout(1, fail)")
   end)
 
+  it("is not retried if it has failed inside without_retry", function()
+    assert.equal("RETRY a pause of 200 ms: failed 1\nfailed 2\nin detail\n", output_of [[
+      pretend_pause(0.2)
+      pcall(attempts.without_retry, fail)
+      attempts.with_growing_timeout(1, function(timeout)
+        attempts.without_retry(function() return timeout == 2 and fail(timeout) end)
+        fail(timeout)
+      end)]])
+  end)
+
   it("is retried if the process was stopped", function()
     assert.matches("^RETRY a pause of %d+ ms: failed \ndone\n$", output_of [[
       return attempts.with_growing_timeout(0.1, function(timeout)
