@@ -2,7 +2,9 @@
 # run_suites.sh [-v] [-r DIR] [-n NOTE] '[KIND:]TITLE=COMMAND'...: runs the commands from one queue,
 # and prints a line for each when it ends. It adds details only for test cases that failed, were
 # skipped or were retried; -v shows all output instead. With -r, suites that pass are recorded in DIR,
-# and those that are recorded there do not run again. The slowest suites and NOTE precede the total.
+# and those that are recorded there do not run again. The slowest suites, NOTE, the CPU time and the
+# number of retries precede the total. The CPU time leaves out recorded suites, those that the watchdog
+# has ended, and processes that their parent has not waited for.
 #
 # The kind of a suite decides how many run at a time. resources.sh gives the default of JOBS.
 #
@@ -41,7 +43,7 @@ cores=$("$(dirname "$0")/resources.sh" cores)
 jobs=${JOBS:-$("$(dirname "$0")/resources.sh" jobs)}
 cpu_jobs=$((jobs / 2 < cores ? jobs / 2 : cores))
 max_silence=$((5 * 60 * ${TEST_TIMEOUT_SCALE:-1}))
-passed=0 failed=0 skipped=0
+passed=0 failed=0 skipped=0 retries=0 cpu_ms=0
 pending=("${!commands[@]}")
 durations=() # lines of seconds and titles
 declare -A running=() # index of a suite -> its process group
@@ -85,7 +87,7 @@ start() {
   (
     export SUITE_LOG=$dir/$1.log JOBS=1
     [ "${kinds[$1]}" = cpu ] && niceness=5 || niceness=0
-    TIMEFORMAT='%0R %0U %0S'
+    TIMEFORMAT='%0R %3U %3S'
     { time nice -n $niceness bash -c "${commands[$1]}" </dev/null >"$SUITE_LOG" 2>&1 8>&-; } 2>"$dir/$1.time"
     echo $? >"$dir/$1.status"
     echo >&8
@@ -110,29 +112,33 @@ counts() {
   fi
 }
 
-# failures_in LOG: prints the beginning of each failure, or else the end of the log
+# failures_in LOG: prints the beginning of each failure, or else the end of the log. It leaves out
+# skips and retries, which an outer run would count twice.
 failures_in() {
   local text
   text=$(awk '
     /^(Failure|Error) -> |^FAIL / { left = 15 }
     /passed, 0 failed|^[0-9]+ passed, [0-9]+ failed$|^(SKIP|RETRY|RUN) / { left = 0 }
     left-- > 0' "$1" | head -n 200)
-  echo "${text:-$(tail -n 25 "$1")}" | cut -c -500
+  echo "${text:-$(grep -avE '^(SKIP|RETRY) ' "$1" | tail -n 25)}" | cut -c -500
 }
 
 # report INDEX STATUS [NOTE]
 report() {
-  local log=$dir/$1.log title=${titles[$1]} good bad note skips real=0 user=0 system=0
+  local log=$dir/$1.log title=${titles[$1]} good bad note skips ms real=0 user=0 system=0
   unset "running[$1]"
   skips=$(grep -ac '^SKIP ' "$log")
   read -r good bad note < <(counts "$log" "$2" "$skips")
   passed=$((passed + good)) failed=$((failed + bad)) skipped=$((skipped + skips))
+  retries=$((retries + $(grep -ac '^RETRY ' "$log")))
   [ ! -s "$dir/$1.time" ] || read -r real user system < <(tail -n 1 "$dir/$1.time")
+  ms=$((10#0${user//[!0-9]/} + 10#0${system//[!0-9]/})) # the decimal point depends on the locale
+  cpu_ms=$((cpu_ms + ms))
   durations+=("$real $title")
   [ -z "$is_verbose" ] || { echo "== $title"; cat "$log"; }
   [ "$skips" -eq 0 ] || note+=" $skips skipped"
   printf '%-46s %5d passed, %d failed %4d s, %3d s of CPU  %s\n' \
-    "$title" "$good" "$bad" "$real" $((user + system)) "${3:-}$note" | sed 's/ *$//'
+    "$title" "$good" "$bad" "$real" $((ms / 1000)) "${3:-}$note" | sed 's/ *$//'
   if [ -z "$is_verbose" ]; then
     grep -aE '^(SKIP|RETRY) ' "$log"
     [ "$bad" -eq 0 ] || { echo "FAIL $title; its whole output is in $log"; failures_in "$log"; }
@@ -189,6 +195,7 @@ while start_pending; [ ${#running[@]} -gt 0 ]; do
 done
 [ -n "${SUITE_LOG:-}" ] || print_slowest
 [ -z "$final_note" ] || echo "$final_note"
+echo "CPU time: at least $((cpu_ms / 1000)).$((cpu_ms % 1000 / 100)) s. Retries: $retries."
 [ $skipped -eq 0 ] || echo "$skipped skipped"
 echo "$passed passed, $failed failed"
 [ $failed -eq 0 ] && [ $((passed + skipped)) -gt 0 ]

@@ -47,8 +47,9 @@ describe("the queue of suites", function()
       ("cpu:writer=%s | tee %s"):format(PASS, pipe) })
   end)
 
-  it("ends with the slowest suites, a note and the total", function()
-    assert.matches("The slowest:\n +[1-9]%d* s  a slow one\na note\n1 passed, 0 failed\n$",
+  it("ends with the slowest suites, a note, the CPU time, the retries and the total", function()
+    assert.matches("The slowest:\n +[1-9]%d* s  a slow one\na note\n"
+      .. "CPU time: at least %d+%.%d s%. Retries: 0%.\n1 passed, 0 failed\n$",
       run { "-n", "a note", "a slow one=sleep 1; " .. PASS })
   end)
 
@@ -58,6 +59,46 @@ describe("the queue of suites", function()
 
   it("shows the retries of a suite that passes", function()
     assert.matches("\nRETRY here\n", run { "x=echo RETRY here; " .. PASS })
+  end)
+
+  it("counts each retry once, also in a nested run that fails or is verbose", function()
+    for _, option in ipairs { "", "-v" } do
+      assert.matches("Retries: 4%.\n2 passed, 1 failed\n$", run {
+        "outer=echo RETRY a; echo RETRY b; " .. PASS,
+        ("nested=spec/support/run_suites.sh %s 'x=echo RETRY c; %s' 'y=echo RETRY d; %s'")
+          :format(option, PASS, FAIL) })
+    end
+  end)
+
+  -- Returns a command that uses 0.1 s of CPU time in a process that is started and killed as a
+  -- node is.
+  local function compute()
+    local program = place:fresh "compute"
+    scratch.write(program, [[
+      local process = require "spec.support.leashed".start(
+        require "spec.support.subprocess".lua_command("-e", "repeat until os.clock() > 0.11 "
+          .. "print 'done' io.flush() io.read()"), arg[1])
+      require "spec.support.eventually"("done", function() return process:output():find "done" end)
+      process:kill()]])
+    return subprocess.lua_command(program, place:fresh "log") .. " && " .. PASS
+  end
+
+  local function cpu_seconds(output)
+    return tonumber(output:match "CPU time: at least (%S+) s")
+  end
+
+  it("adds up fractions of a second of CPU time, with nested runs and killed processes", function()
+    local output = run { "a=" .. compute(), "b=" .. compute(),
+      "nested=spec/support/run_suites.sh " .. subprocess.quote("c=" .. compute()) }
+    assert.matches("\n3 passed, 0 failed\n$", output)
+    assert.is_true(cpu_seconds(output) >= 0.3, output)
+  end)
+
+  it("counts the retries of an earlier run like its results, but not its CPU time", function()
+    local suite = "x=echo RETRY here; " .. compute()
+    assert.is_true(cpu_seconds(run { "-r", place.path, suite }) >= 0.1)
+    assert.matches(" 0%.0 s%. Retries: 1%.\n1 passed, 0 failed\n$",
+      run { "-r", place.path, suite })
   end)
 
   it("resumes with the suites that failed or were skipped", function()
