@@ -1,4 +1,5 @@
 -- Results without an end: memory stays bounded, and the deadline holds.
+local attempts = require "spec.support.attempts"
 local fake = require "spec.support.fake"
 local hostile = require "spec.faults.hostile.hostile"
 
@@ -69,10 +70,10 @@ hostile.describe("endless results", function()
       hostile.script(hostile.opened({ "await", 1 }, { "send", stmt }, { "await", 2 },
         { "send", told }, { "await", 1 }, { "flood", FRAMES }))
       local conn = hostile.connect { timeout = timeout }
-      hostile.lasts(timeout, function()
-        hostile.ended("timeout", true, conn:execute "INSERT INTO t VALUES (1) RETURNING a")
-      end)
-      hostile.settle()
+      local result, err =
+        hostile.lasts(timeout, conn.execute, conn, "INSERT INTO t VALUES (1) RETURNING a")
+      assert.is_true(hostile.settle() >= #hostile.OPENING + 4) -- the write has arrived
+      attempts.without_retry(function() hostile.ended("timeout", true, result, err) end)
       hostile.lost(conn)
     end)
   end)

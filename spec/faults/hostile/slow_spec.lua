@@ -1,5 +1,6 @@
 -- Servers that are slow, or that never read.
 local core = require "dqlite.core"
+local attempts = require "spec.support.attempts"
 local fake = require "spec.support.fake"
 local hostile = require "spec.faults.hostile.hostile"
 
@@ -27,8 +28,11 @@ local function iterate(conn)
   return ok or nil, err
 end
 
+-- After a pause, a slow response may be complete. But a request is sent however late it is.
 local function timed_out(timeout, in_doubt, conn, call)
-  hostile.lasts(timeout, function() hostile.ended("timeout", in_doubt, call(conn)) end)
+  local result, err = hostile.lasts(timeout, call, conn)
+  assert(not result and err.kind ~= "sql", "the whole response has arrived")
+  attempts.without_retry(function() hostile.ended("timeout", in_doubt, nil, err) end)
   hostile.settle() -- resets the connection, so that `lost` need not wait
   hostile.lost(conn)
 end
@@ -96,7 +100,9 @@ hostile.describe("slow servers", function()
       hostile.script(hostile.opened({ "await", 1 }, { "send", PART }))
       local conn = hostile.connect()
       hostile.ended("timeout", false, conn:fetch("SELECT a FROM t", {}, { timeout = timeout }))
-      for _ = 1, 3 do hostile.ended("closed", false, insert(conn)) end
+      attempts.without_retry(function()
+        for _ = 1, 3 do hostile.ended("closed", false, insert(conn)) end
+      end)
       hostile.settle()
       hostile.lost(conn)
     end)
@@ -163,14 +169,16 @@ hostile.describe("servers that read nothing", function()
         entries[i] = { i % 2 == 0 and "SELECT ?" or "INSERT INTO t VALUES (?)", HALF_MIB }
       end
       local results = hostile.lasts(timeout, function() return assert(conn:pipeline(entries)) end)
-      assert.equal(#entries, #results)
-      for i, result in ipairs(results) do
-        local err = result.error
-        hostile.fails({ fatal = true }, nil, err)
-        if i % 2 == 0 then assert.is_true(err.partial) end
-        assert.same({ false, not err.partial }, { err.retryable, err.ambiguous })
-      end
-      assert.is_true(results[1].error.ambiguous)
+      attempts.without_retry(function()
+        assert.equal(#entries, #results)
+        for i, result in ipairs(results) do
+          local err = result.error
+          hostile.fails({ fatal = true }, nil, err)
+          if i % 2 == 0 then assert.is_true(err.partial) end
+          assert.same({ false, not err.partial }, { err.retryable, err.ambiguous })
+        end
+        assert.is_true(results[1].error.ambiguous)
+      end)
       assert.equal("timeout", results[1].error.kind)
       hostile.settle()
       hostile.lost(conn)

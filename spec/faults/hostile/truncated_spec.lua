@@ -1,4 +1,5 @@
 -- Every conversation, cut off at every byte of every answer.
+local attempts = require "spec.support.attempts"
 local talks = require "spec.faults.hostile.talks"
 local hostile = require "spec.faults.hostile.hostile"
 
@@ -51,13 +52,21 @@ local function some_bytes()
   end)
 end
 
+-- Returns the number of requests that precede the frame of a case.
+local function requests_of(case)
+  local count = case.talk.raw and 0 or #hostile.OPENING
+  for step = 1, case.step do count = count + case.talk.steps[step][1] end
+  return count
+end
+
 local function check_silence(case, timeout)
   hostile.script(talks.steps(case.talk, case.step, case.frame, case.part))
   local conn = talks.connect(case.talk, { timeout = timeout })
-  hostile.lasts(timeout, function()
-    talks.check_outcome(case, "timeout", case.talk.call(conn))
-  end)
-  hostile.settle()
+  local result, err = hostile.lasts(timeout, case.talk.call, conn)
+  assert.is_true(hostile.settle() >= requests_of(case))
+  local function check() talks.check_outcome(case, "timeout", result, err) end
+  -- The other outcomes also depend on earlier frames, which may have come too late.
+  if case.outcome == "doubt" then attempts.without_retry(check) else check() end
   talks.check_lost(case.talk, conn)
 end
 

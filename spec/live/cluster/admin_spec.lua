@@ -745,7 +745,7 @@ describe("three voters", function()
     end)
 
     it("may have been made if the answer is lost", function()
-      attempts.with_growing_timeout(1, function(timeout)
+      local seen = attempts.with_growing_timeout(1, function(timeout)
         remove_others()
         local hurried = through_proxies(three, { timeout = timeout })
         leader.proxy:hang_after(bytes_of_answers(leader, three.nodes))
@@ -753,11 +753,12 @@ describe("three voters", function()
           return hurried:add { id = "4", address = NOWHERE }
         end)
         leader.proxy:pass()
-        live.fails("timeout", added, err)
-        assert.same({ true, false, true }, { err.ambiguous, err.retryable, err.fatal })
-        assert.is_true(seconds > 0.8 * timeout)
         assert.equal("spare", cluster.roles(object:nodes())["4"])
+        return { added = added, err = err, has_waited = seconds > 0.8 * timeout }
       end)
+      local err = live.fails("timeout", seen.added, seen.err)
+      assert.same({ true, false, true }, { err.ambiguous, err.retryable, err.fatal })
+      assert.is_true(seen.has_waited)
     end)
 
     -- On the blocking loop, nothing can be done during a call.

@@ -37,6 +37,10 @@ local function start_other()
   return other
 end
 
+local function assert_own_backup(path)
+  attempts.without_retry(function() assert.matches("mine", scratch.read(path)) end)
+end
+
 local function check_commands()
   local report = cjson.decode(run(ports, "--json", "status", "shop"))
   assert.same({ true, false, 3, 1 }, { report.works, report.degraded, #report.nodes, report.spare })
@@ -47,7 +51,7 @@ local function check_commands()
   assert.matches("all 3 copies are intact", run(ports, "check", "shop"))
   local path = three.scratch:fresh "copy"
   assert.matches("^[^\n]+ kB\n$", run(ports, "backup", "shop", path))
-  assert.matches("mine", scratch.read(path))
+  assert_own_backup(path)
   assert.equal("again: restored\n", run(ports, "restore", "again", path))
   assert.matches("again.*shop", run(ports, "databases"))
   assert.matches("again: dropped", run(ports, "drop", "again"))
@@ -115,7 +119,7 @@ describe("a cluster behind other addresses", function()
     assert.equal(0, weight_at(other.address))
     local path = three.scratch:fresh "copy"
     assert.matches("may be out of date", run({ given }, "backup", "shop", path))
-    assert.matches("mine", scratch.read(path))
+    assert_own_backup(path)
     assert.matches("status 1",
       run({}, "--timeout", "1", "backup", "--dir", leader.dir, "shop", path))
     local files = open(other.address):dump ".luadqlite" or {}

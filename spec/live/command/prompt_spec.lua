@@ -15,6 +15,7 @@ local ENDLESS_READ = NUMBERS .. "SELECT count(*) FROM c;"
 local ENDLESS_WRITE = NUMBERS .. "INSERT INTO t SELECT max(n) FROM c;"
 
 local NO_EDITOR = [[LUA_INIT='require "dqlite.terminal_core".load_editor = function() end']]
+local NO_PINGS = [[LUA_INIT='require "dqlite.protocol.channel".PING_AFTER_SECONDS = math.huge']]
 
 local home, node
 
@@ -200,15 +201,16 @@ describe("the prompt", function()
   end
 
   it("cancels a query and the rest of its line, and keeps the transaction", function()
+    local screen
     attempts.until_undisturbed(function() -- the node has three seconds to respond
       terminal.close_all()
-      local screen = open()
+      screen = open()
       enter(screen, "BEGIN; INSERT INTO t VALUES (1);", "shop*> ")
       interrupt(screen, ENDLESS_READ .. " INSERT INTO t VALUES (2);")
       assert.matches("shop%*> $", screen:expect("Cancelled.\n", "> "))
-      enter(screen, "COMMIT;", "shop> ")
-      assert.equal(1, committed_rows())
     end)
+    enter(screen, "COMMIT;", "shop> ")
+    assert.equal(1, committed_rows())
   end)
 
   it("cancels a query whose rows are being printed", function()
@@ -250,20 +252,15 @@ describe("the prompt", function()
   end)
 
   it("says that the outcome of a COMMIT is unknown, and cancels a reconnect", function()
-    local screen
-    attempts.until_undisturbed(function() -- after an idle second, COMMIT is not the first request
-      terminal.close_all()
-      node:thaw()
-      screen = open()
-      enter(screen, "BEGIN; INSERT INTO t VALUES (1);", "shop*> ")
-      node:freeze()
-      enter(screen, "COMMIT;")
-      eventually("COMMIT was sent", has_unread_request)
-      press_twice(screen)
-      local said = screen:expect "> "
-      assert.matches("The outcome is unknown", said)
-      assert.not_matches("rolled back", said)
-    end)
+    local screen = open(nil, NO_PINGS) -- after an idle second, one would precede the COMMIT
+    enter(screen, "BEGIN; INSERT INTO t VALUES (1);", "shop*> ")
+    node:freeze()
+    enter(screen, "COMMIT;")
+    eventually("COMMIT was sent", has_unread_request)
+    press_twice(screen)
+    local said = screen:expect "> "
+    assert.matches("The outcome is unknown", said)
+    assert.not_matches("rolled back", said)
     enter(screen, "SELECT 1;", "looking for the leader")
     screen:type(CTRL_C):expect("Cancelled.\n", "shop> ")
     local second = launch "sql shop"

@@ -231,11 +231,12 @@ describe("the leader of a healthy cluster", function()
 
   describe("whose address the policy refuses", function()
     local function is_refused(where, opts, address)
-      local err = live.fails("policy", dqlite.connect(where, unhurried(opts)))
+      local conn, err = dqlite.connect(where, unhurried(opts))
+      attempts.without_retry(function() assert.equal(0, leader.proxy:count()) end)
+      live.fails("policy", conn, err)
       has(address, err)
       assert.is_false(err.retryable)
       assert.is_false(err.ambiguous)
-      assert.equal(0, leader.proxy:count())
       return err
     end
 

@@ -3,6 +3,7 @@
 
 local ask = require "spec.support.ask"
 local attempts = require "spec.support.attempts"
+local channels = require "dqlite.protocol.channel"
 local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
@@ -12,6 +13,7 @@ local in_loop = require "spec.support.in_loop"
 local live = require "spec.support.live"
 local patient = require "spec.support.patient"
 local proxy = require "spec.support.proxy"
+local state_of = require "dqlite.util.class".state_of
 
 local LARGE = 16 * 1024 * 1024 -- bytes; more than the buffers of the sockets hold
 
@@ -24,9 +26,9 @@ local opened = {}
 -- ---- calls ----
 
 -- Makes a call.
--- @return a table: when the call began, and its results
+-- @return a table of its results
 local function run(fn)
-  local call = { began = core.now() }
+  local call = {}
   call.result, call.err = fn()
   return call
 end
@@ -93,14 +95,17 @@ local CASES = {
     of("executemany", "INSERT INTO t VALUES (?)", function() return { 1 } end) },
 }
 
--- Asserts that the error names the new leader as its reason.
+-- Asserts that the error names the new leader as its reason. A second election can change that, but
+-- not what the error says about the outcome.
 local function is_overtaken(name, err, successor, expected)
+  attempts.without_retry(function()
+    assert.equal(expected == "ambiguous", err.ambiguous, ("%s: %s"):format(name, tostring(err)))
+    assert.equal(expected == "retryable", err.retryable, name)
+    assert.equal(expected == "partial" or nil, err.partial, name)
+  end)
   assert.equal("not_leader", err.kind, ("%s: %s"):format(name, tostring(err)))
   assert.equal(successor.address, err.leader, name)
   assert.is_true(err.fatal, name)
-  assert.equal(expected == "ambiguous", err.ambiguous, name)
-  assert.equal(expected == "retryable", err.retryable, name)
-  assert.equal(expected == "partial" or nil, err.partial, name)
 end
 
 describe("a call", function()
@@ -119,6 +124,7 @@ describe("a call", function()
 
   setup(function() three = cluster.start { proxied = true } end)
   teardown(function()
+    channels.PING_AFTER_SECONDS = core.IDLE_PING_SECONDS
     cluster.stop_all()
     proxy.stop_all()
   end)
@@ -134,11 +140,12 @@ describe("a call", function()
 
   after_each(clean_up)
 
-  -- A pause of the machine changes what the client does: an answer is overdue after 0.25 s, a node
-  -- is dialled again after 1 s, and a connection that was idle for 1 s is checked before its use.
+  -- A pause of the machine changes what the client does: an answer is overdue after 0.25 s, and a
+  -- node is dialled again after 1 s. Idle connections are not pinged, so every request is sent.
   local function it_undisturbed(title, body)
     it(title, function()
       attempts.until_undisturbed(function()
+        channels.PING_AFTER_SECONDS = math.huge
         clean_up()
         settle()
         followers = three:followers()
@@ -156,6 +163,7 @@ describe("a call", function()
   local function connect(known)
     local conn = keep(known:connect(patient { database = live.database() }))
     assert(conn:execute "CREATE TABLE t (a)")
+    assert(conn.address == leader.address or conn.address == leader.proxy.address, "another leads")
     return conn
   end
 
@@ -182,6 +190,9 @@ describe("a call", function()
     -- thaws the old one, since abandoned rows are drained afterwards.
     local function while_frozen(use)
       leader:freeze()
+      for _, conn in ipairs(opened) do
+        assert(state_of(conn).channel.stream:alive(), "the leader had already stepped down")
+      end
       local result = use()
       local successor = three:wait_for_leader(leader)
       leader:thaw()
@@ -189,22 +200,26 @@ describe("a call", function()
     end
 
     it_undisturbed("ends when another node leads, whatever kind of call it is", function()
-      local known, fns, used = dqlite.cluster(three:addresses()), {}, {}
-      for i, case in ipairs(CASES) do
-        fns[i] = case[3](connect(known))
-        used[i] = core.now()
-      end
+      local known, fns = dqlite.cluster(three:addresses()), {}
+      for i, case in ipairs(CASES) do fns[i] = case[3](connect(known)) end
       local successor, calls = while_frozen(function() return run_all(fns) end)
       for i, case in ipairs(CASES) do
         local name, expected, call = case[1], case[2], calls[i]
-        -- a connection that was idle for a second is asked first, so nothing was sent
-        if call.began > used[i] + 1 then expected = "retryable" end
         assert.is_nil(call.result, name)
         is_overtaken(name, call.err, successor, expected)
         assert.equal(leader.address, call.err.address)
         assert.is_false(opened[i]:is_open(), name)
       end
       assert.equal(successor.address, keep(known:connect()).address)
+    end)
+
+    it_undisturbed("is not sent on an idle connection whose ping gets no response", function()
+      local conn = connect(dqlite.cluster(three:addresses()))
+      channels.PING_AFTER_SECONDS = core.IDLE_PING_SECONDS
+      dqlite.sleep(core.IDLE_PING_SECONDS + 0.1)
+      local successor, call = while_frozen(function() return run(of("execute", INSERT)(conn)) end)
+      assert.is_nil(call.result)
+      is_overtaken("the write", call.err, successor, "retryable")
     end)
 
     it_undisturbed("ends each statement of a pipeline", function()
@@ -234,7 +249,6 @@ describe("a call", function()
     end)
 
     it_undisturbed("ends while its request is still being sent", function()
-      -- This comes first: nothing is sent on a connection that was idle for a second.
       local large = dqlite.blob(("x"):rep(LARGE))
       local conn = connect(dqlite.cluster(three:addresses()))
       local successor, call = while_frozen(function()
@@ -300,8 +314,8 @@ describe("a call", function()
       local seconds, result, err = live.timed(function()
         return conn:execute(INSERT, {}, { timeout = 0.8 })
       end)
+      attempts.without_retry(function() assert.is_true(err.ambiguous) end)
       live.fails("timeout", result, err)
-      assert.is_true(err.ambiguous)
       assert.is_nil(err.leader)
       assert.is_true(seconds > 0.79, ("it took %.3f s"):format(seconds))
       check_watch(descriptors - 1)

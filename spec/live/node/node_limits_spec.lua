@@ -45,12 +45,17 @@ describe("a node", function()
     assert.equal(code, err.code)
   end
 
+  local function assert_rows(expected, conn)
+    local values = assert(conn:fetchcol "SELECT a FROM t")
+    attempts.without_retry(function() assert.same(expected, values) end)
+  end
+
   it_limits("ends statements after statement_timeout", function(limit)
     local conn = connect { statement_timeout = limit }
     fails(4, "statement_timeout", conn:fetch(ENDLESS .. " SELECT count(*) FROM c"))
     fails(4, "statement_timeout", conn:execute("INSERT INTO t " .. ENDLESS .. " SELECT n FROM c"
       .. " WHERE n < 0"))
-    assert.equal(0, conn:fetchval "SELECT count(*) FROM t")
+    assert_rows({}, conn)
     assert.equal(300000, #assert(conn:fetch(ENDLESS .. " SELECT n, 'x' FROM c LIMIT 300000")))
   end)
 
@@ -63,8 +68,9 @@ describe("a node", function()
       ["INSERT INTO t VALUES (zeroblob(1 << 24))"] = "transaction_size",
     } do
       local _, err = conn:atomic { small, { text }, small }
+      assert_rows({}, conn)
       assert.matches(name, err.message)
-      assert.same({ 2, 0 }, { err.index, conn:fetchval "SELECT count(*) FROM t" })
+      assert.equal(2, err.index)
     end
     assert(conn:atomic { small })
   end)
@@ -84,16 +90,18 @@ describe("a node", function()
     assert(conn:execute "INSERT INTO t VALUES (1)")
     fails(4, "statement_timeout", conn:execute("INSERT INTO t " .. ENDLESS .. " SELECT n FROM c"
       .. " WHERE n < 0"))
-    local insert = "INSERT INTO t VALUES (2)"
-    fails(516, "with ROLLBACK", conn:execute(insert))
-    for _, other in ipairs { "SAVEPOINT s", "ROLLBACK TO s", "RELEASE s" } do
-      assert.is_nil((conn:execute(other)))
+    attempts.without_retry(function()
+      local insert = "INSERT INTO t VALUES (2)"
       fails(516, "with ROLLBACK", conn:execute(insert))
-    end
-    assert.equal(0, conn:fetchval "SELECT count(*) FROM t")
+      for _, other in ipairs { "SAVEPOINT s", "ROLLBACK TO s", "RELEASE s" } do
+        assert.is_nil((conn:execute(other)))
+        fails(516, "with ROLLBACK", conn:execute(insert))
+      end
+    end)
+    assert_rows({}, conn)
     conn:execute "ROLLBACK"
     assert(conn:execute "INSERT INTO t VALUES (3)")
-    assert.equal(3, conn:fetchval "SELECT a FROM t")
+    assert_rows({ 3 }, conn)
   end)
 
   it("rolls back transactions that change more than transaction_size", function()

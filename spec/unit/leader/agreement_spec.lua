@@ -228,11 +228,12 @@ local function check_all(on_each, statement, trouble)
   assert.equal("", table.concat(differences, "\n"))
   -- A pool does not retry a read that had run for over a second. Repeat such a way on its own.
   for _, way in ipairs(delayed) do
-    attempts.until_undisturbed(function()
+    assert.is_nil(attempts.until_undisturbed(function()
       local difference
       on_each({ way }, function(_, join) difference = compare(way, join) end)
-      assert.is_nil(difference)
-    end)
+      assert.not_matches("may have caused this", difference or "")
+      return difference
+    end))
   end
 end
 
