@@ -174,6 +174,12 @@ describe("certificates with rights #fts5 #rtree", function()
     assert.matches("the database name is malformed", send_bytes("web", open))
   end)
 
+  -- The node checks a large request at its header, when the name might still be missing.
+  it("are not compared with the name in an OPEN that has not arrived completely", function()
+    local megabyte = "\0\0\2\0\3\0\0\0" .. "shop" .. ("\0"):rep(2 ^ 20 - 4)
+    assert.matches("the database name is malformed", send_bytes("web", megabyte))
+  end)
+
   it("can set PRAGMAs through lsqlite3 with only the right to read", function()
     local sqlite3 = require "dqlite.lsqlite3"
     sqlite3.configure(address, options "web")

@@ -395,6 +395,17 @@ describe("a leader with waiting writes", function()
     end
   end)
 
+  it("does not confirm a group with a ping that was sent before its last write", function()
+    local NO_OP = "DELETE FROM t WHERE a = 1"
+    start { latency = cluster.STEADY }
+    assert(gate:execute "BEGIN IMMEDIATE")
+    -- A wait in its header makes a read linearizable. The write arrives before the read's ping.
+    local carrier = client():write(statement("SELECT 1", 0) .. statement(NO_OP, LONGEST_WAIT_MS))
+    assert.equal("ROWS", carrier:receive().name)
+    freeze_followers()
+    assert.equal(NOT_LEADER, release { client():send(NO_OP) }[1].code)
+  end)
+
   it("tells those behind an open transaction when it has handed over", function()
     start { latency = 0.5 }
     local waiting = queue { insert(1), insert(2), "BEGIN IMMEDIATE" }
