@@ -374,7 +374,8 @@ end
 -- strings ("1", "2", ...); `latency` in seconds (0.1; false for the server's default); `kind`,
 -- "node" or "demo", which chooses its own ids and roles; `proxied`; `cuttable`: the other nodes
 -- also reach a node through its proxy, whose address is then the node's, and `inner` is where the
--- node listens; `faulty`: nodes of the kind "node" can have full disks and wrong clocks;
+-- node listens (true, or a spec.support.raft_network that provides the proxies);
+-- `faulty`: nodes of the kind "node" can have full disks and wrong clocks;
 -- `guarded = false`: harmful statements end them, as they end those of others;
 -- `snapshot_entries`: the number of log entries between two snapshots, and kept after one;
 -- `memory_limit`, a string; `extension`, a path

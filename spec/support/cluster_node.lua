@@ -142,8 +142,8 @@ end
 --- Starts a node without waiting until it is ready, unless it is the first demo of a cluster.
 -- @tparam table fields `kind`, "node" or "demo"; `id`; `role`; `scratch`; `latency` in seconds;
 -- `first`, if it starts a new cluster; `join`, addresses for a demo; `cuttable`, if the other
--- nodes also reach it through its proxy; `faulty`, see set_fault; `snapshot_entries`;
--- `memory_limit`; `extension`
+-- nodes also reach it through its proxy (true, or a spec.support.raft_network); `faulty`, see
+-- set_fault; `snapshot_entries`; `memory_limit`; `extension`
 -- @treturn table
 function cluster_node.start(fields)
   local self = setmetatable({
@@ -172,7 +172,8 @@ function cluster_node.start(fields)
   }, Node)
   self.inner = self.address
   if fields.cuttable then
-    self.proxy = proxy.start(self.inner)
+    self.proxy = fields.cuttable == true and proxy.start(self.inner)
+      or fields.cuttable:start_proxy(self.inner, self.id)
     self.address = self.proxy.address
   end
   if fields.first and self.id ~= "1" and self.kind == NODE then bootstrap(self) end

@@ -113,11 +113,15 @@ function Leashed:kill()
   let_go(self)
 end
 
---- Ends the program in good order and waits for that.
+--- Ends the program in good order and waits for that, while other coroutines run.
 -- @tparam string word "end" closes its input; otherwise the name of a signal
 function Leashed:stop(word)
   if self.frozen then self:thaw() end
-  if self.leash then self.leash:write(word, "\n") end
+  if self:is_running() then
+    self.leash:write(word, "\n")
+    self.leash:flush()
+    eventually("the program has ended", function() return not self:is_running() end)
+  end
   let_go(self)
 end
 
