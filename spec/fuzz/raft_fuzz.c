@@ -42,22 +42,24 @@ static void check_message(struct dqc_bytes input,
   HOLDS(!m->is_transfer || m->type == DQN_REQUEST_VOTE);
 }
 
-static void check_removal(struct dqc_bytes input,
-                          const struct dqn_raft_message *whole)
+static void check_replacement(struct dqc_bytes input,
+                              const struct dqn_raft_message *whole)
 {
   uint64_t count = (whole->last.index - whole->previous_index + 1) / 2;
-  if (whole->type != DQN_APPEND_ENTRIES || count == 0) return;
+  if (whole->type != DQN_APPEND_ENTRIES ||
+      whole->last.index <= whole->previous_index)
+    return;
   struct dqc_bytes copy =
       fuzz_copy((struct dqc_bytes){input.ptr, whole->header_size});
-  struct dqn_raft_message rest = *whole;
-  size_t offset = dqn_raft_remove_first((uint8_t *)copy.ptr, &rest, count);
-  HOLDS(offset + rest.header_size == whole->header_size);
-  HOLDS(rest.previous_index == whole->previous_index + count);
-  HOLDS(rest.term == whole->term && rest.payload_size <= whole->payload_size);
-  HOLDS(rest.last.index == whole->last.index);
-  HOLDS(rest.last.term == whole->last.term);
+  struct dqn_log_position base = {whole->previous_index + count, 1};
+  struct dqn_raft_message heartbeat = *whole;
+  dqn_raft_replace_with_heartbeat((uint8_t *)copy.ptr, &heartbeat, base);
+  HOLDS(heartbeat.header_size < whole->header_size);
+  HOLDS(heartbeat.term == whole->term && heartbeat.payload_size == 0);
+  HOLDS(heartbeat.previous_index == base.index);
+  HOLDS(heartbeat.last.index == base.index);
   enum { PREVIOUS_TERM = 32, ENTRIES = 56 };
-  HOLDS(!memcmp(copy.ptr + offset + PREVIOUS_TERM,
+  HOLDS(!memcmp(copy.ptr + PREVIOUS_TERM,
                 input.ptr + ENTRIES + 16 * (count - 1), 8));
   fuzz_drop(copy);
 }
@@ -81,7 +83,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
   struct dqn_raft_message message;
   while (dqn_raft_parse(input, &message) == DQN_PARSED) {
     check_message(input, &message);
-    check_removal(input, &message);
+    check_replacement(input, &message);
     check_timeout_now(&message);
     if (message.payload_size > input.len - message.header_size) break;
     input.ptr += message.header_size + message.payload_size;

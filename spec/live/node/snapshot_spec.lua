@@ -155,34 +155,6 @@ describe("a node that is sent a snapshot", function()
 end)
 
 describe("a follower that has compacted its log", function()
-  it("takes the new entries from a message that begins with the first", function()
-    local leader, node = start(2)
-    nodes:compact_log(node)
-    leader:kill()
-    node:stop()
-    local last, BARRIER = salvage.plan(node.dir), 2
-    local WORDS = 1000 -- of each entry, so that a message takes several reads
-    node:restart()
-    local function log_up_to(count)
-      local headers, data = {}, {}
-      for i = 1, count do
-        headers[i] = raft_wire.words(last.term, BARRIER + 8 * WORDS * 2 ^ 32)
-        data[i] = ("mark%04d"):format(i):rep(WORDS)
-      end
-      return { raft_wire.APPEND_ENTRIES, 40 + 16 * count, last.term, 0, 0, 0, count,
-        table.concat(headers), table.concat(data) }
-    end
-    local new = last.index + 1
-    raft_wire.send(leader, node, log_up_to(0), log_up_to(1), log_up_to(node:snapshot().index),
-      log_up_to(last.index), log_up_to(new), log_up_to(new))
-    eventually("the new entry is stored", function()
-      return damage.is_stored(node.dir, ("mark%04d"):format(new))
-    end)
-    node:stop()
-    assert.equal(new, salvage.plan(node.dir).index)
-    assert.falsy(damage.is_stored(node.dir, ("mark%04d"):format(last.index)))
-  end)
-
   it("catches up with a new leader that has no snapshot", function()
     nodes = cluster.start { snapshot_entries = 100000, latency = cluster.STEADY }
     local successor, node = nodes.nodes[2], nodes.nodes[3]
@@ -195,6 +167,21 @@ describe("a follower that has compacted its log", function()
     nodes:transfer_to(successor)
     dqlite.sleep(cluster.QUEUE_OVERFLOW_SECONDS)
     run "INSERT INTO t VALUES ('second')"
+    node:restart()
+    assert_leads_with(node, "first,second")
+  end)
+
+  it("catches up with a new leader whose snapshot is older than its own", function()
+    local _, successor, node = start(3)
+    nodes:compact_log(successor)
+    successor.snapshot_entries = 100000
+    successor:restart()
+    leave_behind(node)
+    nodes:assign(node, "voter")
+    assert.is_true(node:snapshot().index > successor:snapshot().index)
+    node:stop()
+    nodes:transfer_to(successor)
+    dqlite.sleep(cluster.QUEUE_OVERFLOW_SECONDS)
     node:restart()
     assert_leads_with(node, "first,second")
   end)

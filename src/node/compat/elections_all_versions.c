@@ -1,6 +1,7 @@
 /* Workarounds for the elections of every libdqlite so far. They run in the loop
  * thread. Each names its entry in docs/internals/server-hazards.md. */
 #include <stdbool.h>
+#include <sys/param.h>
 
 #include "node/compat/raft_io.h"
 #include "node/raft/message.h"
@@ -13,20 +14,27 @@ static io_callback *raft_tick;
 static receive_callback *raft_receive;
 static size_t members_offset, status_offset; /* in struct raft; 0 if unknown */
 
-static const struct raft_status *status_of(const struct raft *raft)
-{
-  return (const void *)((const char *)raft + status_offset);
-}
-
 static bool is_in_state(const struct raft *raft, int state)
 {
-  return status_offset && status_of(raft)->state == state;
+  const struct raft_status *status =
+      (const void *)((const char *)raft + status_offset);
+  return status_offset && status->state == state;
 }
 
-static uint64_t commit_index(const struct dqn_node *node)
+/* Without a snapshot, the base is the first entry, whose term is always 1. Raft
+ * may take a snapshot while a message that begins with that entry arrives. */
+static bool is_compacted(const struct dqn_node *node, uint64_t index,
+                         struct dqn_log_position *base)
 {
-  if (!node->raft_io || !status_offset) return 0;
-  return status_of(node->raft_io->raft)->commit_index;
+  if (!node->raft_io || !status_offset || !node->log.max_index) return false;
+  const struct raft *raft = node->raft_io->raft;
+  const struct raft_log *log =
+      members_offset == offsetof(struct raft, members)
+          ? &raft->log
+          : ((const struct raft_since_1_17 *)raft)->log;
+  *base = (struct dqn_log_position){MAX(log->snapshot_index, 1),
+                                    MAX(log->snapshot_term, 1)};
+  return index <= log->offset && index < base->index;
 }
 
 /* ---- messages that are dropped ---- */
@@ -148,5 +156,5 @@ const struct dqn_compat dqn_elections_all_versions = {
     .on_create = wrap_io,
     .must_drop = must_drop,
     .has_stale_leader = has_stale_leader,
-    .commit_index = commit_index,
+    .is_compacted = is_compacted,
 };

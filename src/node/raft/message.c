@@ -6,8 +6,6 @@
  * InstallSnapshot. */
 #include "node/raft/message.h"
 
-#include <string.h>
-
 #include "core/extensions.h"
 #include "core/take.h"
 
@@ -191,7 +189,7 @@ enum dqn_parse_result dqn_raft_parse(struct dqc_bytes input,
 /* ---- encoding ---- */
 
 /* Offsets in an AppendEntries, including its preamble */
-enum { SIZE = 8, PREVIOUS = 24, COMMIT_INDEX = 40, COUNT = 48, ENTRIES = 56 };
+enum { SIZE = 8, COMMIT_INDEX = 40, COUNT = 48, ENTRIES = 56 };
 enum { ENTRY_HEADER_BYTES = 16 };
 
 /* The commit index must not go beyond the entries that are left, since the
@@ -208,21 +206,6 @@ size_t dqn_raft_shorten(uint8_t *bytes, const struct dqn_raft_message *message,
   if (dqc_load64(bytes + COMMIT_INDEX) > last_index)
     dqc_store64(bytes + COMMIT_INDEX, last_index);
   return size;
-}
-
-size_t dqn_raft_remove_first(uint8_t *bytes, struct dqn_raft_message *message,
-                             uint64_t count)
-{
-  size_t removed = (size_t)count * ENTRY_HEADER_BYTES;
-  size_t size = message->header_size - removed;
-  uint64_t term = dqc_load64(bytes + ENTRIES + removed - ENTRY_HEADER_BYTES);
-  bytes = memmove(bytes + removed, bytes, ENTRIES);
-  dqc_store64(bytes + SIZE, size - PREAMBLE_BYTES);
-  dqc_store64(bytes + PREVIOUS, message->previous_index + count);
-  dqc_store64(bytes + PREVIOUS + DQC_WORD, term);
-  dqc_store64(bytes + COUNT, dqc_load64(bytes + COUNT) - count);
-  dqn_raft_parse((struct dqc_bytes){bytes, size}, message);
-  return removed;
 }
 
 void dqn_raft_disregard_leader(uint8_t *bytes,
@@ -266,6 +249,28 @@ void dqn_raft_encode_pre_vote(uint8_t bytes[DQN_PRE_VOTE_SIZE])
   const uint64_t header[] = {term, candidate, last_index, last_term,
                              FLAG_PRE_VOTE};
   encode(bytes, DQN_PRE_VOTE_SIZE, DQN_REQUEST_VOTE, header);
+}
+
+/* The heartbeat has the term that the leader's log has at `base`, as far as the
+ * message shows it. If that is not the follower's, raft shuts down. */
+void dqn_raft_replace_with_heartbeat(uint8_t *bytes,
+                                     struct dqn_raft_message *message,
+                                     struct dqn_log_position base)
+{
+  const uint64_t commit_index = 0, count = 0;
+  struct dqn_log_position last = message->last;
+  if (last.index >= base.index) {
+    size_t entry = (size_t)(base.index - message->previous_index - 1);
+    base.term = dqc_load64(bytes + ENTRIES + entry * ENTRY_HEADER_BYTES);
+    last = base;
+  } else if (last.term > base.term) {
+    base.term = last.term;
+  }
+  const uint64_t header[] = {message->term, base.index, base.term,
+                             commit_index, count};
+  encode(bytes, ENTRIES, DQN_APPEND_ENTRIES, header);
+  dqn_raft_parse((struct dqc_bytes){bytes, ENTRIES}, message);
+  message->last = last;
 }
 
 void dqn_raft_encode_ping(uint8_t bytes[DQN_PING_SIZE], int64_t id,

@@ -73,10 +73,12 @@ enum dqn_parse_result dqn_raft_parse(struct dqc_bytes input,
 size_t dqn_raft_shorten(uint8_t *bytes, const struct dqn_raft_message *message,
                         uint64_t count);
 
-/* Removes the first `count` entries, at least one, from such a header, and
- * updates `message`. Returns the offset at which the message now begins. */
-size_t dqn_raft_remove_first(uint8_t *bytes, struct dqn_raft_message *message,
-                             uint64_t count);
+/* Replaces such a header with that of a heartbeat at `base`, which must lie
+ * after the previous index, and updates `message`. If the entries end before
+ * `base`, `message->last` remains, since it limits the acknowledgement. */
+void dqn_raft_replace_with_heartbeat(uint8_t *bytes,
+                                     struct dqn_raft_message *message,
+                                     struct dqn_log_position base);
 
 /* Makes a RequestVote that has parsed apply even if the receiver has a leader. */
 void dqn_raft_disregard_leader(uint8_t *bytes,

@@ -39,7 +39,7 @@ struct dqn_peer {
   struct dqn_raft_message message; /* the current one */
   /* bytes left of its payload; 0 if a header comes next */
   uint64_t payload_left;
-  uint64_t discard_left; /* bytes of removed entries, which precede those */
+  uint64_t discard_left; /* bytes left of a message that was replaced */
   /* the false payload size shown to libdqlite, or 0 */
   size_t size_placeholder;
   struct dqn_copy snapshot; /* while that is the payload */
@@ -247,18 +247,21 @@ static enum dqn_parse_result parse_next(struct dqn_peer *peer)
   }
 }
 
-/* Hazard: "is sent the first entry again" */
-static void remove_committed_entries(struct dqn_peer *peer, uint8_t *bytes)
+/* Hazard: "is sent entries that it has compacted"
+ *
+ * Every leader has the entries of a snapshot, so it can continue after them. */
+static void skip_compacted_entries(struct dqn_peer *peer, uint8_t *bytes)
 {
   struct dqn_raft_message *message = &peer->message;
-  if (message->type != DQN_APPEND_ENTRIES || message->previous_index) return;
-  uint64_t count = 0, payload_size = message->payload_size;
-  DQN_FOR_EACH_COMPAT (compat, commit_index)
-    count = compat->commit_index(peer->node);
-  if (count > message->last.index) count = message->last.index;
-  if (count == 0) return;
-  dqn_stream_skip(peer->stream, dqn_raft_remove_first(bytes, message, count));
-  peer->discard_left = payload_size - message->payload_size;
+  struct dqn_log_position base;
+  if (message->type != DQN_APPEND_ENTRIES) return;
+  DQN_FOR_EACH_COMPAT (compat, is_compacted) {
+    if (!compat->is_compacted(peer->node, message->previous_index, &base))
+      continue;
+    uint64_t size = message->header_size + message->payload_size;
+    dqn_raft_replace_with_heartbeat(bytes, message, base);
+    peer->discard_left = size - message->header_size;
+  }
 }
 
 static size_t feed_header(struct dqn_peer *peer)
@@ -274,7 +277,7 @@ static size_t feed_header(struct dqn_peer *peer)
                       ? !begin_snapshot(peer, input->bytes)
                       : must_hold(peer);
   if (peer->is_held) return 0;
-  remove_committed_entries(peer, input->bytes);
+  skip_compacted_entries(peer, input->bytes);
   peer->payload_left = message->payload_size;
   DQN_FOR_EACH_COMPAT (compat, has_stale_leader) {
     if (message->type == DQN_REQUEST_VOTE &&
