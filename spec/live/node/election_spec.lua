@@ -6,9 +6,11 @@ local damage = require "spec.support.damage"
 local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
 local files = require "dqlite.node.files"
+local node_core = require "dqlite.node_core"
 local raft_wire = require "spec.support.raft_wire"
 local salvage = require "dqlite.node.salvage"
-local storage = require "dqlite.node_core".storage
+
+local storage = node_core.storage
 
 local LATER = 1000 -- than any term or index here
 local DISRUPT_LEADER, BARRIER = 1, 2
@@ -104,6 +106,22 @@ describe("a node", function()
     nodes:assign(empty, "standby")
     await_stored(empty, "first")
     assert.equal(assert(storage.read_cluster_id(leader.dir)), (storage.read_cluster_id(empty.dir)))
+  end)
+end)
+
+describe("two voters of three", function()
+  it("elect a leader if one has the better log, and the other a much later term", function()
+    if node_core.version_number() < 11700 then pending "libraft 0.15 keeps this fault" end
+    local old, better, later = start { latency = cluster.STEADY }
+    later:kill()
+    assert(execute(old, "INSERT INTO t VALUES ('second')"))
+    old:kill()
+    better:kill()
+    later:restart()
+    request_vote(old, later, DISRUPT_LEADER)
+    eventually("its term has risen", function() return damage.vote(later.dir) == LATER end)
+    better:restart()
+    assert.equal("first,second", values_at(better))
   end)
 end)
 

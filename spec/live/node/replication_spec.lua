@@ -9,7 +9,7 @@ local node_core = require "dqlite.node_core"
 local raft_wire = require "spec.support.raft_wire"
 
 local OWN_TERM, TERM = 1, 50 -- of the real leader's entries, and of the forged messages
-local BARRIER = 2
+local BARRIER, PRE_VOTE = 2, 2
 local ENTRY_WORDS = 1000 -- so that a message takes several reads
 local TRAILING, NEVER = 8, 100000 -- entries between snapshots, and kept after one
 local IS_LIBRAFT = node_core.version_number() < 11700
@@ -23,7 +23,7 @@ local observer = { on_delivered = function() end }
 
 function observer.on_sent(_, message)
   if message.from ~= 2 then return end
-  if message.term > OWN_TERM then
+  if message.term > OWN_TERM or message.kind == "vote" then
     table.insert(responses, message)
   elseif message.rejected_index == 0 then
     stored = message.last_index
@@ -99,6 +99,16 @@ describe("a follower", function()
     start()
     assert.equal(1, acknowledged(append(0, last + 1)))
     assert.equal(last + 1, acknowledged(append(1, last + 1)))
+  end)
+
+  it("tells a candidate of an earlier term its own, unless that term is 0", function()
+    if IS_LIBRAFT then return pending "libraft 0.15 keeps this fault" end
+    start()
+    acknowledged(append(last, last))
+    for term, expected in pairs { [0] = 0, [2] = TERM, [TERM + 1] = TERM + 1 } do
+      local request = raft_wire.words(raft_wire.REQUEST_VOTE, 40, term, 1, 0, 0, PRE_VOTE)
+      assert.equal(expected, response_to(request).term)
+    end
   end)
 end)
 
