@@ -8,10 +8,12 @@ local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
 local files = require "dqlite.node.files"
 local patient = require "spec.support.patient"
+local probe = require "dqlite.cluster.probe"
 local raft_wire = require "spec.support.raft_wire"
 local scratch = require "spec.support.scratch"
 local source = require "dqlite.cluster.restore_source"
 local subprocess = require "spec.support.subprocess"
+local watchdog = require "spec.support.watchdog"
 
 local SNAPSHOT_ENTRIES = 16
 local ELECTION_SECONDS = 3.5 -- longer than any election timeout of these nodes
@@ -453,6 +455,21 @@ describe("a cluster", function()
     reader:close()
     for _, each in ipairs(followers) do each:set_fault "plan" end
     assert_recovers(old, "first,second")
+  end)
+
+  it("opens a new database on a node whose disk has failed", function()
+    local node = start { nodes = 1, faulty = true }
+    node:set_fault("plan", "eio 0 1000000 append *")
+    send(node, "INSERT INTO t VALUES ('second')")
+    await_fault(node)
+    local raw = assert(dqlite.session.connect(node.address, { timeout = watchdog.SECONDS }))
+    finally(function() raw:close() end)
+    eventually("it has noticed", function()
+      return assert(probe.show_on(raw, nil, "NODE"))[1].disk == "failed"
+    end)
+    assert(raw:request("OPEN", { database = "new" }))
+    node:set_fault "plan"
+    node:assert_lives "new"
   end)
 
   it("can be stopped while a disk fails", function()
