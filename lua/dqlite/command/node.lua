@@ -6,8 +6,8 @@ local errors = require "dqlite.error"
 local output = require "dqlite.command.output"
 local watchdog = require "dqlite.command.watchdog"
 
-local math, os, table, ipairs, pcall, require, tonumber =
-  math, os, table, ipairs, pcall, require, tonumber
+local math, os, table, ipairs, pcall, require, select, tonumber =
+  math, os, table, ipairs, pcall, require, select, tonumber
 
 local POLL_SECONDS = 0.1
 
@@ -174,6 +174,11 @@ end
 
 -- ---- the command ----
 
+-- A node that waits for a directory that was moved resumes when it is moved back.
+local function lacks_files(app)
+  return select(2, core.read_file(app.dir .. "/data/lua-dqlite.lock", 1)) == "missing"
+end
+
 -- Polls the app and refreshes the HTTP responses until SIGINT or SIGTERM arrives. Returns early,
 -- with a message, if the node or the start of the service fails.
 local function serve(app, server, service, node_core)
@@ -186,7 +191,7 @@ local function serve(app, server, service, node_core)
     if core.now() >= next_probe then
       next_probe = core.now() + watchdog.PROBE_SECONDS
       local hang = dog:probe(status)
-      if hang then
+      if hang and not lacks_files(app) then
         app.on_event { time = node_core.wall_clock(), level = "error", name = "hung",
           message = hang }
         app.child:kill()

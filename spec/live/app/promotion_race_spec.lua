@@ -48,7 +48,8 @@ describe("a promotion that races with another", function()
     local stubs = { stub(node_monitor, "new", function() return idle end),
       stub(cluster_monitor, "new", function() return idle end) }
     local _, err = pcall(maintenance.run, {
-      cluster = cluster, id = leader.id, config = { voters = 3, standbys = 1 },
+      cluster = cluster, id = leader.id,
+      config = { voters = 3, standbys = 1, dir = "/nonexistent" },
       env = { identify = idle.identify, report_ready = function() error("ready", 0) end } })
     for _, each in ipairs(stubs) do each:revert() end
     assert.equal("ready", err)

@@ -504,7 +504,7 @@ describe("a program whose node waits for its disk", function()
       local message, is_full = node:disk_error()
       print(message, is_full)
       os.exit(3)]]):format(dir))) .. " 2>&1; echo $?")
-    assert.equal("nil\tnil\tnil\ncannot write to the disk: No space left on device\ttrue\n3\n",
-      output)
+    assert.equal(
+      "nil\tnil\tnil\tnil\ncannot write to the disk: No space left on device\ttrue\n3\n", output)
   end)
 end)

@@ -6,6 +6,7 @@
 #include <errno.h>
 #include <limits.h>
 #include <poll.h>
+#include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <unistd.h>
 
@@ -126,11 +127,27 @@ void dqn_disk_tick(struct dqn_disk *disk, int ms)
   pthread_mutex_unlock(&disk->lock);
 }
 
+bool dqn_is_deleted(int fd)
+{
+  struct stat file;
+  return fstat(fd, &file) == 0 && file.st_nlink == 0;
+}
+
+/* A deleted segment still accepts writes, which no restart would find. Another
+ * thread may close it meanwhile. */
+int dqn_disk_error(const struct dqn_disk *disk)
+{
+  int segment = dqn_load(&disk->log_fd);
+  bool lacks_files =
+      (dqn_is_deleted(segment) && segment == dqn_load(&disk->log_fd)) ||
+      dqn_is_deleted(disk->fd) || dqn_is_set(&disk->has_lost_snapshot);
+  return lacks_files ? ENOENT : dqn_load(&disk->error);
+}
+
 struct dqn_disk_status dqn_disk_status(struct dqn_disk *disk)
 {
-  struct dqn_disk_status status = {DQC_DISK_OK, 0, 0};
+  struct dqn_disk_status status = {DQC_DISK_OK, dqn_disk_error(disk), 0};
   pthread_mutex_lock(&disk->lock);
-  status.error = disk->error;
   for (const struct dqn_disk_op *op = disk->ops; op; op = op->next) {
     if (op->age_ms > status.waiting_ms) status.waiting_ms = op->age_ms;
   }

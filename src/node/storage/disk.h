@@ -21,7 +21,7 @@
 
 struct dqn_disk_status {
   enum dqc_disk_state state;
-  int error; /* the errno if the disk is full or has failed, otherwise 0 */
+  int error; /* of dqn_disk_error */
   int waiting_ms; /* the age of the oldest operation */
 };
 
@@ -37,9 +37,10 @@ struct dqn_disk_op {
 };
 
 struct dqn_disk {
-  int fd; /* any descriptor in the node's directory */
+  int fd; /* of the lock file in the node's directory */
   /* These are read without the lock. */
-  int error; /* as in dqn_disk_status */
+  int error; /* the most serious errno of the operations in progress, or 0 */
+  int has_lost_snapshot; /* it was missing when raft last needed it */
   int is_fenced; /* a failure has reached libdqlite, so no file may change */
   int has_segment; /* space for the log has been reserved since the start */
   int has_no_successor; /* set by the watchdog: no other voter can lead */
@@ -89,6 +90,13 @@ void dqn_disk_end(struct dqn_disk_op *op);
 /* Adds to the age of all operations. Ages are counted rather than read from a
  * clock, so that a pause of the whole process is not blamed on the disk. */
 void dqn_disk_tick(struct dqn_disk *disk, int ms);
+
+/* True if an open file has no name any more. */
+bool dqn_is_deleted(int fd);
+
+/* Returns the errno if the disk is full or has failed, otherwise 0. ENOENT means
+ * that files are missing, so the node's memory may hold the last copy. */
+int dqn_disk_error(const struct dqn_disk *disk);
 
 struct dqn_disk_status dqn_disk_status(struct dqn_disk *disk);
 

@@ -124,6 +124,23 @@ bool dqn_list_directory(const char *path, struct dqn_listing *listing)
   return is_listed;
 }
 
+bool dqn_lacks_snapshot(const char *path)
+{
+  struct dirent **names;
+  char meta[PATH_MAX];
+  int n = scandir(path, &names, NULL, NULL);
+  if (n < 0) return errno == ENOENT;
+  bool is_missing = true;
+  for (int i = 0; i < n; i++) {
+    snprintf(meta, sizeof meta, "%s/%s.meta", path, names[i]->d_name);
+    if (is_missing && snapshot_index_of(names[i]->d_name))
+      is_missing = access(meta, F_OK) != 0 && errno == ENOENT;
+    free(names[i]);
+  }
+  free(names);
+  return is_missing;
+}
+
 void dqn_remove_segments(const char *path, const struct dqn_log_summary *log,
                          uint64_t up_to)
 {

@@ -1,5 +1,5 @@
 /* Lists the segments and snapshots of a running node. These functions block,
- * so the loop thread must not call them. */
+ * so the loop thread calls only dqn_lacks_snapshot, which reads no file. */
 #ifndef DQN_LISTING_H
 #define DQN_LISTING_H
 
@@ -22,6 +22,9 @@ enum dqn_file_kind { DQN_OTHER_FILE, DQN_CLOSED_SEGMENT, DQN_SNAPSHOT_DATA };
 enum dqn_file_kind dqn_kind_of_file(const char *path);
 
 bool dqn_list_directory(const char *path, struct dqn_listing *listing);
+
+/* True if the directory certainly has no snapshot with both of its files. */
+bool dqn_lacks_snapshot(const char *path);
 
 /* Removes the closed segments that end at or before an index, the oldest
  * first. Stops at an error. */
