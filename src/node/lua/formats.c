@@ -3,6 +3,7 @@
 #include "node/lua/formats.h"
 
 #include "node/lua/values.h"
+#include "node/os/memory_model.h"
 #include "node/storage/configuration.h"
 #include "node/storage/metadata.h"
 #include "node/storage/segment.h"
@@ -150,6 +151,7 @@ void dqn_add_formats(lua_State *L)
       {NULL, NULL}};
   dql_setfuncs(L, functions);
   set_float(L, "FORMAT", DQN_FORMAT);
+  set_float(L, "SEGMENT_BYTES", DQN_SEGMENT_BYTES);
   set_float(L, "METADATA_BYTES", DQN_METADATA_BYTES);
   set_float(L, "SNAPSHOT_HEADER_BYTES", DQN_SNAPSHOT_HEADER_BYTES);
   set_float(L, "SNAPSHOT_META_MAX_BYTES", DQN_SNAPSHOT_META_MAX_BYTES);

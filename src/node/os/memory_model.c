@@ -1,6 +1,7 @@
 /* The estimates of memory, for any thread. memory_model.h explains the model. */
 #include "node/os/memory_model.h"
 
+#include <stdlib.h>
 #include <sys/param.h>
 
 /* ---- the data ---- */
@@ -42,10 +43,9 @@ int64_t dqn_memory_to_load(int64_t memory, int64_t snapshot, int64_t log)
 
 /* ---- shares of the spare memory ---- */
 
-#define MIN_INTERVAL_BYTES (UINT64_C(16) << 20)
+#define MIN_INTERVAL_BYTES ((UINT64_C(16) << 20) / DQN_SHRINK)
 #define MIN_INTERVALS_PER_DATA 3
 #define MAX_INTERVALS_PER_DATA 16
-#define SEGMENT_BYTES (UINT64_C(8) << 20)
 #define MIN_BATCH_BYTES (16 << 20)
 #define DATA_PER_LOG 4 /* when memory is short */
 #define CHANGE_COPIES 12 /* in a commit, and in the log for earlier ones */
@@ -54,7 +54,7 @@ int64_t dqn_memory_to_load(int64_t memory, int64_t snapshot, int64_t log)
 #define INTERVALS_PER_SPARE_MEMORY 6
 
 /* As much as the 8192 small entries that libdqlite keeps by default */
-#define MIN_TRAILING_BYTES (UINT64_C(32) << 20)
+#define MIN_TRAILING_BYTES ((UINT64_C(32) << 20) / DQN_SHRINK)
 
 uint64_t dqn_spare_memory(int64_t memory, uint64_t data)
 {
@@ -77,14 +77,15 @@ uint64_t dqn_snapshot_interval(uint64_t data, uint64_t spare)
 uint64_t dqn_trailing_bytes(uint64_t interval, uint64_t spare)
 {
   uint64_t least = MIN(MIN_TRAILING_BYTES, spare / INTERVALS_PER_SPARE_MEMORY);
-  uint64_t rounded = (interval / SEGMENT_BYTES + 1) * SEGMENT_BYTES;
-  return MAX(MAX(interval / 8 * 9, rounded + SEGMENT_BYTES / 4), least);
+  uint64_t rounded = (interval / DQN_SEGMENT_BYTES + 1) * DQN_SEGMENT_BYTES;
+  return MAX(MAX(interval / 8 * 9, rounded + DQN_SEGMENT_BYTES / 4), least);
 }
 
 /* A follower holds a message twice until it has stored it, beside its old log.
  * Raft sends the next part only after a heartbeat, so parts must not be small. */
 uint64_t dqn_max_batch(uint64_t spare)
 {
+  if (DQN_SHRINK > 1) return MIN_BATCH_BYTES / DQN_SHRINK >> rand() % 6;
   return MAX(spare / 4, MIN_BATCH_BYTES);
 }
 

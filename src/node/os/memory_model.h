@@ -18,6 +18,14 @@
 
 #pragma GCC visibility push(hidden)
 
+/* The build for `make test-raft` divides the sizes of the log, and some delays,
+ * by this number. */
+#ifndef DQN_SHRINK
+#define DQN_SHRINK 1
+#endif
+
+#define DQN_SEGMENT_BYTES ((8 << 20) / DQN_SHRINK) /* of libdqlite's log */
+
 /* Any transaction may change this much, which the base covers. */
 #define DQN_MIN_REWRITE_BYTES 6000000
 #define DQN_SMALL_NODE_BYTES 512000000 /* below this, page caches are small */

@@ -15,7 +15,7 @@
 #include "node/raft/reconnect.h"
 #include "node/state.h"
 
-#define LARGE_PAYLOAD_BYTES 65536
+#define LARGE_PAYLOAD_BYTES (65536 / DQN_SHRINK)
 
 struct dqn_large_write {
   struct dqn_large_write *next;

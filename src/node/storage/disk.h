@@ -11,12 +11,11 @@
 #include <stdbool.h>
 
 #include "core/extensions.h"
+#include "node/os/memory_model.h"
 #include "node/state.h"
 
 #pragma GCC visibility push(hidden)
 
-#define DQN_SEGMENT_BYTES                                                     \
-  (8 << 20) /* libdqlite reserves space in these units */
 #define DQN_HUNG_MS 3000
 
 struct dqn_disk_status {
