@@ -25,7 +25,7 @@ local server, err = node.new {
   latency = latency,
   bind_address = bind,
   memory_limit = tonumber(os.getenv "DQLITE_MEMORY_LIMIT" or ""),
-  extensions = extension and { extension }, -- the upgrade test runs 3.1.0, which lacks this option
+  extensions = extension and { extension },
   snapshot = entries and { threshold = entries, trailing = entries },
 }
 if not server then fail(err) end
