@@ -3,8 +3,14 @@
  *   twice(n)       returns 2 * n
  *   run(sql, ...)  runs each text, ignores errors, and counts the successes
  *   abandon(sql)   steps a statement once, and never finalizes it
- *   backwards      a collation
+ *   tally(sql)     counts a query's rows, and takes an error for their end
+ *   backwards      a collation, which also replaces NOCASE if $TINY_NOCASE is set
  *   box            an empty virtual table, whose shadow table is NAME_data
+ *   tallies(sql)   a virtual table without savepoints. Its only row has the
+ *                  tally from when it was `connected`, and the `current` one.
+ *                  For each INSERT, the commit adds the tally to NAME_data,
+ *                  and then reads the view after_commit, if there is one
+ *   fragile        like `box`, but opening it crashes if NAME_data is empty
  *
  * While it loads, it runs the SQL in the file $TINY_INIT, if there is one. */
 #include <sqlite3ext.h>
@@ -41,13 +47,30 @@ static void abandon(sqlite3_context *context, int n, sqlite3_value **args)
   sqlite3_result_int(context, sqlite3_step(stmt));
 }
 
+static int count_rows(sqlite3 *db, const char *sql)
+{
+  sqlite3_stmt *stmt = NULL;
+  int rows = 0;
+  sqlite3_prepare_v2(db, sql, -1, &stmt, NULL);
+  while (sqlite3_step(stmt) == SQLITE_ROW) rows++;
+  sqlite3_finalize(stmt);
+  return rows;
+}
+
+static void tally(sqlite3_context *context, int n, sqlite3_value **args)
+{
+  sqlite3_result_int(context,
+                     count_rows(sqlite3_context_db_handle(context),
+                                (const char *)sqlite3_value_text(args[0])));
+}
+
 static int backwards(void *data, int n, const void *a, int m, const void *b)
 {
   int order = memcmp(b, a, (size_t)(n < m ? n : m));
   return order ? order : m - n;
 }
 
-/* ---- the virtual table ---- */
+/* ---- box and fragile ---- */
 
 static int connect_box(sqlite3 *db, void *data, int n, const char *const *args,
                        sqlite3_vtab **table, char **error)
@@ -65,6 +88,16 @@ static int create_box(sqlite3 *db, void *data, int n, const char *const *args,
   return rc ? rc : connect_box(db, data, n, args, table, error);
 }
 
+static int connect_fragile(sqlite3 *db, void *data, int n,
+                           const char *const *args, sqlite3_vtab **table,
+                           char **error)
+{
+  char sql[200];
+  snprintf(sql, sizeof sql, "SELECT 1 FROM %s_data", args[2]);
+  if (count_rows(db, sql) == 0) abort();
+  return connect_box(db, data, n, args, table, error);
+}
+
 static int free_box(sqlite3_vtab *table)
 {
   free(table);
@@ -76,9 +109,15 @@ static int plan(sqlite3_vtab *table, sqlite3_index_info *info)
   return SQLITE_OK;
 }
 
+struct cursor {
+  sqlite3_vtab_cursor base;
+  int has_row;
+};
+
 static int open_cursor(sqlite3_vtab *table, sqlite3_vtab_cursor **cursor)
 {
-  return (*cursor = calloc(1, sizeof **cursor)) ? SQLITE_OK : SQLITE_NOMEM;
+  *cursor = calloc(1, sizeof(struct cursor));
+  return *cursor ? SQLITE_OK : SQLITE_NOMEM;
 }
 
 static int close_cursor(sqlite3_vtab_cursor *cursor)
@@ -95,7 +134,7 @@ static int filter(sqlite3_vtab_cursor *cursor, int index, const char *name,
 
 static int is_at_end(sqlite3_vtab_cursor *cursor)
 {
-  return 1;
+  return !((struct cursor *)cursor)->has_row;
 }
 
 static int is_shadow_name(const char *suffix)
@@ -103,17 +142,105 @@ static int is_shadow_name(const char *suffix)
   return strcmp(suffix, "data") == 0;
 }
 
-static const sqlite3_module box = {.iVersion = 3,
-                                   .xCreate = create_box,
-                                   .xConnect = connect_box,
-                                   .xBestIndex = plan,
-                                   .xDisconnect = free_box,
-                                   .xDestroy = free_box,
-                                   .xOpen = open_cursor,
-                                   .xClose = close_cursor,
-                                   .xFilter = filter,
-                                   .xEof = is_at_end,
+#define COMMON_METHODS                                                        \
+  .iVersion = 3, .xBestIndex = plan, .xDisconnect = free_box,                 \
+  .xDestroy = free_box, .xOpen = open_cursor, .xClose = close_cursor,         \
+  .xEof = is_at_end
+
+static const sqlite3_module box = {COMMON_METHODS, .xCreate = create_box,
+                                   .xConnect = connect_box, .xFilter = filter,
                                    .xShadowName = is_shadow_name};
+
+static const sqlite3_module fragile = {COMMON_METHODS, .xCreate = create_box,
+                                       .xConnect = connect_fragile,
+                                       .xFilter = filter};
+
+/* ---- tallies ---- */
+
+struct tallies {
+  sqlite3_vtab base;
+  sqlite3 *db;
+  char name[50], query[200];
+  int connected, pending;
+};
+
+static int connect_tallies(sqlite3 *db, void *data, int n,
+                           const char *const *args, sqlite3_vtab **base,
+                           char **error)
+{
+  if (n != 4) return SQLITE_ERROR;
+  struct tallies *table = calloc(1, sizeof *table);
+  table->db = db;
+  snprintf(table->name, sizeof table->name, "%s", args[2]);
+  snprintf(table->query, sizeof table->query, "%s", args[3]);
+  table->connected = count_rows(db, table->query);
+  *base = &table->base;
+  return sqlite3_declare_vtab(db, "CREATE TABLE x (connected, current)");
+}
+
+static int first_row(sqlite3_vtab_cursor *cursor, int index, const char *name,
+                     int n, sqlite3_value **args)
+{
+  ((struct cursor *)cursor)->has_row = 1;
+  return SQLITE_OK;
+}
+
+static int next_row(sqlite3_vtab_cursor *cursor)
+{
+  ((struct cursor *)cursor)->has_row = 0;
+  return SQLITE_OK;
+}
+
+static int column(sqlite3_vtab_cursor *cursor, sqlite3_context *context, int i)
+{
+  struct tallies *table = (struct tallies *)cursor->pVtab;
+  sqlite3_result_int(context, i == 0 ? table->connected
+                                     : count_rows(table->db, table->query));
+  return SQLITE_OK;
+}
+
+static int add_pending(sqlite3_vtab *table, int n, sqlite3_value **args,
+                       sqlite3_int64 *rowid)
+{
+  ((struct tallies *)table)->pending++;
+  return SQLITE_OK;
+}
+
+static int discard_pending(sqlite3_vtab *table)
+{
+  ((struct tallies *)table)->pending = 0;
+  return SQLITE_OK;
+}
+
+static int store_pending(sqlite3_vtab *base)
+{
+  struct tallies *table = (struct tallies *)base;
+  char sql[200];
+  for (; table->pending > 0; table->pending--) {
+    snprintf(sql, sizeof sql, "INSERT INTO %s_data VALUES (%d)", table->name,
+             count_rows(table->db, table->query));
+    sqlite3_exec(table->db, sql, NULL, NULL, NULL);
+  }
+  return SQLITE_OK;
+}
+
+static int read_after_commit(sqlite3_vtab *table)
+{
+  count_rows(((struct tallies *)table)->db, "SELECT 1 FROM after_commit");
+  return SQLITE_OK;
+}
+
+static const sqlite3_module tallies = {COMMON_METHODS,
+                                       .xCreate = connect_tallies,
+                                       .xConnect = connect_tallies,
+                                       .xFilter = first_row,
+                                       .xNext = next_row,
+                                       .xColumn = column,
+                                       .xUpdate = add_pending,
+                                       .xBegin = discard_pending,
+                                       .xSync = store_pending,
+                                       .xCommit = read_after_commit,
+                                       .xRollback = discard_pending};
 
 /* ---- loading ---- */
 
@@ -145,7 +272,13 @@ int sqlite3_extension_init(sqlite3 *db, char **error,
   sqlite3_create_function(db, "run", -1, SQLITE_UTF8, NULL, run, NULL, NULL);
   sqlite3_create_function(db, "abandon", 1, SQLITE_UTF8, NULL, abandon, NULL,
                           NULL);
+  sqlite3_create_function(db, "tally", 1, SQLITE_UTF8, NULL, tally, NULL,
+                          NULL);
   sqlite3_create_collation(db, "backwards", SQLITE_UTF8, NULL, backwards);
+  if (getenv("TINY_NOCASE"))
+    sqlite3_create_collation(db, "NOCASE", SQLITE_UTF8, NULL, backwards);
   sqlite3_create_module(db, "box", &box, NULL);
+  sqlite3_create_module(db, "fragile", &fragile, NULL);
+  sqlite3_create_module(db, "tallies", &tallies, NULL);
   return run_init_file(db, error);
 }

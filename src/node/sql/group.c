@@ -8,6 +8,7 @@
 #include "core/extensions.h"
 #include "node/sql/columns.h"
 #include "node/sql/limits.h"
+#include "node/sql/loadable.h"
 #include "node/sql/schema.h"
 #include "node/sql/statement.h"
 
@@ -268,8 +269,10 @@ static int on_progress(void *data)
   int64_t timeout_ms = run->client->node->limits.statement_timeout_ms;
   if (++run->checks == 1) run->first_check_ms = now;
   int64_t elapsed_ms = now - run->first_check_ms;
-  return run->checks > MAX_CHECKS || elapsed_ms > MAX_WRITE_MS ||
-         (timeout_ms > 0 && elapsed_ms > timeout_ms);
+  bool is_slow = run->checks > MAX_CHECKS || elapsed_ms > MAX_WRITE_MS ||
+                 (timeout_ms > 0 && elapsed_ms > timeout_ms);
+  if (is_slow) dqn_note_interruption(run->client);
+  return is_slow;
 }
 
 static void roll_back(struct dqn_client *client)
@@ -277,6 +280,7 @@ static void roll_back(struct dqn_client *client)
   dqn_reset_transaction(client);
   client->request.refusal = client->request.exceeded_limit = NULL;
   client->request.commit_began_ns = 0;
+  client->request.interruptions = 0;
   sqlite3_exec(client->db, "ROLLBACK", NULL, NULL, NULL);
 }
 
@@ -292,7 +296,8 @@ static bool attempt(struct run *run)
   run->response_bytes = 0;
   for (; write && write->outcome != DQN_RUN_ALONE; write = write->next) {
     struct dqn_write *first = write;
-    if (!(write = run_member(run, first))) {
+    write = run_member(run, first);
+    if (dqn_check_interruptions(run->client, NULL, SQLITE_OK) || !write) {
       first->outcome = DQN_RUN_ALONE;
       roll_back(run->client);
       return false;
@@ -338,6 +343,7 @@ int dqn_run_group(struct dqn_client *client, sqlite3_stmt *begin)
   int rc = run_writes(client, begin);
   if (rc == SQLITE_DONE)
     rc = sqlite3_exec(client->db, "COMMIT", NULL, NULL, NULL);
+  rc = dqn_check_interruptions(client, NULL, rc);
   if (rc != SQLITE_OK) {
     roll_back(client);
     set_outcomes(client->group, DQN_RUN_ALONE);

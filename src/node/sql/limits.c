@@ -13,6 +13,7 @@
 #include "core/size.h"
 #include "node/io/inline_work.h"
 #include "node/io/stream.h"
+#include "node/sql/loadable.h"
 #include "node/sql/quota.h"
 #include "node/sql/schema.h"
 
@@ -161,7 +162,7 @@ static bool is_overdue(const struct dqn_client *client, int64_t elapsed_ms)
   return timeout_ms > 0 && elapsed_ms > timeout_ms;
 }
 
-int dqn_check_limits(struct dqn_client *client)
+static int check_limits(struct dqn_client *client)
 {
   int64_t now = dqn_coarse_now();
   if (!client->request.started_ms)
@@ -183,6 +184,13 @@ int dqn_check_limits(struct dqn_client *client)
   if (rc || now - client->request.polled_ms < POLL_INTERVAL_MS) return rc;
   client->request.polled_ms = now;
   return check_client(client, elapsed_ms);
+}
+
+int dqn_check_limits(struct dqn_client *client)
+{
+  int rc = check_limits(client);
+  if (rc) dqn_note_interruption(client);
+  return rc;
 }
 
 static int on_progress(void *client)

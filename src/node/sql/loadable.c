@@ -65,6 +65,27 @@ bool dqn_load_extensions(sqlite3 *db, const char *paths,
   return is_loaded;
 }
 
+/* ---- interruptions ---- */
+
+void dqn_note_interruption(struct dqn_client *client)
+{
+  if (*client->node->extensions) client->request.interruptions++;
+}
+
+int dqn_check_interruptions(struct dqn_client *client, sqlite3_stmt *stmt,
+                            int rc)
+{
+  const struct dqn_request_state *request = &client->request;
+  int reported = rc == SQLITE_INTERRUPT;
+  if (request->interruptions <= reported || request->has_committed) return rc;
+  sqlite3_reset(stmt);
+  sqlite3_exec(client->db, "ROLLBACK", NULL, NULL, NULL);
+  /* Disconnects the virtual tables, which may have cached a partial result. */
+  sqlite3_exec(client->db, "PRAGMA writable_schema = RESET", NULL, NULL, NULL);
+  if (request->refusal) return request->refusal_code;
+  return dqn_refuse(client, SQLITE_INTERRUPT, "interrupted");
+}
+
 /* ---- SQL that functions run ---- */
 
 #define ADVICE                                                                \
@@ -141,6 +162,7 @@ static void check_write(struct dqn_client *client)
 
 int dqn_check_nested_commit(struct dqn_client *client)
 {
+  if (client->request.interruptions > 0) return 1;
   if (!client->step.is_running) return 0;
   if (client->step.is_in_transaction) note_violation(client, OWN_TRANSACTION);
   check_write(client);
@@ -161,7 +183,8 @@ static void reset_other_writes(struct dqn_client *client, sqlite3_stmt *own)
 
 int dqn_end_step(struct dqn_client *client, sqlite3_stmt *stmt, int rc)
 {
-  if (!client->step.is_running) return rc;
+  if (!client->step.is_running)
+    return dqn_check_interruptions(client, stmt, rc);
   sqlite3_trace_v2(client->db, 0, NULL, NULL);
   bool has_succeeded = rc == SQLITE_ROW || rc == SQLITE_DONE;
   bool has_begun =
@@ -174,9 +197,12 @@ int dqn_end_step(struct dqn_client *client, sqlite3_stmt *stmt, int rc)
   struct dqn_step_state step = client->step;
   if (step.violation) sqlite3_reset(stmt);
   client->step = (struct dqn_step_state){0};
-  if (!step.violation) return rc;
+  if (!step.violation) return dqn_check_interruptions(client, stmt, rc);
   sqlite3_exec(client->db, "ROLLBACK", NULL, NULL, NULL);
-  if (client->request.exceeded_limit) return client->request.refusal_code;
+  /* A limit or an interruption may be what has ended the transaction. */
+  if (dqn_check_interruptions(client, stmt, SQLITE_OK) ||
+      client->request.exceeded_limit)
+    return client->request.refusal_code;
   return dqn_refuse(
       client, step.is_in_transaction ? SQLITE_ABORT_ROLLBACK : SQLITE_AUTH,
       step.violation);

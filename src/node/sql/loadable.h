@@ -18,7 +18,8 @@ bool dqn_load_extensions(sqlite3 *db, const char *paths,
                          char message[DQN_MESSAGE_SIZE]);
 
 /* Call these around sqlite3_step. The second returns its result `rc`, unless a
- * function has broken a rule. Then it rolls back, and refuses the request. */
+ * function has broken a rule or ignored an interruption. Then it rolls back, and
+ * refuses the request. */
 void dqn_begin_step(struct dqn_client *client, sqlite3_stmt *stmt);
 int dqn_end_step(struct dqn_client *client, sqlite3_stmt *stmt, int rc);
 
@@ -27,6 +28,15 @@ int dqn_end_step(struct dqn_client *client, sqlite3_stmt *stmt, int rc);
 int dqn_check_nested_action(struct dqn_client *client, int action,
                             const char *argument);
 int dqn_check_nested_commit(struct dqn_client *client);
+
+/* SQLite interrupts only the innermost statement, and an extension that is
+ * running it may take that for the end of its rows. So call the first function
+ * for each interruption, and the second after SQLite has returned `rc` for a
+ * statement, which may be NULL. It returns `rc`, unless an interruption was
+ * ignored. Then it rolls back, and refuses the request. */
+void dqn_note_interruption(struct dqn_client *client);
+int dqn_check_interruptions(struct dqn_client *client, sqlite3_stmt *stmt,
+                            int rc);
 
 #pragma GCC visibility pop
 
