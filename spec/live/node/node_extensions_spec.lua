@@ -219,6 +219,22 @@ describe("a function that runs SQL", function()
     assert_rows ""
   end)
 
+  it("leaves nothing of a failed list in a virtual table without savepoints", function()
+    assert(db:script [[CREATE VIRTUAL TABLE v USING tallies (SELECT 1); CREATE TABLE v_data (a);
+      INSERT INTO t VALUES (7)]])
+    local ENDINGS = { { INSERT }, { "DELETE FROM t WHERE 0", required = true }, { "SELECT 1" } }
+    local tasks = {}
+    for i = 1, 39 do
+      local list = { { "INSERT INTO v VALUES (0, 0)" }, ENDINGS[i % 3 + 1] }
+      tasks[i] = dqlite.spawn(db.atomic, db, list)
+    end
+    for i, task in ipairs(tasks) do
+      local _, err = task:wait()
+      assert.same(i % 3 < 2 and { "constraint", 2 } or nil, err and { err.kind, err.index })
+    end
+    assert.equal(13, db:fetchval "SELECT count(*) FROM v_data")
+  end)
+
   it("can keep a statement while its client disconnects in a transaction", function()
     local raw = keep(require "dqlite.session".connect(three:leader().address, patient()))
     assert(raw:request("OPEN", { database = "db" .. databases }))

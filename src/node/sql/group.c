@@ -181,6 +181,11 @@ static bool affects_other_writes(sqlite3 *db)
   return violations || sqlite3_get_autocommit(db);
 }
 
+static bool has_failed(const struct dqn_write *write)
+{
+  return dqc_buf_view(&write->response).ptr[4] == DQC_RESPONSE_FAILURE;
+}
+
 /* Returns 0 if the statement has its response, which may be an error. */
 static int run_statement(struct run *run, struct dqn_write *write)
 {
@@ -195,12 +200,9 @@ static int run_statement(struct run *run, struct dqn_write *write)
   write->has_new_rowid =
       !sqlite3_stmt_readonly(stmt) && run->client->request.has_new_rowid;
   run->response_bytes += dqc_buf_len(&write->response);
-  return rc;
-}
-
-static bool has_failed(const struct dqn_write *write)
-{
-  return dqc_buf_view(&write->response).ptr[4] == DQC_RESPONSE_FAILURE;
+  /* Only a full rollback is sure to undo an extension's work: a function may
+   * have written, and a virtual table need not support savepoints. */
+  return rc || (*run->client->node->extensions && has_failed(write));
 }
 
 static struct dqn_write *next_in_list(const struct dqn_write *write)
@@ -244,9 +246,6 @@ static struct dqn_write *run_member(struct run *run, struct dqn_write *write)
     sqlite3_set_last_insert_rowid(db, write->previous_rowid);
   int rc =
       write->list_flags ? run_list(run, write) : run_statement(run, write);
-  /* A failed statement does not undo what its functions have written. */
-  if (!rc && *run->client->node->extensions && !write->list_flags)
-    rc = has_failed(write);
   /* A savepoint makes full-text indexes store what they have buffered, as a
    * commit would. */
   if (rc || affects_other_writes(db) || execute(run, "SAVEPOINT flush") ||
