@@ -66,7 +66,8 @@ describe("luadqlite --extension", function()
     end)
 
     it("is named by the commands that need it: " .. name, function()
-      assert.not_matches("nodes", names_the_option(run "luadqlite backup NAME without.db"))
+      local check = name == "module" and succeeds or names_the_option
+      assert.not_matches("nodes", check(run "luadqlite backup NAME without.db"))
       for _, command in ipairs { "check NAME", "restore copy_NAME set/NAME.db" } do
         local output = run("luadqlite " .. command);
         (output:find "status %d" and names_the_option or succeeds)(output)
@@ -86,6 +87,14 @@ describe("luadqlite --extension", function()
     succeeds(shell "cmp set/db_unique.db again/db_unique.db")
     local output = shell "luadqlite restore --extension tiny.so --all --replace --no-save again"
     for name in pairs(SCHEMAS) do assert.matches("\ndb_" .. name .. ": restored", output) end
+  end)
+
+  it("opens no virtual table without its rows", function()
+    assert.matches("1234", succeeds(shell [[export DQLITE_EXTENSIONS=tiny.so
+      luadqlite sql maps 'CREATE VIRTUAL TABLE f USING fragile; INSERT INTO f_data VALUES (1234)' &&
+      luadqlite backup maps maps.db && luadqlite backup --all with_maps && luadqlite check maps &&
+      luadqlite restore --replace maps with_maps/maps.db &&
+      luadqlite sql maps 'SELECT * FROM f_data LEFT JOIN f']]))
   end)
 
   it("corresponds to an option of cluster:restore", function()
