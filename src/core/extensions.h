@@ -1,6 +1,6 @@
 /* Our extensions of dqlite's protocols. A guarded node (one with the hooks of
- * node/install.h) gives a meaning to fields that libdqlite and other clients
- * ignore. docs/internals/protocol.md lists them in section 3.5, and Lua finds
+ * node/install.h) gives a meaning to fields that libdqlite leaves
+ * unused. docs/internals/protocol.md lists them in section 3.5, and Lua finds
  * them in dqlite.core.extensions.
  *
  * Different releases talk to each other during a rolling upgrade, so these
@@ -12,7 +12,9 @@
 
 /* ---- the extra bytes of a header (DQC_EXTRA) ---- */
 
-/* In responses, libdqlite sets them to 0. A guarded node identifies itself:
+/* In responses, libdqlite sets them to 0, and some clients insist on that. Once
+ * a connection has sent DQC_ASK_CLUSTER or DQC_REPORT_ROWIDS, a guarded node
+ * identifies itself:
  *
  *   bits 8-15  the marker DQC_GUARDED
  *   bits 4-7   DQC_PROTECTIONS, which clients of 2.1.0 expect, plus

@@ -155,8 +155,8 @@ struct dqc_bytes dqc_session_output(struct dqc_session *session);
 void dqc_session_sent(struct dqc_session *session, size_t n);
 
 /* True if the server is a guarded node: one that runs with the hooks of
- * node/install.h, which keep clients from crashing it. Valid after the first
- * reply. */
+ * node/install.h, which keep clients from crashing it. Valid after the reply
+ * to DQC_ASK_CLUSTER or DQC_REPORT_ROWIDS. */
 bool dqc_session_is_guarded(const struct dqc_session *session);
 
 /* Returns DQC_NEW_ROWID or DQC_NO_NEW_ROWID for the latest reply, or 0 if the

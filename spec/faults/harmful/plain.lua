@@ -15,6 +15,7 @@ local plain = {}
 -- @treturn table a raw session
 function plain.open(server, database)
   local raw = assert(session.connect(server.address, { timeout = watchdog.SECONDS }))
+  assert(raw:request("CLIENT", { id = core.extensions.ASK_CLUSTER }))
   assert(raw:request("OPEN", { database = database or "test" }))
   assert(raw.channel.core:is_guarded(), "the node is not guarded")
   return raw

@@ -1,8 +1,10 @@
--- A node sends responses that follow each other in one system call, but holds none back.
+-- A node sends responses that follow each other in one system call, but holds none back. Their
+-- headers are those of libdqlite, unless the client is ours.
 -- Tags: #quick #blocking
 local ask = require "spec.support.ask"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
+local extensions = require "dqlite.core".extensions
 local node_core = require "dqlite.node_core"
 local nodes = require "spec.support.nodes"
 local patient = require "spec.support.patient"
@@ -67,6 +69,42 @@ describe("the responses of a node", function()
       conn:close()
     end)
   end
+
+  describe("have the node's signature in their unused header bytes", function()
+    -- Returns a letter for each frame: "s" if it is signed, and "-" if those bytes are zero.
+    local function signatures(requests, count)
+      local node = nodes.start {}
+      assert(nodes.answer(node.address))
+      local _, _, bytes = plain.talk(node, table.concat(requests), count or #requests)
+      local letters, at = "", 1
+      while at < #bytes do
+        local low, high, _, _, _, _, features, marker = bytes:byte(at, at + 7)
+        letters = letters .. (marker == 0xD9 and "s" or features + marker == 0 and "-" or "?")
+        at = at + 8 + 8 * (low + 256 * high)
+      end
+      return letters
+    end
+
+    local LEADER, OPEN = wire.encode("LEADER", {}), encode {}
+    local function query(sql) return (wire.encode("QUERY_SQL", { sql = sql })) end
+
+    it("never for other clients", function()
+      assert.equal(("-"):rep(11), signatures({ LEADER, wire.encode("CLIENT", { id = "77" }),
+        query "SHOW NODE", OPEN, wire.encode("EXEC_SQL", { sql = "CREATE TABLE t (a)" }),
+        query "INSERT INTO t VALUES (1) RETURNING a", query "SELECT missing",
+        query "ATTACH 'refused' AS a", "\1\0\0\0\99\0\0\0unknown!",
+        query(ENDLESS .. " SELECT n FROM c LIMIT 300") }, 11))
+    end)
+
+    it("once the client has asked for the cluster id", function()
+      assert.equal("-sss", signatures { LEADER,
+        wire.encode("CLIENT", { id = extensions.ASK_CLUSTER }), query "SHOW NODE", OPEN })
+    end)
+
+    it("once the client has asked for rowids", function()
+      assert.equal("-ss", signatures { LEADER, OPEN:sub(1, 6) .. "\1" .. OPEN:sub(8), LEADER })
+    end)
+  end)
 
   it("do not wait for a statement that never ends", function()
     local node = assert(nodes.start { statement_timeout = 0 })

@@ -5,6 +5,7 @@ local cluster = require "spec.support.cluster"
 local damage = require "spec.support.damage"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
+local extensions = require "dqlite.core".extensions
 local live = require "spec.support.live"
 local patient = require "spec.support.patient"
 local session = require "dqlite.session"
@@ -55,6 +56,11 @@ function Client:receive()
   return self:poll() or eventually("a response", function() return self:poll() end)
 end
 
+-- True if the unused header bytes of a lone response were not zero.
+function Client:was_signed()
+  return self.latest_bytes:sub(7, 8) ~= "\0\0"
+end
+
 function Client:close()
   if not self.socket:is_closing() then self.socket:close() end
   uv.run "nowait"
@@ -69,7 +75,10 @@ local function client(database)
   clients[#clients + 1] = self
   self.socket:connect("127.0.0.1", tonumber(node.address:match "%d+$"), function()
     self.socket:nodelay(true)
-    self.socket:read_start(function(_, bytes) self.decoder:feed(bytes or "") end)
+    self.socket:read_start(function(_, bytes)
+      self.latest_bytes = bytes or self.latest_bytes
+      self.decoder:feed(bytes or "")
+    end)
   end)
   self:write(wire.HANDSHAKE .. encode("OPEN", { database = database or "default" }))
   assert.equal("DB", self:receive().name)
@@ -242,6 +251,17 @@ describe("group commit", function()
     assert.same({ 7, 9 }, values())
   end)
 
+  it("signs only the responses to clients that have asked for the cluster id", function()
+    for ours = 1, 2 do
+      local waiting = { client(), client(), client() }
+      waiting[ours]:write(encode("CLIENT", { id = extensions.ASK_CLUSTER })):receive()
+      assert(gate:execute "BEGIN IMMEDIATE")
+      for _, each in ipairs(waiting) do each:send(insert(ours)) end
+      release(waiting)
+      for i, each in ipairs(waiting) do assert.equal(i == ours, each:was_signed()) end
+    end
+  end)
+
   it("takes all writes of a pipeline, however long it is", function()
     local before, pipeline = node:last_index(), {}
     for i = 1, 10000 do pipeline[i] = statement(insert(i), LONGEST_WAIT_MS) end
@@ -383,6 +403,7 @@ describe("a leader with waiting writes", function()
     local waiting = begin_group_commit({ latency = 0.2 }, "BEGIN IMMEDIATE", insert(2), insert(3))
     for i, each in ipairs(waiting) do
       assert.equal(i <= 3 and LEADERSHIP_LOST or NOT_LEADER, each:receive().code)
+      assert.is_false(each:was_signed())
     end
   end)
 

@@ -296,7 +296,7 @@ static int session_server_capabilities(lua_State *L)
 }
 
 /* is_guarded() -> true if the node runs this project's server fixes. That is
- * unknown, and so false, before the first response. */
+ * unknown, and so false, before the handshake. */
 static int session_is_guarded(lua_State *L)
 {
   return push_bool(L, dqc_session_is_guarded(&dql_session_of(L)->core));

@@ -226,7 +226,7 @@ int dqn_group_answer(const struct dqn_write *first, struct dqn_client *client,
     struct dqc_bytes response = {(const uint8_t *)commit.base, commit.len};
     if (has_committed) response = dqc_buf_view(&write->response);
     if (has_committed && client->db) note_counts(write, client);
-    dqn_sign_response((uint8_t *)response.ptr);
+    dqn_sign_response(client, (uint8_t *)response.ptr);
     dqn_report_rowid(client,
                      uv_buf_init((char *)response.ptr, (unsigned)response.len),
                      write->has_new_rowid, write->counts.last_insert_rowid);

@@ -24,8 +24,9 @@ uv_buf_t dqn_encode_failure(dqn_failure bytes, int code, const char *message);
 
 struct dqc_frame dqn_frame_of(uv_buf_t response);
 
-/* Stores the node's features and version in a header (core/extensions.h). */
-void dqn_sign_response(uint8_t *header);
+/* Stores the node's features and version in a header (core/extensions.h), or
+ * zeros if the client might reject them. */
+void dqn_sign_response(const struct dqn_client *client, uint8_t *header);
 
 /* Tells a client that has asked for it whether a statement has inserted a
  * rowid. `response` is the statement's last frame, and has been signed. */

@@ -93,8 +93,11 @@ static int check_body(struct dqn_client *client,
                             "0 is not a valid node id");
   const char *refusal = dqc_session_refusal(&message);
   if (refusal) return dqn_refuse(client, DQN_MALFORMED_REQUEST, refusal);
+  if (request->type == DQC_REQUEST_CLIENT)
+    client->accepts_signature |= message.fields[0].word == DQC_ASK_CLUSTER;
   if (request->type != DQC_REQUEST_OPEN) return 0;
   client->wants_rowids = request->extra == DQC_REPORT_ROWIDS;
+  client->accepts_signature |= client->wants_rowids;
   DQN_FOR_EACH_COMPAT (compat, on_open_request) {
     if (!rc)
       rc = compat->on_open_request(client, (const char *)request->body.ptr);
