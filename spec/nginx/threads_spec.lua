@@ -79,6 +79,17 @@ describe("light threads", function()
     assert.equal(7, inside "return pool:fetchval 'SELECT 7'")
   end)
 
+  it("can nest a transaction in the `begin` of a suspended one", function()
+    assert.equal(42, inside [[
+      local conn = assert(dqlite.connect(where))
+      assert(conn:begin())
+      local _, value = ngx.thread.wait(ngx.thread.spawn(conn.transaction, conn, function()
+        return conn:fetchval "SELECT 42"
+      end))
+      conn:close()
+      return value]])
+  end)
+
   local gates = 0
 
   -- Silences the node once so many handlers are at a gate, and lets them continue.

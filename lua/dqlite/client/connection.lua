@@ -216,7 +216,8 @@ end
 
 --- Begins a transaction and returns a handle. Unlike `transaction`, the handle commits the
 -- statements that succeeded even if others failed, unless a failure rolled back the whole
--- transaction.
+-- transaction. While the calling coroutine is suspended, `transaction` and `atomic` raise an error
+-- in all others, except under nginx. Their plain statements become part of this transaction.
 -- @tparam[opt="immediate"] TransactionMode mode
 -- @treturn dqlite.transaction|nil a handle: `commit`, `rollback`
 -- @treturn dqlite.error|nil the error

@@ -7,6 +7,7 @@
 -- `limit` (the deadline of an enclosing operation).
 -- @module dqlite.client.lifecycle
 
+local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
 local failures = require "dqlite.client.failure"
 local loops = require "dqlite.loop"
@@ -26,14 +27,16 @@ local text_of = lifecycle.text_of
 
 -- ---- beginning a call ----
 
+local FOREIGN_TRANSACTION = "the connection is in another coroutine's transaction: wait for it to"
+  .. " finish, or use a separate connection"
+
 -- Only the coroutine that runs `fn` may use the connection during transaction(fn). If that
 -- coroutine has died, the connection is closed, which rolls the transaction back.
 local function check_transaction_owner(conn)
   local level = conn.level
   if not level or not level.scoped or level.owner == loops.running() then return end
   if not (conn.channel:check_abandoned() or loops.is_dead(level.owner)) then
-    errors.misuse("the connection is in another coroutine's transaction: wait for it to finish, or"
-      .. " use a separate connection")
+    errors.misuse(FOREIGN_TRANSACTION)
   end
   conn.channel:fail("closed", "a transaction was interrupted")
 end
@@ -47,6 +50,16 @@ function lifecycle.check_usable(conn)
     errors.misuse("the connection is closed")
   end
   check_transaction_owner(conn)
+end
+
+--- Like `check_usable`, for `transaction` and `atomic`. Their caller expects a commit, so they must
+-- not nest in the `begin` of a suspended coroutine, which may yet roll back. Under nginx, however,
+-- a later phase or a subrequest may continue such a transaction.
+function lifecycle.check_may_nest(conn)
+  lifecycle.check_usable(conn)
+  local level, channel = conn.level, conn.channel
+  if not (level and channel.stream) or channel.loop.name == "nginx" then return end
+  if coroutines.is_suspended(level.owner) then errors.misuse(FOREIGN_TRANSACTION) end
 end
 
 -- Reads and discards the rows that an earlier call left unread.

@@ -305,7 +305,7 @@ end
 --- See Connection:transaction.
 -- @local
 function transaction.run(conn, fn, opts)
-  lifecycle.check_usable(conn)
+  lifecycle.check_may_nest(conn)
   if type(fn) ~= "function" then
     errors.misuse("a transaction requires a function, not a " .. type(fn))
   end

@@ -116,4 +116,9 @@ function coroutines.is_dead(thread)
   return raw_status(thread) == "dead"
 end
 
+--- Returns true if the coroutine has yielded.
+function coroutines.is_suspended(thread)
+  return raw_status(thread) == "suspended"
+end
+
 return coroutines
