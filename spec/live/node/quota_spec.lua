@@ -239,6 +239,25 @@ describe("a node with a quota #quota", function()
     assert.is_true(refusals > 0)
   end)
 
+  it("has room again after deleting from a trigram index and merging it #fts5", function()
+    start "DQLITE_MEMORY_LIMIT=64000000"
+    assert(conn:script [[CREATE VIRTUAL TABLE search USING fts5 (a, tokenize = trigram)]])
+    local ADD = [[WITH RECURSIVE n (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT 100)
+      INSERT INTO search SELECT hex(randomblob(100)) FROM n]]
+    local batches, err = -1
+    repeat batches, err = batches + 1, select(2, conn:execute(ADD)) until err
+    assert.matches("merge any full%-text index.* of that size$", quota.refused(nil, err).message)
+    for i = 1, math.floor(batches * 0.6) do
+      assert(conn:execute("DELETE FROM search WHERE rowid <= ?", { 100 * i }))
+    end
+    local merge = scratch.read "docs/limits.md":match "`(INSERT[^`]*'merge'[^`]*)`"
+    repeat
+      local before = conn:fetchval "SELECT total_changes()"
+      assert(conn:execute(merge))
+    until conn:fetchval "SELECT total_changes()" - before < 2
+    for _ = 1, math.floor(batches / 3) do assert(conn:execute(ADD)) end
+  end)
+
   it("gives connections a small page cache only below 512 MB", function()
     start "DQLITE_MEMORY_LIMIT=511000000"
     assert(conn:script "CREATE TABLE u (a); VACUUM")
