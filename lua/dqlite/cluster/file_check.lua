@@ -223,7 +223,9 @@ end
 -- ---- verdicts ----
 
 local function damaged(detail)
-  return { kind = "damaged", detail = detail }
+  local is_misplaced = detail:find "missing from index" or detail:find "^non%-unique entry"
+    or detail:find "^row not in PRIMARY KEY order"
+  return { kind = "damaged", detail = detail, may_be_collation = is_misplaced and true }
 end
 
 local function classify_error(file, err)
@@ -259,7 +261,8 @@ end
 --
 -- * "stale": a copy passes after REINDEX of `indexes`, a list of quoted names
 -- * "schema": this SQLite cannot read the schema
--- * "damaged": anything else. `has_duplicates` is set if that REINDEX violates a UNIQUE constraint
+-- * "damaged": anything else. `has_duplicates` is set if that REINDEX violates a UNIQUE constraint,
+-- and `may_be_collation` if a collation that an extension has replaced would have this effect
 --
 -- An intact or stale file may have a `violation`, which describes a row that no INSERT could store
 -- @treturn dqlite.error|nil the error if the check could not be run

@@ -171,8 +171,8 @@ function copy.advise_reindex(database, indexes)
     statements[i] = (IS_COLLATION[name:lower()] and "REINDEX main." or "REINDEX ") .. name
   end
   local sql = table.concat(statements, "; ")
-  return ("if SQLite was upgraded, wait until all nodes have that version, and run `luadqlite sql"
-    .. " %s %s`. Otherwise, %s"):format(output.shell_word(errors.visible(database)),
+  return ("if SQLite or an extension has changed, wait until all nodes have that version, and run"
+    .. " `luadqlite sql %s %s`. Otherwise, %s"):format(output.shell_word(errors.visible(database)),
     output.shell_word(errors.visible(sql) == sql and sql or "REINDEX"), file_check.SEE_HANDBOOK)
 end
 

@@ -5,6 +5,7 @@ local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local operator = require "spec.live.command.operator"
 local patient = require "spec.support.patient"
+local quota = require "spec.support.quota"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
 local subprocess = require "spec.support.subprocess"
@@ -118,6 +119,24 @@ describe("luadqlite --extension", function()
     succeeds(shell "test ! -e untouched")
     succeeds(shell "export DQLITE_EXTENSIONS=typo.so; luadqlite databases")
   end)
+
+  for name, suffix in pairs { ["an index"] = "", ["a primary key"] = "WITHOUT ROWID" } do
+    it("leads to REINDEX if it replaces the collation of " .. name, function()
+      local single = services.start(1)
+      finally(function() single:stop() end)
+      local variables = " TINY_NOCASE=1 DQLITE_EXTENSIONS=" .. subprocess.quote(TINY)
+      local function run(script)
+        return shell(("export %s; luadqlite --cluster %s %s")
+          :format(variables, single[1].address, script))
+      end
+      succeeds(run(([[sql shop "CREATE TABLE t (a COLLATE NOCASE PRIMARY KEY) %s;
+        INSERT INTO t VALUES ('a'), ('b'), ('c')"]]):format(suffix)))
+      quota.restart(single[1], variables)
+      assert.matches("What to do: if an extension .*REINDEX.*status 1", run "check shop")
+      succeeds(run "sql shop REINDEX")
+      succeeds(run "check shop")
+    end)
+  end
 
   it("is compared by `status`, by file name", function()
     local three = services.plan(3)
