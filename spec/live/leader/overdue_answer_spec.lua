@@ -248,6 +248,18 @@ describe("a call", function()
       await_end_of_watch()
     end)
 
+    it_undisturbed("ends if that happens in the middle of a long call", function()
+      local conn, sent = connect_proxied(), 0
+      local result, err = conn:executemany("INSERT INTO t VALUES (?)", function()
+        sent = sent + 1
+        if sent == 1 then core.sleep(0.3) end
+        if sent == 3000 then leader:freeze() end
+        return { sent }
+      end)
+      assert.is_nil(result)
+      is_overtaken("the import", err, three:wait_for_leader(leader), "retryable")
+    end)
+
     it_undisturbed("ends while its request is still being sent", function()
       local large = dqlite.blob(("x"):rep(LARGE))
       local conn = connect(dqlite.cluster(three:addresses()))
@@ -304,6 +316,35 @@ describe("a call", function()
       for _ = 1, 20 do assert(conn:execute(INSERT)) end
       assert.equal(20, conn:fetchval(SELECT))
       assert.equal(0, followers[1].proxy:count() + followers[2].proxy:count())
+    end)
+
+    for name, case in pairs {
+      INSERTs = { "INSERT INTO t VALUES (?)", 1, 3000 },
+      ["pipelined UPDATEs"] = { "UPDATE t SET a = ?", 1, 600 },
+      ["a request that fills the socket"] =
+        { "DELETE FROM t WHERE a = ?", dqlite.blob(("x"):rep(LARGE / 2)), 1 },
+    } do
+      it_undisturbed("is not watched merely because it lasts long: " .. name, function()
+        local conn, sql, value, count = connect_proxied(), unpack(case)
+        local sent = 0
+        assert(conn:executemany(sql, function()
+          sent = sent + 1
+          if sent == 1 then core.sleep(0.3) end
+          return sent <= count and { value } or nil
+        end))
+        assert.equal(0, followers[1].proxy:count() + followers[2].proxy:count())
+      end)
+    end
+
+    it_undisturbed("is watched only while the response to one of its statements is late", function()
+      local conn = connect_proxied()
+      local holder = keep(require "dqlite.session".connect(leader.address, patient()))
+      assert(holder:request("OPEN", { database = state_of(conn).database }))
+      assert(holder:request("EXEC_SQL", { sql = "BEGIN IMMEDIATE" }))
+      local list = { { INSERT } }
+      for i = 2, 600 do list[i] = { SELECT } end
+      assert(conn:pipeline(list, { busy_timeout = 0.6 }))
+      assert.same({ 1, 1 }, { followers[1].proxy:count(), followers[2].proxy:count() })
     end)
 
     -- Only this client is cut off from the leader.

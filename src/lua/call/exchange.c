@@ -34,13 +34,12 @@ static int receive_blocking(struct dql_session *s, uint8_t *room, size_t size,
   }
 }
 
-/* Before each read but a statement's first, updates last_activity and returns
- * false if the call has timed out. One read is allowed after the deadline: the
- * response may have arrived in time while the program was busy elsewhere. */
+/* Before each read but a statement's first, returns false if the call has timed
+ * out. One read is allowed after the deadline: the response may have arrived in
+ * time while the program was busy elsewhere. */
 static bool check_deadline(struct dql_session *s)
 {
   if (!s->transport.has_read) return true;
-  s->transport.last_activity = dql_now();
   if (s->transport.last_activity < s->call.deadline) return true;
   return !s->transport.late_reads++;
 }
@@ -74,6 +73,10 @@ int dql_exchange(lua_State *L, struct dql_session *s, enum dql_want *what)
   struct dqc_sock *sock = s->transport.sock;
   *what = DQL_WANT_WRITE;
   if (!sock && dqc_session_unsent(&s->core)) return DQC_WANT_WRITE;
+  /* A response is overdue by its own age, not by that of the call. A call of one
+   * statement has only just read the clock. */
+  if (sock && (s->transport.has_read || !s->call.is_single))
+    s->transport.last_activity = dql_now();
   int rc = sock ? dql_send_all(sock, &s->core) : DQC_DONE;
   if (rc) return rc;
   *what = DQL_WANT_READ;

@@ -20,7 +20,7 @@
  * call/exchange.c. */
 struct dql_transport {
   struct dqc_sock *sock; /* NULL if Lua sends and receives the bytes */
-  lua_Number last_activity; /* when the call began or bytes last arrived */
+  lua_Number last_activity; /* when the call began, or last used the socket */
   unsigned reads_since_yield;
   bool is_blocking; /* reads from the socket may block */
   bool has_read; /* the statement has already read or waited once */
