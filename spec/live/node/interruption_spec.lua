@@ -27,7 +27,6 @@ local function add_table(run, name, rows)
     ("CREATE VIRTUAL TABLE $name USING tallies (%s)")
       :format(series "(SELECT n FROM sizes WHERE name = '$name')"),
     "UPDATE sizes SET n = $rows WHERE name = '$name'",
-    "PRAGMA writable_schema = RESET", -- disconnects it
   } do
     assert(run((sql:gsub("%$(%l+)", { name = name, rows = rows }))))
   end
@@ -70,7 +69,7 @@ describe("an interrupted statement", function()
     before_each(function()
       start(TIMEOUT_SECONDS)
       add_table(execute, "v", 3)
-      assert.equal(3, conn:fetchval "SELECT connected FROM v")
+      assert.equal(3, conn:fetchval "SELECT current FROM v")
     end)
 
     it("in a function, whether it reads or writes", function()
@@ -92,6 +91,8 @@ describe("an interrupted statement", function()
       for _, rest in ipairs { "", (", (SELECT count(*) FROM (%s))"):format(series(-1)) } do
         assert(execute "BEGIN IMMEDIATE")
         times_out(conn:fetch("SELECT run(?)" .. rest, store))
+        -- A second failure must not count as the client's ROLLBACK.
+        times_out(conn:fetch("SELECT tally(?)", ENDLESS))
         assert.is_nil(execute "INSERT INTO t VALUES (2, 2)")
         assert.is_nil(execute "COMMIT")
         assert_no_rows()
@@ -150,6 +151,13 @@ describe("an interrupted statement", function()
         assert.equal(5, conn:fetchval "SELECT connected FROM v")
       end
     end)
+  end)
+
+  it("leaves its connection able to share commits", function()
+    start(0)
+    assert(pool:atomic { { "INSERT INTO t VALUES (1, tally(?))", series(60000) } })
+    assert(pool:atomic { { "INSERT INTO t VALUES (2, 2)" } })
+    assert.equal(1, pool:stats().atomic_fallbacks)
   end)
 
   it("can be retried if its node is stopping", function()
@@ -226,6 +234,7 @@ describe("an interrupted statement", function()
           add_table(oracle, "v" .. rows, rows)
           contents = contents .. (" UNION ALL SELECT -%d, a FROM v%d_data"):format(rows, rows)
         end
+        oracle "PRAGMA writable_schema = RESET" -- connects the tables again, as the pool will
         run_callers(oracle, timeout > 0 and times_out or assert)
         node:stop()
         node = assert(nodes.start { dir = node.dir, address = node.address }) -- without a timeout

@@ -173,13 +173,10 @@ static const char *find_refusal(int action, const char *a, const char *b)
   }
 }
 
-/* open.c has set cache_spill, writable_schema is left to schema.c, and a reader must not undo query_only. */
-static bool is_ignored(const struct dqn_client *client, const char *pragma,
-                       const char *value)
+/* open.c has set cache_spill, and a reader must not undo query_only. */
+static bool is_ignored(const struct dqn_client *client, const char *pragma)
 {
   if (strcasecmp(pragma, "query_only") == 0) return client->is_query_only;
-  if (strcasecmp(pragma, "writable_schema") == 0)
-    return strcasecmp(value, "RESET") != 0;
   return strcasecmp(pragma, "cache_spill") == 0;
 }
 
@@ -190,6 +187,10 @@ static int authorize(void *data, int action, const char *a, const char *b,
   (void)trigger;
   if (is_trusted) return SQLITE_OK;
   if (dqn_check_nested_action(client, action, a)) return SQLITE_DENY;
+  /* Only schema.c turns this on. RESET merely reloads the schema, which the node
+   * may need to do in any state. */
+  if (action == SQLITE_PRAGMA && b && strcasecmp(a, "writable_schema") == 0)
+    return strcasecmp(b, "RESET") == 0 ? SQLITE_OK : SQLITE_IGNORE;
   if (client->transaction.rollback_reason &&
       check_after_rollback(client, action, a))
     return SQLITE_DENY;
@@ -197,7 +198,7 @@ static int authorize(void *data, int action, const char *a, const char *b,
     int rc = compat->authorize(client, action, a, b);
     if (rc) return rc;
   }
-  if (action == SQLITE_PRAGMA && b && is_ignored(client, a, b))
+  if (action == SQLITE_PRAGMA && b && is_ignored(client, a))
     return SQLITE_IGNORE;
   const char *refusal = find_refusal(action, a, b);
   if (refusal) {

@@ -67,6 +67,14 @@ bool dqn_load_extensions(sqlite3 *db, const char *paths,
 
 /* ---- interruptions ---- */
 
+/* If the node has already ended the transaction, the authorizer would take
+ * another ROLLBACK for the client's, and let later writes commit one by one. */
+static void roll_back(sqlite3 *db)
+{
+  if (!sqlite3_get_autocommit(db))
+    sqlite3_exec(db, "ROLLBACK", NULL, NULL, NULL);
+}
+
 void dqn_note_interruption(struct dqn_client *client)
 {
   if (*client->node->extensions) client->request.interruptions++;
@@ -79,7 +87,7 @@ int dqn_check_interruptions(struct dqn_client *client, sqlite3_stmt *stmt,
   int reported = rc == SQLITE_INTERRUPT;
   if (request->interruptions <= reported || request->has_committed) return rc;
   sqlite3_reset(stmt);
-  sqlite3_exec(client->db, "ROLLBACK", NULL, NULL, NULL);
+  roll_back(client->db);
   /* Disconnects the virtual tables, which may have cached a partial result. */
   sqlite3_exec(client->db, "PRAGMA writable_schema = RESET", NULL, NULL, NULL);
   if (request->refusal) return request->refusal_code;
@@ -198,7 +206,7 @@ int dqn_end_step(struct dqn_client *client, sqlite3_stmt *stmt, int rc)
   if (step.violation) sqlite3_reset(stmt);
   client->step = (struct dqn_step_state){0};
   if (!step.violation) return dqn_check_interruptions(client, stmt, rc);
-  sqlite3_exec(client->db, "ROLLBACK", NULL, NULL, NULL);
+  roll_back(client->db);
   /* A limit or an interruption may be what has ended the transaction. */
   if (dqn_check_interruptions(client, stmt, SQLITE_OK) ||
       client->request.exceeded_limit)
