@@ -122,7 +122,7 @@ describe("luadqlite --extension", function()
 
   for name, suffix in pairs { ["an index"] = "", ["a primary key"] = "WITHOUT ROWID" } do
     it("leads to REINDEX if it replaces the collation of " .. name, function()
-      local single = services.start(1)
+      local single, file = services.start(1), place:fresh "backup"
       finally(function() single:stop() end)
       local variables = " TINY_NOCASE=1 DQLITE_EXTENSIONS=" .. subprocess.quote(TINY)
       local function run(script)
@@ -131,7 +131,9 @@ describe("luadqlite --extension", function()
       end
       succeeds(run(([[sql shop "CREATE TABLE t (a COLLATE NOCASE PRIMARY KEY) %s;
         INSERT INTO t VALUES ('a'), ('b'), ('c')"]]):format(suffix)))
+      succeeds(shell(("luadqlite --cluster %s backup shop %s"):format(single[1].address, file)))
       quota.restart(single[1], variables)
+      assert.matches("same %-%-extension as for the backup", run("restore copy " .. file))
       assert.matches("What to do: if an extension .*REINDEX.*status 1", run "check shop")
       succeeds(run "sql shop REINDEX")
       succeeds(run "check shop")
