@@ -1,8 +1,9 @@
 --- A prepared statement, from `conn:prepare`. It has the query methods of a connection, without the
 -- SQL argument.
 --
--- A statement with `SELECT *` or `RETURNING *` is sent as text each time, because a server may
--- return stale column names after a schema change. Name the columns to avoid that.
+-- A statement with `RETURNING *`, or with `SELECT *` on an unguarded node, is sent as text each
+-- time, because its column names could be stale after a schema change.
+-- Name the columns to avoid that.
 -- @classmod dqlite.statement
 -- @tfield int nparams the number of parameters
 

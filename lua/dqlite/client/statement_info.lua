@@ -186,7 +186,6 @@ local function examine(text, scanned)
     commits = effect == "commit" or effect == "release",
     alters = alters(scanned), -- changes the state of the connection
     preparable = preparable,
-    cacheable = preparable and not scanned.star,
     -- SELECT * or RETURNING *: a schema change can alter the result's columns.
     unstable = scanned.star and (effect == "read" and scanned.kind == "read" or returning),
     returns_star = scanned.star and returning,

@@ -32,10 +32,10 @@ local ROUTES = {
 }
 
 describe("after another connection has changed the schema", function()
-  local mine, other
+  local address, mine, other
 
   lazy_setup(function()
-    local address = cluster.start({ nodes = 1 }).nodes[1].address
+    address = cluster.start({ nodes = 1 }).nodes[1].address
     mine = assert(dqlite.connect(address, patient()))
     other = assert(dqlite.connect(address, patient()))
   end)
@@ -56,11 +56,79 @@ describe("after another connection has changed the schema", function()
     end)
   end
 
+  describe("a repeated SELECT *", function()
+    local ALL = "SELECT * FROM s"
+
+    local function warm(db)
+      for _ = 1, 4 do assert(db:fetch(ALL)) end
+    end
+
+    before_each(function() assert(other:execute "CREATE TABLE s AS SELECT 1 AS a") end)
+    after_each(function() assert(other:execute "DROP TABLE s" or other:execute "DROP VIEW s") end)
+
+    it("has the new columns, also in a pool, its cache and a statement", function()
+      local pool = assert(dqlite.create_pool(address, patient()))
+      finally(function() pool:close() end)
+      local statement = assert(mine:prepare(ALL))
+      for _, change in ipairs {
+        { "ALTER TABLE s ADD b BOOLEAN DEFAULT 1", { a = 1, b = true } },
+        { "ALTER TABLE s RENAME a TO c", { c = 1, b = true } },
+        { "ALTER TABLE s DROP c", { b = true } },
+        { "DROP TABLE s; CREATE VIEW s AS SELECT 2 AS d FROM sqlite_schema LIMIT 1", { d = 2 } },
+        { "DROP VIEW s; CREATE VIEW s AS SELECT 3 AS e", { e = 3 } },
+        { "DROP VIEW s; CREATE VIEW s AS SELECT value AS f FROM json_each('[4]')", { f = 4 } },
+        { "DROP VIEW s; CREATE TABLE s AS SELECT 5 AS g", { g = 5 } },
+      } do
+        warm(mine)
+        warm(pool)
+        assert(other:script(change[1]))
+        dqlite.sleep(0.002)
+        assert.same(change[2], pool:fetchone(ALL, {}, { max_age = 0.001 }))
+        assert.same(change[2], statement:fetchone())
+        assert.same(change[2], mine:fetchone(ALL))
+      end
+    end)
+
+    it("is refused for as long as its column names exceed 4 KB", function()
+      local long = ("x"):rep(4100)
+      warm(mine)
+      for _, sql in ipairs { ALL, ALL .. " AS unprepared" } do
+        assert(other:execute("ALTER TABLE s ADD " .. long))
+        for _ = 1, 3 do assert.matches("exceed 4 KB", select(2, mine:fetch(sql)).message) end
+        assert(other:execute("ALTER TABLE s DROP " .. long))
+        assert.same({ { a = 1 } }, mine:fetch(sql))
+      end
+    end)
+  end)
+
   it("a wrong statement keeps its error, and takes no snapshot", function()
     assert(other:script(RESET))
     assert(mine:execute "BEGIN")
     assert.matches("has 2 columns", select(2, mine:execute "INSERT INTO t VALUES (1)").message)
     assert(other:execute "INSERT INTO t VALUES (1, 2)")
     assert(mine:script "INSERT INTO t VALUES (3, 4); COMMIT")
+  end)
+end)
+
+describe("a pool that has prepared SELECT *", function()
+  after_each(cluster.stop_all)
+
+  it("gets the new columns after a failover to an unguarded node", function()
+    local three = cluster.start { nodes = 3, latency = cluster.STEADY }
+    local unguarded = three:followers()[1]
+    unguarded:stop()
+    unguarded.guarded = false
+    unguarded:restart()
+    local pool = assert(dqlite.create_pool(three:addresses(), patient()))
+    finally(function() pool:close() end)
+    assert(pool:execute "CREATE TABLE t AS SELECT 1 AS a")
+    for _ = 1, 4 do assert(pool:fetch "SELECT * FROM t") end
+    three:transfer_to(unguarded)
+    for _ = 1, 4 do assert(pool:fetch "SELECT * FROM t") end
+    local other = unguarded:connect { direct = true }
+    assert.is_false(require "spec.support.live".is_guarded(other))
+    assert(other:execute "ALTER TABLE t RENAME a TO b")
+    other:close()
+    assert.same({ { b = 1 } }, pool:fetch "SELECT * FROM t")
   end)
 end)

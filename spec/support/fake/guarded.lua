@@ -21,6 +21,7 @@ return function(server)
   local receive = server.receive
   server.flagged, server.answers.OPEN = 0, { fake.frame("DB", { unused = CONFIRMS }) }
   local function receive_frame(peer, frame)
+    server.has_room = true
     if frame:byte(6) < 0x10 then return receive(server, peer, frame) end
     server.flagged = server.flagged + 1
     if server.refusal then return peer:respond { fake.failure(server.refusal, "refused") } end

@@ -1,5 +1,6 @@
 local fake = require "spec.support.fake"
 local finalizers = require "spec.support.finalizers"
+local guarded = require "spec.support.fake.guarded"
 local paths = require "spec.support.paths"
 local assert_raises = require "spec.support.raises"
 
@@ -266,6 +267,28 @@ describe("a prepared statement", function()
     assert.same({ { 2, 3 }, columns = { "b", "c" }, types = { "INTEGER", "INTEGER" } },
       statement:query())
     for row in statement:rows() do assert.same({ b = 2, c = 3 }, row) end
+  end)
+end)
+
+describe("a repeated statement with a star", function()
+  after_each(fake.verify)
+
+  local function is_prepared(server, text)
+    local conn = fake.connect(server)
+    for _ = 1, 3 do assert(conn:fetch(text)) end
+    local has_sent_prepare = table.concat(server:log()):find("PREPARE " .. text, 1, true) ~= nil
+    local statement = assert(conn:prepare(text))
+    server:log()
+    assert(conn:fetch(text) and statement:fetch())
+    local _, by_id = table.concat(server:log()):gsub("QUERY %d", "")
+    assert.equal(has_sent_prepare and 2 or 0, by_id)
+    return has_sent_prepare
+  end
+
+  it("is prepared only if it is a query on a guarded node", function()
+    assert.is_true(is_prepared(guarded(fake.server "1.18.6"), "SELECT * FROM t"))
+    assert.is_false(is_prepared(guarded(fake.server "1.18.6"), "DELETE FROM t RETURNING *"))
+    assert.is_false(is_prepared(fake.server "1.18.6", "SELECT * FROM t"))
   end)
 end)
 

@@ -141,13 +141,13 @@ describe("a statement that is prepared", function()
     })
   end)
 
-  it("is cached only without a star", function()
-    all("cacheable", false, {
+  it("depends on the schema for its columns only with a star", function()
+    all("unstable", true, {
       "SELECT * FROM t", "SELECT t.* FROM t", "SELECT a, * FROM t", "SELECT DISTINCT * FROM t",
       "SELECT/**/*FROM t", "SELECT a FROM (SELECT * FROM t)", "DELETE FROM t RETURNING *",
-      "SELECT [a b].* FROM [a b]", "PRAGMA x", "BEGIN",
+      "SELECT [a b].* FROM [a b]",
     })
-    all("cacheable", true, {
+    all("unstable", false, {
       "SELECT count(*) FROM t", "SELECT a * b FROM t", "SELECT 2*3", "SELECT '*' FROM t",
       "DELETE FROM t RETURNING a",
     })

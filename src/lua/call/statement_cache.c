@@ -164,7 +164,7 @@ static uint32_t flags_of(lua_State *L, int info)
                {"returning", DQL_RETURNS},
                {"unstable", DQL_SCHEMA_DEPENDENT},
                {"plain", DQL_PLAIN},
-               {"cacheable", DQL_CACHEABLE},
+               {"preparable", DQL_CACHEABLE},
                {"begins", DQL_BEGINS},
                {"locks", DQL_LOCKS},
                {"ends", DQL_ENDS},
@@ -180,7 +180,8 @@ static uint32_t flags_of(lua_State *L, int info)
 }
 
 /* Creates and pushes the statement that the table at `info` describes. */
-static struct dql_statement *new_statement(lua_State *L, int info)
+static struct dql_statement *
+new_statement(lua_State *L, const struct dql_session *s, int info)
 {
   struct dql_statement *st = dql_newuserdata(L, sizeof *st, 1);
   memset(st, 0, sizeof *st);
@@ -200,6 +201,10 @@ static struct dql_statement *new_statement(lua_State *L, int info)
   lua_rawseti(L, -2, NUMBERING);
   dql_setuservalue(L, -2);
   st->flags = flags_of(L, info);
+  /* A guarded node sends the current column names of a prepared SELECT *. */
+  if (dql_is_read(st->flags) && dqc_session_is_guarded(&s->core))
+    st->flags &= ~(uint32_t)DQL_SCHEMA_DEPENDENT;
+  if (st->flags & DQL_SCHEMA_DEPENDENT) st->flags &= ~(uint32_t)DQL_CACHEABLE;
   return st;
 }
 
@@ -212,7 +217,7 @@ static int session_cache_statement(lua_State *L)
   luaL_checktype(L, 3, LUA_TTABLE);
   lua_settop(L, 3);
   push_statements(L);
-  struct dql_statement *st = new_statement(L, 3);
+  struct dql_statement *st = new_statement(L, s, 3);
   struct dqc_bytes text = dql_check_bytes(L, 2);
   if (text.len > MAX_CACHED_SQL_BYTES || !s->cache.prepares)
     st->flags &= ~(uint32_t)DQL_CACHEABLE;
@@ -261,11 +266,11 @@ static int session_prepares(lua_State *L)
 /* new_statement(info) -> a statement to pass to the `prepare` call */
 static int session_new_statement(lua_State *L)
 {
-  dql_idle_session(L);
+  struct dql_session *s = dql_idle_session(L);
   luaL_checktype(L, 2, LUA_TTABLE);
   lua_settop(L, 2);
   push_statements(L);
-  struct dql_statement *st = new_statement(L, 2);
+  struct dql_statement *st = new_statement(L, s, 2);
   st->is_explicit = true;
   st->flags &= ~(uint32_t)DQL_CACHEABLE;
   lua_pushvalue(L, 4);

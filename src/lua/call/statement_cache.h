@@ -22,7 +22,7 @@ enum {
   DQL_COUNTS = 1 << 3, /* its RESULT has a valid row count */
   DQL_INSERTS = 1 << 4, /* its RESULT may have a new insert id */
   DQL_RETURNS = 1 << 5, /* has a RETURNING clause */
-  DQL_SCHEMA_DEPENDENT = 1 << 6, /* its column names depend on the schema */
+  DQL_SCHEMA_DEPENDENT = 1 << 6, /* its column names may be stale */
   DQL_PLAIN = 1 << 7, /* needs no checks by dqlite.client.preflight */
   DQL_CACHEABLE = 1 << 8,
   /* BEGIN, SAVEPOINT, ROLLBACK TO: a transaction is open afterwards. */

@@ -63,6 +63,17 @@ static int begin_frame(struct dqn_client *client, sqlite3_stmt *stmt)
                 : SQLITE_OK;
 }
 
+/* Checks the names of a statement that SQLite has compiled again. That count is
+ * reset only once they fit, so that each run is refused until then. */
+static int check_new_names(struct dqn_client *client, sqlite3_stmt *stmt)
+{
+  if (!sqlite3_stmt_status(stmt, SQLITE_STMTSTATUS_REPREPARE, 0))
+    return SQLITE_OK;
+  int rc = dqn_check_column_names(client, stmt);
+  if (!rc) sqlite3_stmt_status(stmt, SQLITE_STMTSTATUS_REPREPARE, 1);
+  return rc;
+}
+
 /* A statement learns of new columns in its first step, but libdqlite sends
  * their number and names before. So that step is made here, and its result
  * kept. */
@@ -79,8 +90,7 @@ static int column_count(sqlite3_stmt *stmt)
     rows.runs = count_runs(stmt);
     rows.begun = stmt;
     n = sqlite3_column_count(stmt);
-    if (sqlite3_stmt_status(stmt, SQLITE_STMTSTATUS_REPREPARE, 1) &&
-        dqn_check_column_names(client, stmt)) {
+    if (check_new_names(client, stmt)) {
       rows.begun = NULL; /* nobody asks for its result */
       return -1;
     }
