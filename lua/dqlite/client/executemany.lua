@@ -197,45 +197,61 @@ local function transaction_survived(conn)
   return savepoints.find_open(conn) and conn.core:transaction()
 end
 
--- Reruns the rows of a failed multi-row INSERT one at a time to find the offending set. Returns
--- `err` unchanged if no particular row caused it.
-local function rerun_row_by_row(self, done, values, err)
-  local conn, width = self.conn, self.insert.params
-  if err.kind == "busy" then return with_index(done + 1, err) end -- no row could be written
-  if not conn.channel.stream or err.kind ~= "value" and not transaction_survived(conn) then
-    return err
+local function row_text(insert)
+  return " (" .. ("?, "):rep(insert.params - 1) .. "?)"
+end
+
+local function text_for(self, rows)
+  if rows ~= self.rows_in_text then
+    local insert, row = self.insert, row_text(self.insert)
+    self.text = insert.head .. (row .. ","):rep(rows - 1) .. row .. " " .. insert.tail
+    self.rows_in_text = rows
   end
-  for first = 1, values.n, width do
-    local set = { n = width }
-    for i = 1, width do set[i] = values[first + i - 1] end
-    done = done + 1
-    local answer, failed = request.run(conn, "execute", self.stmt, set)
-    if not answer then return with_index(done, failed) end
+  return self.text
+end
+
+local function slice(values, first, last)
+  local part = { n = last - first + 1 }
+  for i = first, last do part[i - first + 1] = values[i] end
+  return part
+end
+
+-- Inserts the `rows` sets that follow the first `done`. If that fails, each half is tried in turn,
+-- to find the offending set. Returns the error, which has no index if no particular set caused it.
+local function insert_rows(self, done, rows, values)
+  local conn = self.conn
+  local answer, err = request.run(conn, "execute", text_for(self, rows), values)
+  if answer then
     self.total = self.total + answer.rows_affected
+    return nil
   end
+  if not conn.channel.stream then return err end
+  if rows == 1 or err.kind == "busy" then return with_index(done + 1, err) end
+  if err.kind ~= "value" and not transaction_survived(conn) then return err end
+  local half = math.floor(rows / 2)
+  local middle = half * self.insert.params
+  return insert_rows(self, done, half, slice(values, 1, middle))
+    or insert_rows(self, done + half, rows - half, slice(values, middle + 1, values.n))
+end
+
+-- Each statement takes a round trip, so it gets as many rows as it can have and still be prepared.
+local function max_rows_of(conn, insert)
+  local rows = statement_info.MAX_PORTABLE_PARAMS / insert.params
+  if server_features.announces_params_32bit(conn) then
+    local room = statement_info.MAX_CACHED_SQL_BYTES - #insert.head - #insert.tail
+    rows = math.max(rows, room / (#row_text(insert) + 1))
+  end
+  return math.floor(rows)
 end
 
 local function run_multi_row(self)
-  local conn, insert = self.conn, self.insert
-  local row = " (" .. ("?, "):rep(insert.params - 1) .. "?)"
-  local max_rows = math.floor(statement_info.MAX_PORTABLE_PARAMS / insert.params)
-  local done, rows_in_text, text = 0, 0, nil
+  local done, max_rows = 0, max_rows_of(self.conn, self.insert)
   repeat
     local values, rows = read_batch(self, max_rows)
-    if rows == 0 then break end
-    if rows ~= rows_in_text then
-      text = insert.head .. (row .. ","):rep(rows - 1) .. row .. " " .. insert.tail
-      rows_in_text = rows
-    end
-    local answer, err = request.run(conn, "execute", text, values)
-    if answer then
-      self.total = self.total + answer.rows_affected
-    else
-      err = rerun_row_by_row(self, done, values, err)
-      if err then
-        return errors.is_error(err) and errors.with(err, { sql = errors.shown_sql(self.info.text) })
-          or err
-      end
+    local err = rows > 0 and insert_rows(self, done, rows, values)
+    if err then
+      return errors.is_error(err) and errors.with(err, { sql = errors.shown_sql(self.info.text) })
+        or err
     end
     done = done + rows
   until self.ended
@@ -278,6 +294,8 @@ local function perform(conn, info, stmt, next_set)
     ended = false, -- true once no more sets are to be read
     total = 0, -- rows affected
     insert = nil, -- the parsed INSERT, if it is rewritten for many rows
+    text = nil, -- the latest rewritten INSERT
+    rows_in_text = 0,
     server_error = false, -- true once the server has returned an error for a parameter set
     failure = nil, -- the error that stops the run
   }, Run)

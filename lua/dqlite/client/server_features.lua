@@ -49,6 +49,12 @@ function server_features.params_32bit(conn)
   return detected.params_32bit
 end
 
+--- Returns true if that is known without a request, as it is for a guarded node of 1.15 or later.
+function server_features.announces_params_32bit(conn)
+  local is_guarded, version_range = conn.core:node_features()
+  return is_guarded and version_range > 0
+end
+
 -- The probe for RETURNING: SQLite classifies it as a write, it returns rows, and it has no effect.
 local EXPLAIN = "EXPLAIN CREATE TEMP TABLE t (a)"
 local NO_ROWS = 100 -- the error code with which servers before 1.18.2 fail the probe

@@ -13,6 +13,9 @@ local statement_info = {}
 -- The most parameters that every server version accepts: those before 1.12 count them in one byte.
 statement_info.MAX_PORTABLE_PARAMS = 255
 
+-- A longer text is neither cached nor prepared automatically (src/lua/call/statement_cache.c).
+statement_info.MAX_CACHED_SQL_BYTES = 4096
+
 local CONTROL = {
   begin = true, commit = true, rollback = true,
   rollback_to = true, savepoint = true, release = true,
@@ -266,7 +269,7 @@ end
 
 -- Applications repeat a small set of statements, so eviction is simple: a full cache is emptied,
 -- except for suspected statements.
-local MAX_CACHE_ENTRIES, MAX_CACHED_SQL_BYTES = 512, 4096
+local MAX_CACHE_ENTRIES, MAX_CACHED_SQL_BYTES = 512, statement_info.MAX_CACHED_SQL_BYTES
 local cached = 0
 
 local function remember(examined, text, info)

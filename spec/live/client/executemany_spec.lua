@@ -5,6 +5,7 @@ local dqlite = require "dqlite"
 local live = require "spec.support.live"
 local paths = require "spec.support.paths"
 local raises = require "spec.support.raises"
+local request = require "dqlite.client.request"
 local state_of = require "dqlite.util.class".state_of
 
 local INSERT = "INSERT INTO t (a, b) VALUES (?, ?)"
@@ -363,10 +364,59 @@ live.each("executemany", function(server)
     assert(late:execute "CREATE TABLE late (x)")
     local err = live.fails("timeout", late:executemany("INSERT INTO late VALUES (?)", function()
       n = n + 1
-      if n <= 255 then return { n } end -- they fill one statement
+      if n == 1 then return { ("x"):rep(70000) } end -- it fills one statement
       live.advance_clock(live.FOREVER)
     end))
     assert.same({ true, false }, { err.retryable, err.ambiguous })
     assert.equal(0, server:connect():execute "DELETE FROM late".rows_affected)
+  end)
+end)
+
+live.each("executemany of wide rows", function(server)
+  local COLUMNS, ROWS = 20, 300
+  local WIDE = "INSERT INTO wide VALUES (?" .. (", ?"):rep(COLUMNS - 1) .. ")"
+  local run = request.run
+  local conn, list, inserts
+
+  before_each(function()
+    conn, list, inserts = server:connect(), {}, 0
+    function request.run(state, name, text, ...)
+      if tostring(text):find "^INSERT" then inserts = inserts + 1 end
+      return run(state, name, text, ...)
+    end
+    local columns = { "id INTEGER PRIMARY KEY" }
+    for j = 2, COLUMNS do columns[j] = ("c%d TEXT NOT NULL"):format(j) end
+    assert(conn:execute(("CREATE TABLE wide (%s) STRICT"):format(table.concat(columns, ", "))))
+    for i = 1, ROWS do
+      list[i] = {}
+      for j = 1, COLUMNS do list[i][j] = i * j end
+    end
+  end)
+  after_each(function() request.run = run end)
+
+  it("uses more than 255 parameters where the node is known to accept them", function()
+    assert.same({ rows_affected = ROWS }, conn:executemany(WIDE, list))
+    local count = inserts
+    assert.equal(live.is_guarded(conn) and conn:features().statement_tail and 5 or 25, count)
+    assert.equal(ROWS, conn:fetchval "SELECT count(*) FROM wide WHERE c20 = id * 20")
+  end)
+
+  it("names the first set that fails", function()
+    for _, wrong in ipairs { dqlite.null, dqlite.blob "not a text" } do
+      for _, i in ipairs { 1, 2, 64, 65, 66, 150, ROWS - 1 } do
+        list[i][2], list[i + 1][2] = wrong, wrong
+        assert.equal(i, live.fails("constraint", conn:executemany(WIDE, list)).index)
+        list[i][2], list[i + 1][2] = "", ""
+      end
+    end
+    assert.equal(0, conn:fetchval "SELECT count(*) FROM wide")
+  end)
+
+  it("takes large values among small ones", function()
+    for i = 50, ROWS, 50 do
+      for j = 2, COLUMNS do list[i][j] = ("x"):rep(20000) end
+    end
+    assert.same({ rows_affected = ROWS }, conn:executemany(WIDE, list))
+    assert.equal(6, conn:fetchval "SELECT count(*) FROM wide WHERE length(c20) = 20000")
   end)
 end)

@@ -233,6 +233,14 @@ describe("an INSERT for many rows", function()
     end
   end)
 
+  it("is halved until the set that fails is found", function()
+    local conn, server = open()
+    fail_at(server, 128)
+    assert.equal(128, select(2, conn:executemany(JOINED, sets(128))).index)
+    assert.same({ 128, 64, 64, 32, 32, 16, 16, 8, 8, 4, 4, 2, 2, 1, 1 }, rows_sent(server))
+    assert_nothing_left(conn, server)
+  end)
+
   it("is repeated row by row if it does not fit", function()
     local conn, server = open(nil, { max_message_size = 100000 })
     local most = { dqlite.blob(("x"):rep(60000)) }
