@@ -1,6 +1,7 @@
 -- Disks that fail, fill up or hang while their nodes run. SCALE=3 runs every case.
 local dqlite = require "dqlite"
 local machine = require "spec.faults.crash.machine"
+local patient = require "spec.support.patient"
 local rigs = require "spec.faults.crash.rig"
 local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
@@ -193,3 +194,62 @@ describe("a full disk", function()
     end)
   end
 end)
+
+-- A snapshot ends a segment, so each 64 writes need a new one.
+for _, name in ipairs(machine.FILE_SYSTEMS) do
+  describe("the segments of a node on " .. name, function()
+    local by_seed, node, conn = machine.file_system, nil, nil
+    machine.use_file_system(name)
+    teardown(function() machine.use_file_system(by_seed) end)
+    if not machine.has_power_switch then return pending(machine.why_no_power_switch) end
+
+    before_each(function()
+      rig = rigs.start(1)
+      node, conn = rig[1], assert(rig.cluster:connect(patient { database = "first" }))
+      node:plan "slow 0 0 write open-*" -- only records these calls
+    end)
+    after_each(function()
+      conn:close()
+      rigs.close_all()
+    end)
+
+    local function write(count, bytes)
+      for _ = 1, count do
+        assert(conn:execute("REPLACE INTO large VALUES (1, randomblob(?))", { bytes }))
+      end
+    end
+
+    local function write_until_allocated(bytes)
+      rig:await("it has allocated further segments", function()
+        write(16, bytes)
+        return table.concat(scratch.names(node.data), " "):find "open%-[6-9]"
+      end)
+    end
+
+    if not machine.fills_segments then
+      return it("are not filled with zeros", function()
+        write_until_allocated(10)
+        assert.is_nil(node:first_hit())
+      end)
+    end
+
+    it("are filled with zeros, except at the start and for large writes", function()
+      rig:await("it has its spares", function() return node:has "data/open-3" end)
+      assert.equal(0, (node:count_filled_segments()))
+      write_until_allocated(100000)
+      assert.is_nil(node:first_hit())
+      rig:await("its segments are filled", function()
+        write(16, 10)
+        return node:count_filled_segments() == 3
+      end)
+    end)
+
+    it("make it report a disk that fails while they are filled", function()
+      node:plan("eio 3 %d write open-*", FOREVER)
+      rig:start_writers()
+      node:await_log "cannot write to the disk: Input/output error"
+      node:plan()
+      verify_across_restart(node)
+    end)
+  end)
+end

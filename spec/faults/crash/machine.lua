@@ -71,10 +71,12 @@ local function probe_power_switch()
 end
 
 --- Selects the `file_system` of new machines. Sets `has_power_switch` if their power can be cut,
--- and otherwise `why_no_power_switch`. Nodes are then only killed.
+-- and otherwise `why_no_power_switch`. Nodes are then only killed. Sets `fills_segments` if a node
+-- fills its segments with zeros there.
 function machine.use_file_system(name)
   machine.file_system = name
   machine.has_power_switch, machine.why_no_power_switch = probe_power_switch()
+  machine.fills_segments = machine.has_power_switch and name ~= "Btrfs"
 end
 
 local SEED = tonumber(os.getenv "SEED" or 1)
@@ -242,6 +244,16 @@ end
 --- Does its directory contain this name?
 function Machine:has(name)
   return uv.fs_stat(self.dir .. "/" .. name) ~= nil
+end
+
+--- Returns how many of its open segments are filled with zeros or entries, and how many it has.
+function Machine:count_filled_segments()
+  local _, output = sh("filefrag -v %s/open-*", self.data)
+  local filled, total = 0, 0
+  for extents in output:gmatch "File size of %S+ is 8388608 (.-) found" do
+    filled, total = filled + (extents:find "unwritten" and 0 or 1), total + 1
+  end
+  return filled, total
 end
 
 --- Returns its log and its files, for the message of a failure.

@@ -15,12 +15,13 @@ local ROUNDS, SEED = scale.count(4), tonumber(os.getenv "SEED" or 1)
 local MIXED = os.getenv "MIXED"
 local ROUNDS_PER_CLUSTER = 15 -- the databases grow, and comparing them takes longer
 
-local NO_APPEND = "!(append *)"
+local FILLING = "write open-*"
+local NO_APPEND = "!(append *|" .. FILLING .. ")"
 local INSTALLING = "@(* *snapshot*|* tmp-*|unlink 0*|sync data)"
 
 local rig, generator, victims
 local clients = {} -- from spec.support.lingering
-local totals = { rounds = 0, power_cuts = 0, all_down = 0, planned = 0, lists = 0 }
+local totals = { rounds = 0, power_cuts = 0, all_down = 0, planned = 0, filled = 0, lists = 0 }
 
 -- From 0 to n
 local function upto(n)
@@ -63,6 +64,11 @@ local function kill_at(skip, pattern, seconds)
   await_kill(seconds or 3)
 end
 
+local function has_only_filled_segments(node)
+  local filled, total = node:count_filled_segments()
+  return filled > 1 and filled == total
+end
+
 -- Each scene gets the first victim, and returns when all victims are to crash.
 local scenes = {}
 
@@ -79,6 +85,18 @@ function scenes.torn(node)
   local pattern = generator:pick { "append open-* 0 *", "append *", "append * * ?????*" }
   node:plan("tear %d %d %s", upto(1), upto(1e6), pattern)
   await_kill(3)
+end
+
+-- In a segment that was filled with zeros, the file system's journal hides no part of a torn write.
+function scenes.torn_filled(node)
+  if machine.fills_segments then
+    rig:await("its segments are filled", function() return has_only_filled_segments(node) end)
+  end
+  scenes.torn(node)
+end
+
+function scenes.filling()
+  kill_at(upto(40), FILLING)
 end
 
 -- A slow disk lets entries queue up, so that the torn write has several batches.
@@ -168,8 +186,8 @@ function scenes.first(node)
 end
 
 local NAMES = {}
-for name in (os.getenv "SCENES" or [[snapshot torn install truncate large restart torn_queue behind
-  join random caught_up first]]):gmatch "%S+" do
+for name in (os.getenv "SCENES" or [[snapshot torn_filled install truncate torn large restart
+  torn_queue behind filling join random caught_up first]]):gmatch "%S+" do
   NAMES[#NAMES + 1] = assert(scenes[name] and name, "no such scene")
 end
 
@@ -205,6 +223,7 @@ local function play(name, count, cuts_power)
   scenes[name](victims[1])
   machine.crash(victims, cuts_power)
   for key, is_true in pairs { rounds = true, power_cuts = cuts_power, all_down = count == #rig,
+    filled = cuts_power and has_only_filled_segments(victims[1]),
     planned = name ~= "random" and victims[1]:first_hit() } do
     totals[key] = totals[key] + (is_true and 1 or 0)
   end
@@ -229,7 +248,10 @@ describe("three machines", function()
     rigs.close_all()
     print(("\n%d rounds: %d with a power cut, %d with all nodes down, %d at a chosen file call")
       :format(totals.rounds, totals.power_cuts, totals.all_down, totals.planned))
-    if machine.has_power_switch then print("The file system was " .. machine.file_system) end
+    if machine.has_power_switch then
+      print(("The file system was %s; %d power cuts hit a node whose segments were all filled")
+        :format(machine.file_system, totals.filled))
+    end
     print(("%d atomic lists were confirmed"):format(totals.lists))
   end)
 

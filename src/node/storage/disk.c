@@ -167,7 +167,7 @@ bool dqn_disk_has_room(const struct dqn_disk *disk, int64_t entry_size)
   struct statvfs space;
   if (fstatvfs(disk->fd, &space) != 0 || space.f_blocks == 0) return true;
   uint64_t needed = (uint64_t)entry_size;
-  if (!dqn_is_set(&disk->has_segment) || entry_size > DQN_SEGMENT_BYTES)
+  if (dqn_load(&disk->n_segments) == 0 || entry_size > DQN_SEGMENT_BYTES)
     needed += 2 * DQN_SEGMENT_BYTES;
   return (uint64_t)space.f_bavail * space.f_frsize >= needed ||
          (geteuid() == 0 &&

@@ -41,7 +41,8 @@ struct dqn_disk {
   int error; /* the most serious errno of the operations in progress, or 0 */
   int has_lost_snapshot; /* it was missing when raft last needed it */
   int is_fenced; /* a failure has reached libdqlite, so no file may change */
-  int has_segment; /* space for the log has been reserved since the start */
+  int64_t n_segments; /* allocated since the start, one at a time */
+  int64_t mean_write_bytes; /* a moving average of the writes to the log */
   int has_no_successor; /* set by the watchdog: no other voter can lead */
   unsigned n_slow; /* slow operations, as counted by the watchdog */
   pthread_mutex_t lock; /* Protects the next two. Never held during I/O. */
