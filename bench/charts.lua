@@ -11,11 +11,13 @@ local OURS = "lua-dqlite"
 local WORKLOADS = {
   select_1 = "SELECT 1",
   select_by_key = "SELECT by primary key",
+  select_star = "SELECT * by primary key",
   select_100_rows = "SELECT of 100 rows",
   large_result = "Rows of a large result",
   insert = "INSERT with its own commit",
   transaction = "INSERTs in one transaction",
   executemany = "The same with executemany",
+  import = "A script of 50,000 INSERTs",
   pool = "64 readers on 8 connections",
 }
 

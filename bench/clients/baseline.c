@@ -15,6 +15,7 @@
 #define CONNECTIONS 8
 
 #define SELECT_BY_KEY "SELECT id, name, score FROM point WHERE id = ?"
+#define SELECT_STAR "SELECT * FROM point WHERE id = ?"
 #define SELECT_ROWS                                                           \
   "SELECT id, name, score, size, data, note FROM wide LIMIT ?"
 #define INSERT "INSERT INTO sink (n, m) VALUES (?, ?)"
@@ -35,13 +36,23 @@ static void select_1(long count)
   while (count--) wire_call(wires, &request);
 }
 
-static void select_by_key(long count)
+static void look_up(const char *sql, long count)
 {
-  encode_sql(&request, QUERY_SQL, SELECT_BY_KEY, 1);
+  encode_sql(&request, QUERY_SQL, sql, 1);
   while (count--) {
     set_param(&request, 0, next_key());
     wire_call(wires, &request);
   }
+}
+
+static void select_by_key(long count)
+{
+  look_up(SELECT_BY_KEY, count);
+}
+
+static void select_star(long count)
+{
+  look_up(SELECT_STAR, count);
 }
 
 static void large_result(long count)
@@ -79,6 +90,18 @@ static void transaction(long count)
   wire_call_sql(wires, EXEC_SQL, "COMMIT");
 }
 
+static void import(long count)
+{
+  char sql[96];
+  wire_call_sql(wires, EXEC_SQL, "BEGIN IMMEDIATE");
+  for (long i = 0; i < count; i++) {
+    snprintf(sql, sizeof sql, "INSERT INTO sink (n, m) VALUES (%ld, %ld)", i,
+             i * 3);
+    wire_call_sql(wires, EXEC_SQL, sql);
+  }
+  wire_call_sql(wires, EXEC_SQL, "COMMIT");
+}
+
 /* Keeps one request in flight on every connection. */
 static void pool(long count)
 {
@@ -112,11 +135,13 @@ static const struct workload {
 } workloads[] = {
     {"select_1", select_1},
     {"select_by_key", select_by_key},
+    {"select_star", select_star},
     {"select_100_rows", select_100_rows},
     {"large_result", large_result},
     {"insert", insert},
     {"transaction", transaction},
     {"executemany", transaction},
+    {"import", import},
     {"pool", pool},
     {NULL, NULL},
 };

@@ -8,7 +8,7 @@ local xml = require "bench.clients.xml"
 
 local COMMAND = "lua5.4 bench/clients/run.lua --build %s --rounds 1 --seconds 0"
   .. " --count 20 --clients lua5.4-blocking lua5.4-luv luajit-blocking luajit-luv"
-local RESULTS = 8 * 4 - 2 -- workloads times clients; the blocking loop does not run `pool`
+local RESULTS = 10 * 4 - 2 -- workloads times clients; the blocking loop does not run `pool`
 
 local report = machine.output_of(COMMAND:format(arg[1]))
 assert(select(2, report:gsub("| [%d.,]+ %([%d.,]+%-[%d.,]+%)", "")) == RESULTS, report)

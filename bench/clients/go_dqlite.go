@@ -23,6 +23,7 @@ const (
 	connections = 8
 
 	selectByKeySQL = "SELECT id, name, score FROM point WHERE id = ?"
+	selectStarSQL  = "SELECT * FROM point WHERE id = ?"
 	selectRowsSQL  = "SELECT id, name, score, size, data, note FROM wide LIMIT ?"
 	insertSQL      = "INSERT INTO sink (n, m) VALUES (?, ?)"
 )
@@ -76,6 +77,14 @@ func transaction(db *sql.DB, count int) {
 	check(tx.Commit())
 }
 
+func importRows(db *sql.DB, count int) {
+	tx := must(db.Begin())
+	for i := 0; i < count; i++ {
+		must(tx.Exec(fmt.Sprintf("INSERT INTO sink (n, m) VALUES (%d, %d)", i, i*3)))
+	}
+	check(tx.Commit())
+}
+
 func pool(db *sql.DB, count int) {
 	var group sync.WaitGroup
 	var started atomic.Int64
@@ -107,10 +116,12 @@ func repeat(operation func(db *sql.DB, i int)) workload {
 var workloads = map[string]workload{
 	"select_1":        repeat(func(db *sql.DB, i int) { check(db.QueryRow("SELECT 1").Scan(&i)) }),
 	"select_by_key":   repeat(func(db *sql.DB, _ int) { scanPoint(db.QueryRow(selectByKeySQL, nextKey())) }),
+	"select_star":     repeat(func(db *sql.DB, _ int) { scanPoint(db.QueryRow(selectStarSQL, nextKey())) }),
 	"select_100_rows": repeat(func(db *sql.DB, _ int) { selectRows(db, 100) }),
 	"large_result":    selectRows,
 	"insert":          repeat(func(db *sql.DB, i int) { must(db.Exec(insertSQL, i, i*3)) }),
 	"transaction":     transaction,
+	"import":          importRows,
 	"pool":            pool,
 }
 

@@ -6,6 +6,7 @@ local now = require "dqlite.core".now
 local KEYS, READERS, CONNECTIONS = 10000, 64, 8
 
 local SELECT_BY_KEY = "SELECT id, name, score FROM point WHERE id = ?"
+local SELECT_STAR = "SELECT * FROM point WHERE id = ?"
 local SELECT_ROWS = "SELECT id, name, score, size, data, note FROM wide LIMIT ?"
 local INSERT = "INSERT INTO sink (n, m) VALUES (?, ?)"
 
@@ -27,6 +28,10 @@ end
 
 function workloads.select_by_key(conn)
   for _ = 1, count do assert(conn:fetchone(SELECT_BY_KEY, next_key())) end
+end
+
+function workloads.select_star(conn)
+  for _ = 1, count do assert(conn:fetchone(SELECT_STAR, next_key())) end
 end
 
 function workloads.select_100_rows(conn)
@@ -55,6 +60,12 @@ local parameter_sets = {} -- filled during the warm-up
 function workloads.executemany(conn)
   for i = #parameter_sets + 1, count do parameter_sets[i] = { i, i * 3 } end
   assert(assert(conn:executemany(INSERT, parameter_sets)).rows_affected == count)
+end
+
+function workloads.import(conn)
+  local lines = {}
+  for i = 1, count do lines[i] = ("INSERT INTO sink (n, m) VALUES (%d, %d);"):format(i, i * 3) end
+  assert(conn:script("BEGIN IMMEDIATE;" .. table.concat(lines) .. "COMMIT", { timeout = 600 }))
 end
 
 function workloads.pool(pool)

@@ -13,11 +13,13 @@ local statistics = require "bench.support.statistics"
 local WORKLOADS = {
   { name = "select_1", count = 16 },
   { name = "select_by_key", count = 16 },
+  { name = "select_star", count = 16 },
   { name = "select_100_rows", count = 16 },
   { name = "large_result", count = 100000 },
   { name = "insert", count = 16, writes = true },
   { name = "transaction", count = 10000, writes = true },
   { name = "executemany", count = 10000, writes = true },
+  { name = "import", count = 50000, writes = true },
   { name = "pool", count = 6400 },
 }
 
