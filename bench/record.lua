@@ -8,7 +8,7 @@ assert(not require "dqlite.node.library".outdated,
   "benchmarks are recorded with the libdqlite for production: run `make libdqlite` first")
 
 local RESULTS = "docs/internals/benchmark-results.md"
-local RUN_PART = "test -e $path || { timeout --foreground 6m $command -s SETUP=true BUILD=$build"
+local RUN_PART = "test -e $path || { timeout --foreground 10m $command -s SETUP=true BUILD=$build"
   .. " >$path.new && mv $path.new $path; }"
 
 local PARTS = {
@@ -38,6 +38,8 @@ figures in [Performance](../performance.md). [Benchmarks](benchmarks.md) explain
 assert(machine.output_of "git status --porcelain -uno -- . ':!docs'" == "",
   "commit your changes first: the results must belong to a commit")
 local build = arg[1]
+assert(machine.file_system(os.getenv "BENCH_DIR" or build).has_journal,
+  "writes are recorded on a file system with a journal: set BENCH_DIR to a directory on one")
 local dir = ("%s/bench/%s"):format(build, machine.output_of "git rev-parse --short HEAD")
 machine.output_of("mkdir -p " .. dir)
 

@@ -1,4 +1,7 @@
 -- Shell commands, and a description of the machine for the head of the results.
+local quote = require "spec.support.subprocess".quote
+local uv = require "luv"
+
 local machine = {}
 
 local PACKAGES = "libsqlite3-0 lua5.4 libluajit2-5.1-2 lua-luv gcc golang-go"
@@ -15,6 +18,21 @@ function machine.output_of(command)
   local text = pipe:read "*a"
   assert(pipe:close(), command)
   return (text:gsub("%s+$", ""))
+end
+
+--- Describes the file system of a directory.
+-- @treturn table its `type`, `has_journal`, a `description`, and the `disk`'s directory in /sys,
+-- which does not exist for Btrfs and others
+function machine.file_system(dir)
+  local kind, number = machine.output_of("findmnt -no FSTYPE,MAJ:MIN -T " .. quote(dir))
+    :match "(%S+)%s+(%S+)$"
+  local device = uv.fs_realpath("/sys/dev/block/" .. number) or "/sys/none"
+  local name = device:match "[^/]+$"
+  local has_journal = kind == "xfs" or uv.fs_stat(("/proc/fs/jbd2/%s-8"):format(name)) ~= nil
+  return { type = kind, has_journal = has_journal,
+    disk = uv.fs_stat(device .. "/partition") and device .. "/.." or device,
+    description = ("%s %s a journal%s"):format(kind, has_journal and "with" or "without",
+      name:find "^loop" and ", on a loop device" or "") }
 end
 
 --- Returns a Markdown list with the date, the commit, the hardware and the software versions.

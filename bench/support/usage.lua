@@ -1,4 +1,4 @@
--- Reads the CPU time and the memory use of running processes from /proc.
+-- Reads the CPU time and the memory use of running processes from /proc, and the flushes of a disk.
 local machine = require "bench.support.machine"
 local scratch = require "spec.support.scratch"
 
@@ -41,10 +41,17 @@ function usage.largest(pids, field)
   return most
 end
 
+-- The 16th field of https://docs.kernel.org/block/stat.html
+local function count_flushes(disk)
+  return disk and tonumber(scratch.read(disk .. "/stat"):match(("%d+%s+"):rep(15) .. "(%d+)"))
+end
+
 --- Starts to measure some processes of spec.support.leashed and their descendants.
--- @treturn function returns their total CPU seconds since this call, and the peak memory of the
--- largest one in bytes
-function usage.start_meter(processes)
+-- @tparam table processes
+-- @tparam[opt] string disk as from machine.file_system
+-- @treturn function returns their total CPU seconds since this call, the peak memory of the largest
+-- one in bytes, and the number of times that the disk was flushed, if that is known
+function usage.start_meter(processes, disk)
   local pids = {}
   for i, process in ipairs(processes) do
     assert(process:is_running(), select(2, process:output()))
@@ -54,8 +61,11 @@ function usage.start_meter(processes)
   for _, pid in ipairs(pids) do
     pcall(scratch.write, ("/proc/%d/clear_refs"):format(pid), "5") -- resets VmHWM; see proc(5)
   end
-  local before = usage.cpu_seconds(pids)
-  return function() return usage.cpu_seconds(pids) - before, usage.largest(pids, "VmHWM") end
+  local cpu, flushes = usage.cpu_seconds(pids), count_flushes(disk)
+  return function()
+    return usage.cpu_seconds(pids) - cpu, usage.largest(pids, "VmHWM"),
+      flushes and count_flushes(disk) - flushes
+  end
 end
 
 return usage

@@ -1,8 +1,9 @@
 -- The loads of run.lua. `take_sample(cluster, load, seconds)` returns the `count` and
 -- `rate` of writes, their latencies `p50` and `p99` in seconds, the number of `errors`, the
--- `last_error`, and the members' `cpu` seconds and peak `memory`. Except under nginx it also
--- returns `fairness`: the slowest writer's count divided by the fastest writer's, and the number of
--- writes that were `acknowledged`, including those outside the measurement.
+-- `last_error`, the members' `cpu` seconds and peak `memory`, and the disk's `flushes`. Except
+-- under nginx it also returns `fairness`: the slowest writer's count divided by the fastest
+-- writer's, and the number of writes that were `acknowledged`, including those outside the
+-- measurement.
 local data = require "bench.writes.data"
 local tpcb = require "bench.writes.tpcb"
 local with_nginx = require "bench.writes.with_nginx"
@@ -17,6 +18,7 @@ local MAX_PROCESSES, DEFAULT_WRITERS = 4, 64
 
 local function compare_options(operation)
   return { kinds = "dqlite", take_sample = with_writers, processes = 1, writers = { 128 },
+    has_reads = operation == "get",
     variants = { { label = "with options", operation = operation .. "+options" },
       { label = "default", operation = operation } } }
 end
@@ -35,7 +37,7 @@ end
 
 -- All callers are in one process. The `neighbour` is an operation that another process repeats.
 local function mixed(operation, writers, neighbour, prepare)
-  return { kinds = "dqlite postgresql", take_sample = with_writers, processes = 1,
+  return { kinds = "dqlite postgresql", take_sample = with_writers, processes = 1, has_reads = true,
     operation = operation, writers = writers, neighbour = neighbour, prepare = prepare }
 end
 
@@ -72,6 +74,19 @@ local DEFINITIONS = {
   ["beside-query"] = mixed("get", { 64 }, "report:15"),
   ["beside-database"] = mixed("get", { 8 }, "put@other", create_other_database),
 }
+
+local WARM_UP, WARM_UP_WRITES = { operation = "put", writers = 8, processes = 1 }, 8000
+
+--- Writes until a new cluster has left the log files that it made at its start, since those can be
+-- slower than later ones.
+function loads.warm_up(cluster)
+  local count = 0
+  while count < WARM_UP_WRITES do
+    local sample = with_writers(cluster, WARM_UP, 1)
+    assert(sample.acknowledged > 0, sample.last_error)
+    count = count + sample.acknowledged
+  end
+end
 
 --- Returns the loads that the options select, one for each number of writers.
 function loads.select(options)

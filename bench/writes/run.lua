@@ -9,7 +9,6 @@ local loads = require "bench.writes.loads"
 local machine = require "bench.support.machine"
 local markdown = require "bench.support.markdown"
 local network = require "bench.writes.network"
-local quote = require "spec.support.subprocess".quote
 local report = require "bench.writes.report"
 local statistics = require "bench.support.statistics"
 local systems = require "bench.writes.systems"
@@ -31,13 +30,15 @@ local function read_options()
     .. " 8 for some reads, otherwise 64."):args "+":convert(tonumber)
   parser:option("--delays", "Milliseconds added to a round trip between members. Default: 0 2.")
     :args "+":convert(tonumber)
-  parser:option("--dir", "Directory for the data, on a disk. Default: the build directory.")
+  parser:option("--dir", "Directory for the data, on a disk. Default: $BENCH_DIR, or the build"
+    .. " directory.")
   local options = parser:parse()
   options.systems, options.loads = options.systems or systems.NAMES, options.loads or loads.NAMES
   options.delays = options.delays or { 0, 2 }
   options.build = assert(uv.fs_realpath(options.build))
-  options.dir = assert(uv.fs_realpath(options.dir or options.build))
-  if machine.output_of("stat -f -c %T " .. quote(options.dir)) == "tmpfs" then
+  options.dir = assert(uv.fs_realpath(options.dir or os.getenv "BENCH_DIR" or options.build))
+  options.file_system = machine.file_system(options.dir)
+  if options.file_system.type == "tmpfs" then
     parser:error(options.dir .. " is not on a disk: use --dir")
   end
   return options
@@ -51,7 +52,7 @@ local function start_cluster(sandbox, system, delay_ms)
   local addresses, members, query = require("bench.writes.servers." .. system.kind)(sandbox,
     network.new(sandbox, options.build, delay_ms), system, max_writers)
   return { system = system, sandbox = sandbox, addresses = addresses, members = members,
-    query = query }
+    query = query, disk = options.file_system.disk }
 end
 
 local function take_sample(row)
@@ -74,12 +75,14 @@ local function measure_load(clusters, load, delay_ms)
 end
 
 io.stdout:setvbuf "line"
-print(markdown.method(options) .. "\n" .. report.HEADER)
+print(("%sThe file system is %s.\n\n%s"):format(markdown.method(options),
+  options.file_system.description, report.HEADER))
 for _, delay_ms in ipairs(options.delays) do
   harness.with_sandbox(function(sandbox)
     local clusters = {}
     for i, system in ipairs(chosen_systems) do
       clusters[i] = start_cluster(sandbox, system, delay_ms)
+      loads.warm_up(clusters[i])
     end
     for _, load in ipairs(chosen_loads) do measure_load(clusters, load, delay_ms) end
   end, options.dir)

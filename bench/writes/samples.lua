@@ -10,8 +10,9 @@ function samples.new_report()
   return { counts = {}, latencies = {}, acknowledged = 0, errors = 0 }
 end
 
-function samples.combine(reports, cpu, memory)
-  local sample = { rate = 0, count = 0, acknowledged = 0, errors = 0, cpu = cpu, memory = memory }
+function samples.combine(reports, cpu, memory, flushes)
+  local sample = { rate = 0, count = 0, acknowledged = 0, errors = 0, cpu = cpu, memory = memory,
+    flushes = flushes }
   local counts, latencies = {}, {}
   for _, report in ipairs(reports) do
     for _, count in ipairs(report.counts) do

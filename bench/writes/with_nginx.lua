@@ -37,10 +37,10 @@ end
 return function(cluster, load, seconds)
   local server = start_nginx(cluster, load.operation)
   assert(assert(server:get "/write").status == 200, server:log()) -- creates the table
-  local read_meter = usage.start_meter(cluster.members)
+  local read_meter = usage.start_meter(cluster.members, cluster.disk)
   local sample = wrk(server.address,
     { location = "write", keys = 1, connections = load.writers, seconds = seconds })
-  sample.cpu, sample.memory = read_meter()
+  sample.cpu, sample.memory, sample.flushes = read_meter()
   sample.last_error = table.remove(server:errors())
   server:stop()
   return sample

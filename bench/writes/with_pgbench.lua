@@ -54,13 +54,13 @@ end
 local function take_sample(cluster, load, seconds, dir)
   local process = start(cluster, load, dir)
   dqlite.sleep(samples.WARM_UP_SECONDS)
-  local read_meter = usage.start_meter(cluster.members)
+  local read_meter = usage.start_meter(cluster.members, cluster.disk)
   local began = to_seconds(uv.gettimeofday())
   dqlite.sleep(seconds)
-  local cpu, memory = read_meter()
+  local cpu, memory, flushes = read_meter()
   local ended = to_seconds(uv.gettimeofday())
   stop(process)
-  return samples.combine({ read_report(dir, load.writers, began, ended) }, cpu, memory)
+  return samples.combine({ read_report(dir, load.writers, began, ended) }, cpu, memory, flushes)
 end
 
 -- The log is on tmpfs, so that it does not compete for the disk.

@@ -46,14 +46,14 @@ return function(cluster, load, seconds)
   local neighbours = start_writers(cluster,
     { operation = load.neighbour, writers = 1, processes = load.neighbour and 1 or 0 })
   dqlite.sleep(samples.WARM_UP_SECONDS)
-  local read_meter = usage.start_meter(cluster.members)
+  local read_meter = usage.start_meter(cluster.members, cluster.disk)
   signal_all(processes, "sigusr1")
   signal_all(neighbours, "sigusr1")
   dqlite.sleep(seconds)
-  local cpu, memory = read_meter() -- while PostgreSQL still has a process for each writer
+  local cpu, memory, flushes = read_meter() -- while PostgreSQL still has a process for each writer
   signal_all(processes, "sigusr2")
   signal_all(neighbours, "sigusr2")
-  local sample = samples.combine(collect(processes), cpu, memory)
+  local sample = samples.combine(collect(processes), cpu, memory, flushes)
   for _, report in ipairs(collect(neighbours)) do
     assert(report.errors == 0, report.last_error)
     sample.neighbour_rate = report.counts[1] / report.seconds
