@@ -158,7 +158,7 @@ describe("an acknowledging byte", function()
 
   it("is not for guarded nodes, which do not wait", function()
     local guarded = dial(cluster.start({ nodes = 1 }).nodes[1].address)
-    assert(guarded.session:send("OPEN", { database = "test" }))
+    assert(guarded.session:open "test")
     assert.equal("DB", (guarded:reply()))
     for _ = 1, 20 do guarded:numbers(120) end
     assert.equal(0, guarded.filler_bytes)
