@@ -68,9 +68,8 @@ describe("a backup after a DELETE", function()
   end)
 
   it("lacks them even if it cannot be restored", function()
-    shell([[luadqlite sql shop "PRAGMA writable_schema = ON;]]
-      .. "INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)"
-      .. [[VALUES('table','v','v',0,'CREATE VIRTUAL TABLE v USING unknown (a)')"]])
+    shell [[luadqlite sql shop "CREATE TABLE v AS SELECT 'not JSON' AS a;
+      ALTER TABLE v ADD b AS (json(a))"]]
     assert.matches("kept as out/a.unrestorable", shell "luadqlite backup shop out/a")
     assert.equal("out/a.unrestorable:0\nstatus 1\n", shell "grep -rc secret out")
   end)
