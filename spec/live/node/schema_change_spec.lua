@@ -89,6 +89,32 @@ describe("after another connection has changed the schema", function()
       end
     end)
 
+    for i, source in ipairs { "(VALUES (1))", "(WITH c AS (SELECT 1) SELECT * FROM c)" } do
+      it("notices the replacement of a view without a table: " .. source, function()
+        local conn = assert(dqlite.connect(address, patient()))
+        finally(function() conn:close() end)
+        if i == 2 then warm(conn) end -- while it is still a table
+        assert(other:script("DROP TABLE s; CREATE VIEW s (a) AS SELECT * FROM " .. source))
+        warm(conn)
+        for name, db in pairs { b = other, c = conn } do
+          assert(db:script(("DROP VIEW s; CREATE VIEW s (%s) AS SELECT * FROM %s")
+            :format(name, source)))
+          assert.same({ [name] = 1 }, conn:fetchone(ALL))
+        end
+      end)
+    end
+
+    it("of an ordinary view is compiled only once", function()
+      assert(other:script(RESET .. "; DROP TABLE s; CREATE VIEW s AS SELECT * FROM t"))
+      local conn = assert(dqlite.connect(address, patient()))
+      finally(function() conn:close() end)
+      for _ = 1, 4 do assert(conn:fetch "WITH c AS (SELECT 1) SELECT * FROM c") end
+      warm(conn)
+      local count, err = conn:fetchval("SELECT reprep FROM sqlite_stmt WHERE sql = ?", { ALL })
+      if err then return pending(err.message) end -- it depends on a compile option
+      assert.equal(0, count)
+    end)
+
     it("is refused for as long as its column names exceed 4 KB", function()
       local long = ("x"):rep(4100)
       warm(mine)

@@ -181,10 +181,9 @@ static bool is_ignored(const struct dqn_client *client, const char *pragma)
 }
 
 static int authorize(void *data, int action, const char *a, const char *b,
-                     const char *database, const char *trigger)
+                     const char *database, const char *trigger_or_view)
 {
   struct dqn_client *client = data;
-  (void)trigger;
   if (is_trusted) return SQLITE_OK;
   if (dqn_check_nested_action(client, action, a)) return SQLITE_DENY;
   /* Only schema.c turns this on. RESET merely reloads the schema, which the node
@@ -206,6 +205,9 @@ static int authorize(void *data, int action, const char *a, const char *b,
     return SQLITE_DENY;
   }
   note_differences(client, action, a, b, database);
+  client->request.has_column |=
+      action == SQLITE_READ && database && strcmp(database, "main") == 0;
+  client->request.has_view |= action == SQLITE_SELECT && trigger_or_view;
   return SQLITE_OK;
 }
 

@@ -10,7 +10,9 @@
 
 #include "core/le.h"
 #include "node/io/inline_work.h"
+#include "node/sql/authorizer.h"
 #include "node/sql/commit.h"
+#include "node/sql/schema.h"
 #include "node/sql/statement.h"
 
 #define MAX_ROW_BYTES (1 << 30) /* libdqlite's buffer would overflow at 2^32 */
@@ -46,8 +48,13 @@ static int next_row(sqlite3_stmt *stmt)
 }
 
 /* Makes the first step, or the last one if the client needs no more rows. */
-static int step_early(sqlite3_stmt *stmt)
+static int step_early(struct dqn_client *client, sqlite3_stmt *stmt)
 {
+  if (client && client->must_recompile &&
+      client->request.type == DQC_REQUEST_QUERY) {
+    dqn_refresh_schema(client->db);
+    dqn_set_authorizer(client); /* expires its statements */
+  }
   if (!sqlite3_stmt_busy(stmt) || !sqlite3_stmt_readonly(stmt))
     return dqn_step(stmt);
   sqlite3_reset(stmt);
@@ -63,12 +70,14 @@ static int begin_frame(struct dqn_client *client, sqlite3_stmt *stmt)
                 : SQLITE_OK;
 }
 
-/* Checks the names of a statement that SQLite has compiled again. That count is
- * reset only once they fit, so that each run is refused until then. */
-static int check_new_names(struct dqn_client *client, sqlite3_stmt *stmt)
+/* Checks a statement that SQLite has compiled again. That count is reset only
+ * once the column names fit, so that each run is refused until then. */
+static int check_recompiled(struct dqn_client *client, sqlite3_stmt *stmt)
 {
   if (!sqlite3_stmt_status(stmt, SQLITE_STMTSTATUS_REPREPARE, 0))
     return SQLITE_OK;
+  if (client && (rows.result == SQLITE_ROW || rows.result == SQLITE_DONE))
+    dqn_note_compiled(client, stmt);
   int rc = dqn_check_column_names(client, stmt);
   if (!rc) sqlite3_stmt_status(stmt, SQLITE_STMTSTATUS_REPREPARE, 1);
   return rc;
@@ -86,11 +95,11 @@ static int column_count(sqlite3_stmt *stmt)
   if (client && begin_frame(client, stmt)) return -1;
   if (n > 0 && (!sqlite3_stmt_busy(stmt) ||
                 (client && client->request.needs_no_more_rows))) {
-    rows.result = step_early(stmt);
+    rows.result = step_early(client, stmt);
     rows.runs = count_runs(stmt);
     rows.begun = stmt;
     n = sqlite3_column_count(stmt);
-    if (check_new_names(client, stmt)) {
+    if (check_recompiled(client, stmt)) {
       rows.begun = NULL; /* nobody asks for its result */
       return -1;
     }

@@ -18,6 +18,12 @@ int dqn_check_column_names(struct dqn_client *client, sqlite3_stmt *stmt);
  * rows. libdqlite would abandon it before it has committed. */
 int dqn_step(sqlite3_stmt *stmt);
 
+/* A query of a view without a table, such as one of VALUES, may lack SQLite's
+ * check of the schema, and would then return the old rows forever. Sets
+ * `must_recompile` if a statement that this request has compiled is like that.
+ * This erases the connection's error message. */
+void dqn_note_compiled(struct dqn_client *client, sqlite3_stmt *stmt);
+
 #pragma GCC visibility pop
 
 #endif
