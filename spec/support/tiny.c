@@ -9,7 +9,8 @@
  *   tallies(sql)   a virtual table without savepoints. Its only row has the
  *                  tally from when it was `connected`, and the `current` one.
  *                  For each INSERT, the commit adds the tally to NAME_data,
- *                  and then reads the view after_commit, if there is one
+ *                  and then reads the view after_commit, if there is one.
+ *                  A table named "eager" also adds its rows at a SAVEPOINT
  *   fragile        like `box`, but opening it crashes if NAME_data is empty
  *
  * While it loads, it runs the SQL in the file $TINY_INIT, if there is one. */
@@ -224,6 +225,13 @@ static int store_pending(sqlite3_vtab *base)
   return SQLITE_OK;
 }
 
+static int store_if_eager(sqlite3_vtab *table, int savepoint)
+{
+  return strcmp(((struct tallies *)table)->name, "eager") == 0
+             ? store_pending(table)
+             : SQLITE_OK;
+}
+
 static int read_after_commit(sqlite3_vtab *table)
 {
   count_rows(((struct tallies *)table)->db, "SELECT 1 FROM after_commit");
@@ -239,6 +247,7 @@ static const sqlite3_module tallies = {COMMON_METHODS,
                                        .xUpdate = add_pending,
                                        .xBegin = discard_pending,
                                        .xSync = store_pending,
+                                       .xSavepoint = store_if_eager,
                                        .xCommit = read_after_commit,
                                        .xRollback = discard_pending};
 

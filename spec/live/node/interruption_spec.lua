@@ -126,6 +126,14 @@ describe("an interrupted statement", function()
       end)
     end
 
+    it("if it is a SAVEPOINT, and takes its transaction along", function()
+      add_table(execute, "eager", -1)
+      assert(conn:script "BEGIN; INSERT INTO eager VALUES (0, 0)")
+      times_out(execute "SAVEPOINT s")
+      assert.is_nil(execute "INSERT INTO t VALUES (1, 1)")
+      assert.same({}, pool:fetchcol "SELECT a FROM eager_data")
+    end)
+
     it("unless it has already committed", function()
       assert(execute("CREATE VIEW after_commit AS " .. series(-1)))
       assert(execute "INSERT INTO v VALUES (0, 0)")
@@ -142,9 +150,10 @@ describe("an interrupted statement", function()
     end)
 
     it("while a virtual table connects, which then forgets what it has read", function()
-      for _, method in ipairs { "fetchval", "prepare" } do
+      for _, call in ipairs { { "fetch", "SELECT * FROM v" }, { "prepare", "SELECT * FROM v" },
+        { "fetch", "SELECT run('SELECT connected FROM v', 'COMMIT')" } } do
         assert(conn:script "UPDATE sizes SET n = -1; PRAGMA writable_schema = RESET; BEGIN")
-        times_out(conn[method](conn, "SELECT connected FROM v AS " .. method))
+        times_out(conn[call[1]](conn, call[2]))
         assert.is_nil(execute "INSERT INTO t VALUES (1, 1)")
         execute "ROLLBACK"
         assert(execute "UPDATE sizes SET n = 5")
@@ -158,6 +167,13 @@ describe("an interrupted statement", function()
     assert(pool:atomic { { "INSERT INTO t VALUES (1, tally(?))", series(60000) } })
     assert(pool:atomic { { "INSERT INTO t VALUES (2, 2)" } })
     assert.equal(1, pool:stats().atomic_fallbacks)
+  end)
+
+  it("leaves no partial result in a virtual table if it also fails for another reason", function()
+    start(0)
+    add_table(execute, "v", 60000)
+    assert.is_nil(pool:atomic { { "INSERT INTO t SELECT 1, missing FROM v" } })
+    assert.equal(60000, pool:fetchval "SELECT connected FROM v")
   end)
 
   it("can be retried if its node is stopping", function()

@@ -95,8 +95,10 @@ describe("after another connection has changed the schema", function()
         finally(function() conn:close() end)
         if i == 2 then warm(conn) end -- while it is still a table
         assert(other:script("DROP TABLE s; CREATE VIEW s (a) AS SELECT * FROM " .. source))
+        assert(conn:fetch "SELECT name FROM sqlite_schema")
         warm(conn)
-        for name, db in pairs { b = other, c = conn } do
+        for j, db in ipairs { other, conn } do
+          local name = "b" .. j
           assert(db:script(("DROP VIEW s; CREATE VIEW s (%s) AS SELECT * FROM %s")
             :format(name, source)))
           assert.same({ [name] = 1 }, conn:fetchone(ALL))
@@ -109,10 +111,15 @@ describe("after another connection has changed the schema", function()
       local conn = assert(dqlite.connect(address, patient()))
       finally(function() conn:close() end)
       for _ = 1, 4 do assert(conn:fetch "WITH c AS (SELECT 1) SELECT * FROM c") end
-      warm(conn)
-      local count, err = conn:fetchval("SELECT reprep FROM sqlite_stmt WHERE sql = ?", { ALL })
-      if err then return pending(err.message) end -- it depends on a compile option
-      assert.equal(0, count)
+      -- The node resets this count for a query, but a write would expire together with it.
+      local function count_recompilations()
+        warm(conn)
+        for _ = 1, 3 do assert(conn:execute "DELETE FROM u") end
+        return conn:fetchval "SELECT reprep FROM sqlite_stmt WHERE sql = 'DELETE FROM u'"
+      end
+      local before, err = count_recompilations()
+      if err then return pending(err.message) end -- sqlite_stmt is a compile option
+      assert.equal(assert(before), count_recompilations())
     end)
 
     it("is refused for as long as its column names exceed 4 KB", function()
