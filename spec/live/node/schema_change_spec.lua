@@ -89,6 +89,19 @@ describe("after another connection has changed the schema", function()
       end
     end)
 
+    it("has the new columns in a watch", function()
+      local pool, step = assert(dqlite.create_pool(address, patient())), 0
+      finally(function() pool:close() end)
+      assert(other:execute "ALTER TABLE s RENAME a TO a0")
+      for rows in pool:watch(ALL, {}, { interval = 0.01 }) do
+        assert.same({ ["a" .. step] = 1 }, rows[1])
+        if step == 5 then break end
+        assert(other:execute(("ALTER TABLE s RENAME a%d TO a%d"):format(step, step + 1)))
+        step = step + 1
+      end
+      assert.equal(5, step)
+    end)
+
     for i, source in ipairs { "(VALUES (1))", "(WITH c AS (SELECT 1) SELECT * FROM c)" } do
       it("notices the replacement of a view without a table: " .. source, function()
         local conn = assert(dqlite.connect(address, patient()))
