@@ -127,8 +127,9 @@ describe("an interrupted statement", function()
     end
 
     it("if it is a SAVEPOINT, and takes its transaction along", function()
-      add_table(execute, "eager", -1)
-      assert(conn:script "BEGIN; INSERT INTO eager VALUES (0, 0)")
+      add_table(execute, "eager", 3)
+      assert(conn:script [[BEGIN; SELECT * FROM eager; UPDATE sizes SET n = -1;
+        INSERT INTO eager VALUES (0, 0)]])
       times_out(execute "SAVEPOINT s")
       assert.is_nil(execute "INSERT INTO t VALUES (1, 1)")
       assert.same({}, pool:fetchcol "SELECT a FROM eager_data")
