@@ -114,6 +114,9 @@ local function add_entry(batch, entry, i, what, conn)
   if mistake then errors.misuse(("entry %d of %s: %s"):format(i, what, mistake)) end
   local size, kind, reason = core.check_params(info.numbering, info.text, params_of(info, entry, n))
   if kind == "misuse" then errors.misuse(("entry %d of %s: %s"):format(i, what, reason)) end
+  if kind and n < info.params and not (entry.params or entry.n) then
+    reason = reason .. "; if the last value is nil, use dqlite.null instead"
+  end
   if kind then return entry_error(i, kind, reason, info) end
   batch.bytes = batch.bytes + size
 end

@@ -44,6 +44,7 @@ local function not_named(name)
 end
 
 local USE_LIST = "; for IN, dqlite.list packs a list into one value"
+local USE_NULL = "; if the last value is nil, use dqlite.null instead"
 
 describe("parameters one by one", function()
   it("must be as many as the statement has", function()
@@ -79,12 +80,21 @@ describe("parameters by position", function()
   end)
 
   it("must be as many as the statement has", function()
-    refused("value", "the statement has 2 parameters, 1 value was given", "SELECT ?, ?", { 1 })
+    refused("value", "the statement has 2 parameters, 1 value was given",
+      "SELECT ?, ?", { 1, n = 1 })
     refused("value", "the statement has 1 parameter, 2 values were given" .. USE_LIST,
       "SELECT ?", { 1, 2 })
     refused("value", "the statement has 1 parameter, 2147483647 values were given" .. USE_LIST,
       "SELECT ?", { n = 2147483647 })
-    refused("value", "the statement has 5 parameters, 1 value was given", "SELECT ?5", { 1 })
+    refused("value", "the statement has 5 parameters, 1 value was given" .. USE_NULL,
+      "SELECT ?5", { 1 })
+  end)
+
+  it("get a hint if they may have ended in nil", function()
+    refused("value", "the statement has 2 parameters, 1 value was given" .. USE_NULL,
+      "SELECT ?, ?", { 1, nil })
+    refused("value", "the statement has 1 parameter, 0 values were given" .. USE_NULL,
+      "SELECT ?", { nil })
   end)
 
   it("must have no holes and no other keys", function()
@@ -106,7 +116,7 @@ describe("parameters by position", function()
 
   it("may be given to a statement with names", function()
     assert.same({ 1, 2, 3, n = 3 }, params("SELECT :a, ?, @b", { 1, 2, 3 }))
-    refused("value", "the statement has 2 parameters, 1 value was given",
+    refused("value", "the statement has 2 parameters, 1 value was given" .. USE_NULL,
       "SELECT :a, :b", { 1 })
     refused("value", "the statement has 2 parameters, 3 values were given" .. USE_LIST,
       "SELECT :a, :b", { 1, 2, 3 })
@@ -186,7 +196,8 @@ describe("parameters by name", function()
       __pairs = function() error "asked" end,
     })
     refused("value", "no value for ':a' (dqlite.null stands for NULL)", "SELECT :a", made)
-    refused("value", "the statement has 1 parameter, 0 values were given", "SELECT ?", made)
+    refused("value", "the statement has 1 parameter, 0 values were given" .. USE_NULL,
+      "SELECT ?", made)
   end)
 
   it("may be as many as a statement can have", function()

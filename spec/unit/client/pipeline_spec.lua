@@ -394,3 +394,22 @@ describe("a pipeline whose connection is lost", function()
     assert.is_true(server.time - started < 2.1)
   end)
 end)
+
+describe("an entry with too few parameters", function()
+  local TWO = "SELECT ?, ?"
+
+  local function message_of(entry)
+    return select(2, open():pipeline { entry }).message
+  end
+
+  it("gets a hint if it may have ended in nil", function()
+    for _, entry in ipairs { { READ, nil }, { READ, { nil } }, { TWO, 1, nil },
+      { "SELECT :a, :b", 1, nil }, { TWO, params = { 1, nil } } } do
+      assert.matches("given; if the last value is nil, use dqlite.null instead$", message_of(entry))
+    end
+  end)
+
+  it("gets no hint if it states its length", function()
+    assert.matches("given$", message_of { TWO, 1, n = 1 })
+  end)
+end)

@@ -33,22 +33,25 @@ struct source {
 static const char use_list[] =
     "; for IN, dqlite.list packs a list into one value";
 
+/* Appended when a table has too few values, since Lua drops a final nil. */
+static const char use_null[] =
+    "; if the last value is nil, use dqlite.null instead";
+
 static const char *misuse(lua_State *L, const char *text)
 {
   lua_pushstring(L, text);
   return "misuse";
 }
 
-/* Returns NULL if the statement takes as many values as were given. */
+/* Returns NULL if the statement takes as many values as were given.
+ * Otherwise, the message ends with `hint`. */
 static const char *check_count(lua_State *L, const struct source *from,
-                               lua_Number given)
+                               lua_Number given, const char *hint)
 {
   if (given != (lua_Number)from->count) {
-    bool is_list = lua_istable(L, from->first) && from->count > 0 &&
-                   given > (lua_Number)from->count;
     lua_pushfstring(L, "the statement has %d parameter%s, %d value%s given%s",
                     (int)from->count, from->count == 1 ? "" : "s", (int)given,
-                    given == 1 ? " was" : "s were", is_list ? use_list : "");
+                    given == 1 ? " was" : "s were", hint);
     return "value";
   }
   if (given > (lua_Number)DQC_PARAMS_MAX) {
@@ -132,7 +135,7 @@ static const char *from_arguments(lua_State *L, const struct source *from,
 {
   const char *text;
   params->count = last < from->first ? 0 : (size_t)(last - from->first + 1);
-  const char *kind = check_count(L, from, (lua_Number)params->count);
+  const char *kind = check_count(L, from, (lua_Number)params->count, "");
   if (kind) {
     const char *mistake = check_no_table(L, from->first, last);
     return mistake ? mistake : kind;
@@ -171,7 +174,9 @@ static const char *check_positions(lua_State *L, const struct source *from,
     return "value";
   }
   *count = (size_t)given;
-  return check_count(L, from, given);
+  if (*count < from->count)
+    return check_count(L, from, given, keys->n == -1 ? use_null : "");
+  return check_count(L, from, given, from->count > 0 ? use_list : "");
 }
 
 static const char *check_names(lua_State *L, const struct source *from,
