@@ -74,9 +74,14 @@ function tasks.spawn(fn, ...)
   return tasks.start(loops.concurrent(), fn, ...)
 end
 
---- Waits for the task to finish. Returns immediately if it already has.
+--- Waits for the task to finish. Returns immediately if it already has. There is no timeout, and
+-- an argument raises an error.
+-- @function Task:wait
 -- @return ... the return values of the task's function; if that raised an error, so does this
-function Task:wait()
+function Task:wait(argument)
+  if argument ~= nil then
+    errors.misuse "wait takes no timeout or other argument: set a timeout on the task's calls"
+  end
   if self.ok ~= nil then return results_of(self) end
   if self.thread and self.thread == loops.running() then
     errors.misuse("a task that waits for itself would wait forever")

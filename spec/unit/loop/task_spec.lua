@@ -228,6 +228,17 @@ describe("spawn", function()
     end)
   end
 
+  it("refuses an argument to wait, before and after the task has ended", function()
+    dqlite.run(function()
+      local task = dqlite.spawn(function() return 42, dqlite.sleep(0) end)
+      for _ = 1, 2 do
+        raises("wait takes no timeout", function() task:wait(0.1) end)
+        raises("wait takes no timeout", function() task:wait { timeout = 1 } end)
+        assert.equal(42, (task:wait()))
+      end
+    end)
+  end)
+
   it("does not report errors of tasks that are waited for", function()
     local text = stderr.of(dqlite.run, function()
       local task = dqlite.spawn(function() error "broken" end)
