@@ -72,7 +72,9 @@ dqlite.connect = accept_strings(clusters.connect)
 -- @treturn dqlite.error|nil of kind "value" for a malformed address
 dqlite.cluster = accept_strings(clusters.new)
 
---- Creates a pool of connections to the leader of a cluster.
+--- Creates a pool of connections to the leader of a cluster, and opens `min_size` of them. Under
+-- nginx, and where the caller cannot wait, as in a module that a coroutine requires, the pool
+-- connects on first use instead.
 -- @function create_pool
 -- @tparam Where where
 -- @tparam[opt] PoolOptions opts

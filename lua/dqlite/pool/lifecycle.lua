@@ -132,6 +132,7 @@ function lifecycle.open(Pool, cluster, settings, options, manager)
   pool.lock_holders = lock_holders.new(pool)
   pool.maintain = maintainer_of(pool)
   if options.min_size == 0 or loops.may_start_later(settings.loop) then return pool end
+  if not loops.can_wait(loops.select(settings.loop)) then return pool end -- as inside `require`
   lifecycle.bind(pool)
   local failure = warm_up(pool, pool.loop.now() + pool.acquire_timeout)
   if not failure then return pool end

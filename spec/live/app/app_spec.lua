@@ -2,10 +2,12 @@
 -- Tags: #blocking #luv (the cluster forms in other processes)
 local apps = require "dqlite.app"
 local cluster = require "spec.support.cluster"
+local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local leashed = require "spec.support.leashed"
 local machines_of = require "spec.support.machines"
 local scratch = require "spec.support.scratch"
+local selection = require "spec.support.selection"
 local subprocess = require "spec.support.subprocess"
 local uv = require "luv"
 local watchdog = require "spec.support.watchdog"
@@ -48,6 +50,20 @@ describe("an app", function()
       assert.is_nil(next(leaders, next(leaders)))
     end)
   end
+
+  it("gives a pool to a module that is required from a coroutine", function()
+    if not selection.waits then return pending "in Lua 5.1 coroutines cannot wait" end
+    machines:plan(1)
+    start(machines[1])
+    local function query()
+      package.preload.app_pool = function() return assert(machines[1].app:pool()) end
+      local pool = require "app_pool"
+      local value = assert(pool:fetchval "SELECT 42")
+      pool:close()
+      return value
+    end
+    assert.equal(42, uv.loop_mode() and query() or dqlite.run(query))
+  end)
 
   it("keeps its data when its node is killed, and when all machines start anew", function()
     machines:plan(3)

@@ -335,3 +335,23 @@ describe("a blocking call while luv's loop runs raises, and does not stop the lo
     assert.is_false(conn:is_open())
   end)
 end)
+
+describe("a pool connects on first use if it is created in", function()
+  before_each(start)
+  after_each(stop)
+
+  for place, enter in pairs(BEHIND_C) do
+    it(place, function()
+      dqlite.run(function()
+        local pool
+        enter(function()
+          pool = assert(dqlite.create_pool(misused.server.address, { min_size = 2 }))
+          raises("nothing can wait here", function() pool:ping() end)
+        end)
+        assert.equal(0, pool:stats().size)
+        pool:with(works)
+        pool:close()
+      end)
+    end)
+  end
+end)
