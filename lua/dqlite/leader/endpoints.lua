@@ -15,7 +15,7 @@ local stores = require "dqlite.store"
 local tls = require "dqlite.config.tls"
 
 local table, ipairs, pairs, setmetatable, type = table, ipairs, pairs, setmetatable, type
-local current_process, getmetatable = fork.current, getmetatable
+local current_process, getmetatable, next = fork.current, getmetatable, next
 
 local endpoints = {}
 
@@ -27,6 +27,19 @@ end
 local function is_store(where)
   local kind = type(where)
   return (kind == "table" or kind == "userdata") and type(where.get) == "function"
+end
+
+-- Raises for `{ address, database = "shop" }` and for `{ address, { database = "shop" } }`.
+local function check_no_options(list)
+  for key, entry in next, list do
+    if key == #list and type(list[1]) == "string" and type(entry) == "table" then
+      key = rawget(entry, "address") == nil and next(entry)
+    end
+    if type(key) == "string" then
+      errors.misuse(("the list of addresses has the key '%s': pass options as the second argument")
+        :format(errors.visible(key)))
+    end
+  end
 end
 
 --- Parses the first argument of dqlite.connect. Raises unless it is an address, a list of addresses
@@ -47,6 +60,7 @@ function endpoints.read(where)
     errors.misuse('dqlite connects to an address such as "127.0.0.1:9001", a list of addresses,'
       .. " a store or a cluster, not to " .. given)
   end
+  check_no_options(list)
   for _, address in ipairs(list) do
     local refusal = addresses.refusal(address)
     if refusal then return nil, refusal end

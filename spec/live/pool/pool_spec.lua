@@ -512,7 +512,8 @@ live.each("a pool", function(server)
     } do
       assert.error_matches(call, "field '%w+'")
     end
-    assert.error_matches(function() dqlite.connect { server.address, database = "a" } end, "a list")
+    assert.error_matches(function() dqlite.connect { server.address, database = "a" } end,
+      "key 'database'")
     assert(db:executemany(insert, { { 1 }, n = 1 }))
     assert(db:executemany(insert, assert(db:query "VALUES (2)")))
     assert.same({ 1, 2 }, db:fetchcol "SELECT a FROM keyed")

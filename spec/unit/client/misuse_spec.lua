@@ -355,3 +355,22 @@ describe("a pool connects on first use if it is created in", function()
     end)
   end
 end)
+
+describe("an option inside the list of addresses", function()
+  local ADVICE = "the list of addresses has the key 'database': pass options as the second argument"
+
+  for _, name in ipairs { "connect", "create_pool", "cluster" } do
+    it("is refused by " .. name, function()
+      for _, first in ipairs { "a:1", "a:1,b:1", "dqlite://a:1/shop" } do
+        raises(ADVICE, function() dqlite[name] { first, database = "shop" } end)
+        raises(ADVICE, function() dqlite[name] { first, { database = "shop" } } end)
+      end
+    end)
+  end
+
+  it("is not suspected if a table describes a node", function()
+    for _, list in ipairs { { { host = "a", port = 1 } }, { "a:1", { address = "b:1" } } } do
+      assert.matches("an address must be a string", select(2, dqlite.cluster(list)).message)
+    end
+  end)
+end)
