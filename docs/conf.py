@@ -19,6 +19,16 @@ pygments_dark_style = "github-dark"
 html_title = "lua-dqlite"
 suppress_warnings = ["misc.highlighting_failure"]  # nginx.conf with Lua inside
 
+# The pages that every user needs come first. A pattern leaves out those that are already listed.
+API_PAGES = [
+    "modules/dqlite",
+    "classes/dqlite.connection",
+    "classes/dqlite.pool",
+    "classes/dqlite.error",
+    "classes/*",
+    "modules/*",
+]
+
 
 # The menu has the same groups and pages as the numbered list at the end of README.md.
 def add_menu(app, name, source):
@@ -26,7 +36,7 @@ def add_menu(app, name, source):
         groups = re.findall(r"^\d\. \*\*(.+?)\*\*:(.*(?:\n   .*)*)", source[0], re.MULTILINE)
         for title, entries in {
             **{title: re.findall(r"\((docs/[\w-]+)\.md", links) for title, links in groups},
-            "API": ["build/reference/modules/*", "build/reference/classes/*"],
+            "API": [f"build/reference/{page}" for page in API_PAGES],
             "Development": ["CHANGELOG", "DEVELOPMENT", "SECURITY", "docs/internals/*", "examples/**"],
         }.items():
             menu = "\n".join(entries)

@@ -43,12 +43,6 @@ local dqlite = {
 --- Connecting
 -- @section connecting
 
---- The nodes to connect to: an address ("host:port", "[::1]:9001", "/path/to/socket" or
--- "@abstract"), several in a list or separated by commas, a store (see @{dqlite.store}), a cluster,
--- or a URL. The URL "dqlite://host1:9001,host2:9001/shop" also sets the option `database`.
--- @table Where
--- @is string|{string,...}|Store|dqlite.cluster
-
 --- Connects to the leader of a cluster and opens a database. You can give any of the nodes: the
 -- client searches for the leader until the timeout. If the given node is the leader, connecting
 -- takes one round trip. Connections to the same addresses share the search and its result (use
@@ -62,15 +56,6 @@ local dqlite = {
 -- address or a database name that would crash the server. With `direct`, connecting to a node that
 -- is not the leader succeeds, but calls then fail with "not_leader"
 dqlite.connect = accept_strings(clusters.connect)
-
---- Creates a cluster object, which finds the leader and administers the nodes. It does no I/O until
--- it is used.
--- @function cluster
--- @tparam Where where
--- @tparam[opt] ClusterOptions opts also the defaults for its connections
--- @treturn[nodiscard] dqlite.cluster|nil
--- @treturn dqlite.error|nil of kind "value" for a malformed address
-dqlite.cluster = accept_strings(clusters.new)
 
 --- Creates a pool of connections to the leader of a cluster, and opens `min_size` of them. Under
 -- nginx, and where the caller cannot wait, as in a module that a coroutine requires, the pool
@@ -90,12 +75,6 @@ dqlite.create_pool = accept_strings(clusters.create_pool)
 -- @treturn[nodiscard] dqlite.pool|nil
 -- @treturn dqlite.error|nil why the node did not start; in nginx, always "unsupported"
 dqlite.temporary = clusters.temporary
-
---- One migration: a string of SQL statements, or a function that applies the change and reports
--- failure by returning `nil, err` or `false, err`. Write `{ name = "add_admin", fn }` to name
--- it; only then can a function be told from another.
--- @table Migration
--- @is string|{name:string,[1]:Migration}|fun(conn:dqlite.connection):...
 
 --- Applies a database's pending migrations, each in its own transaction, and records them in the
 -- table `dqlite_migrations`. If an applied migration was edited, renumbered or removed, or if the
@@ -121,27 +100,29 @@ dqlite.temporary = clusters.temporary
 -- @treturn dqlite.error|nil the error; migrations before the failed one stay applied
 dqlite.migrate = migrations.run
 
+--- Creates a cluster object, which finds the leader and administers the nodes. It does no I/O until
+-- it is used.
+-- @function cluster
+-- @tparam Where where
+-- @tparam[opt] ClusterOptions opts also the defaults for its connections
+-- @treturn[nodiscard] dqlite.cluster|nil
+-- @treturn dqlite.error|nil of kind "value" for a malformed address
+dqlite.cluster = accept_strings(clusters.new)
+
+--- The nodes to connect to: an address ("host:port", "[::1]:9001", "/path/to/socket" or
+-- "@abstract"), several in a list or separated by commas, a store (see @{dqlite.store}), a cluster,
+-- or a URL. The URL "dqlite://host1:9001,host2:9001/shop" also sets the option `database`.
+-- @table Where
+-- @is string|{string,...}|Store|dqlite.cluster
+
+--- One migration: a string of SQL statements, or a function that applies the change and reports
+-- failure by returning `nil, err` or `false, err`. Write `{ name = "add_admin", fn }` to name
+-- it; only then can a function be told from another.
+-- @table Migration
+-- @is string|{name:string,[1]:Migration}|fun(conn:dqlite.connection):...
+
 --- Running
 -- @section running
-
---- Runs a function, and retries it as long as it fails with an error of this library that is
--- `retryable` and not `ambiguous`. The function can raise the error, or return it after nil or
--- false.
--- @function retry
--- @tparam fun(try:int):T fn called with the attempt number, starting at 1
--- @tparam[opt] RetryOptions opts
--- @tparam[opt=15] number opts.timeout seconds after which no new attempt starts
--- @tparam[opt] int opts.retries the maximum number of retries; default: no limit
--- @tparam[opt] Loop opts.loop as for connect
--- @treturn T|nil the results of the last attempt; if that raised an error, it is raised again
-dqlite.retry = retry.run
-
---- Returns the error value behind a string that a strict object (`conn:strict`, `pool:strict`) has
--- raised, so that a program that catches the string can inspect the error's fields.
--- @function error_behind
--- @param raised the caught value
--- @treturn dqlite.error|nil nil for any other value, or if many errors have been raised since
-dqlite.error_behind = errors.behind
 
 --- Runs a function in a coroutine under luv's loop. Returns when the function has finished and any
 -- abandoned results have been drained. Tasks that it spawned but did not wait for are suspended
@@ -168,6 +149,25 @@ dqlite.spawn = tasks.spawn
 -- @function sleep
 -- @tparam number seconds how long to sleep
 dqlite.sleep = tasks.sleep
+
+--- Runs a function, and retries it as long as it fails with an error of this library that is
+-- `retryable` and not `ambiguous`. The function can raise the error, or return it after nil or
+-- false.
+-- @function retry
+-- @tparam fun(try:int):T fn called with the attempt number, starting at 1
+-- @tparam[opt] RetryOptions opts
+-- @tparam[opt=15] number opts.timeout seconds after which no new attempt starts
+-- @tparam[opt] int opts.retries the maximum number of retries; default: no limit
+-- @tparam[opt] Loop opts.loop as for connect
+-- @treturn T|nil the results of the last attempt; if that raised an error, it is raised again
+dqlite.retry = retry.run
+
+--- Returns the error value behind a string that a strict object (`conn:strict`, `pool:strict`) has
+-- raised, so that a program that catches the string can inspect the error's fields.
+-- @function error_behind
+-- @param raised the caught value
+-- @treturn dqlite.error|nil nil for any other value, or if many errors have been raised since
+dqlite.error_behind = errors.behind
 
 --- Values
 -- @section values

@@ -136,46 +136,6 @@ function Connection:prepare(text)
   return statement.prepare(state_of(self), text)
 end
 
--- ---- bulk methods: executemany, pipeline and script ----
-
---- Runs an INSERT, REPLACE, UPDATE or DELETE once for each set of parameters, atomically: in its
--- own transaction, or in a savepoint if one is open. Up to 100 sets take one round trip and share a
--- commit wherever `atomic` does. Otherwise a plain INSERT is rewritten as a multi-row INSERT when
--- that has the same effect. A list of more than 10,000 sets is read during the call, and must not
--- change until it returns.
--- @tparam string text one statement
--- @tparam {Parameters,...}|fun():Parameters? list parameter sets, or an iterator that returns them
--- @tparam[opt] CallOptions opts `timeout` covers the whole call
--- @treturn Outcome|nil the total `rows_affected`
--- @treturn dqlite.error|nil the error; `index` identifies the parameter set
-function Connection:executemany(text, list, opts)
-  return executemany.execute(state_of(self), text, executemany.read(list), opts)
-end
-
---- Sends several statements without waiting for each response. They do not form a transaction.
--- Inside a transaction, if a failing write could roll it back, the statements are instead sent one
--- at a time, up to the first failure. A statement that finds the database locked fails at once with
--- "busy".
--- @tparam {PipelineEntry,...} list entries `{ sql, a, b }`, where `n` counts trailing nils, or
--- `{ sql, params = { a, b } }` with a list or a table by name
--- @tparam[opt] PipelineOptions opts
--- @treturn {PipelineAnswer,...}|nil for each entry, what fetch or execute would return, or
--- `{ error = err }`
--- @treturn dqlite.error|nil the error if nothing was sent; `index` identifies the entry
-function Connection:pipeline(list, opts)
-  return pipeline.run(state_of(self), list, opts)
-end
-
---- Runs a script of several statements, stopping at the first failure. A transaction that the
--- script itself has opened is then rolled back.
--- @tparam string text statements
--- @tparam[opt] CallOptions opts `timeout` covers the whole script
--- @treturn int|nil the number of statements
--- @treturn dqlite.error|nil the error; `index` and `sql` identify the statement
-function Connection:script(text, opts)
-  return script.run(state_of(self), text, script.read(text), opts)
-end
-
 -- ---- transactions ----
 
 --- Runs a list of statements as one transaction, which can share a commit with other writes. If a
@@ -246,6 +206,46 @@ end
 function Connection:in_transaction()
   local conn = state_of(self)
   return conn:is_open() and (conn.core:transaction())
+end
+
+-- ---- bulk methods: executemany, pipeline and script ----
+
+--- Runs an INSERT, REPLACE, UPDATE or DELETE once for each set of parameters, atomically: in its
+-- own transaction, or in a savepoint if one is open. Up to 100 sets take one round trip and share a
+-- commit wherever `atomic` does. Otherwise a plain INSERT is rewritten as a multi-row INSERT when
+-- that has the same effect. A list of more than 10,000 sets is read during the call, and must not
+-- change until it returns.
+-- @tparam string text one statement
+-- @tparam {Parameters,...}|fun():Parameters? list parameter sets, or an iterator that returns them
+-- @tparam[opt] CallOptions opts `timeout` covers the whole call
+-- @treturn Outcome|nil the total `rows_affected`
+-- @treturn dqlite.error|nil the error; `index` identifies the parameter set
+function Connection:executemany(text, list, opts)
+  return executemany.execute(state_of(self), text, executemany.read(list), opts)
+end
+
+--- Sends several statements without waiting for each response. They do not form a transaction.
+-- Inside a transaction, if a failing write could roll it back, the statements are instead sent one
+-- at a time, up to the first failure. A statement that finds the database locked fails at once with
+-- "busy".
+-- @tparam {PipelineEntry,...} list entries `{ sql, a, b }`, where `n` counts trailing nils, or
+-- `{ sql, params = { a, b } }` with a list or a table by name
+-- @tparam[opt] PipelineOptions opts
+-- @treturn {PipelineAnswer,...}|nil for each entry, what fetch or execute would return, or
+-- `{ error = err }`
+-- @treturn dqlite.error|nil the error if nothing was sent; `index` identifies the entry
+function Connection:pipeline(list, opts)
+  return pipeline.run(state_of(self), list, opts)
+end
+
+--- Runs a script of several statements, stopping at the first failure. A transaction that the
+-- script itself has opened is then rolled back.
+-- @tparam string text statements
+-- @tparam[opt] CallOptions opts `timeout` covers the whole script
+-- @treturn int|nil the number of statements
+-- @treturn dqlite.error|nil the error; `index` and `sql` identify the statement
+function Connection:script(text, opts)
+  return script.run(state_of(self), text, script.read(text), opts)
 end
 
 -- ---- health checks, server features, releasing and closing ----

@@ -51,6 +51,141 @@ function Pool:bind()
   pool_lifecycle.bind(self)
 end
 
+-- ---- statements and transactions: each call borrows a connection ----
+
+--- Runs a statement. See `conn:execute`.
+-- @function Pool:execute
+-- @tparam string text one statement
+-- @param[options=FetchOptions] ... parameters
+-- @treturn Outcome|nil
+-- @treturn dqlite.error|nil the error
+
+--- Fetches all rows by column name. See `conn:fetch`.
+-- @function Pool:fetch
+-- @tparam string text one statement
+-- @param[options=CachedOptions] ... parameters
+-- @treturn {Row,...}|nil
+-- @treturn dqlite.error|nil the error
+
+--- Fetches all rows by position. See `conn:fetchall`.
+-- @function Pool:fetchall
+-- @tparam string text one statement
+-- @param[options=CachedOptions] ... parameters
+-- @treturn {Array,...}|nil
+-- @treturn dqlite.error|nil the error
+
+--- Fetches the first row by column name. See `conn:fetchone`.
+-- @function Pool:fetchone
+-- @tparam string text one statement
+-- @param[options=CachedOptions] ... parameters
+-- @treturn Row|nil the row; nil without an error when there is none
+-- @treturn dqlite.error|nil the error
+
+--- Fetches the first column of the first row. See `conn:fetchval`.
+-- @function Pool:fetchval
+-- @tparam string text one statement
+-- @param[options=CachedOptions] ... parameters
+-- @return the value; nil for NULL and when there is no row
+-- @treturn dqlite.error|nil the error
+
+--- Fetches the first column of all rows. See `conn:fetchcol`.
+-- @function Pool:fetchcol
+-- @tparam string text one statement
+-- @param[options=CachedOptions] ... parameters
+-- @treturn {any,...}|nil
+-- @treturn dqlite.error|nil the error
+
+--- Runs any statement and returns its rows and metadata. See `conn:query`.
+-- @function Pool:query
+-- @tparam string text one statement
+-- @param[options=CachedOptions] ... parameters
+-- @treturn Result|nil
+-- @treturn dqlite.error|nil the error
+
+--- Options for `pool:transaction`.
+-- @table PoolTransactionOptions
+-- @extends TransactionOptions
+-- @tfield[opt] number timeout seconds for all attempts together; default: the pool's
+-- @tfield[opt] int retries the maximum number of retries; default: the pool's
+-- @tfield[opt=false] bool idempotent running it twice is harmless, so it is also retried once if
+-- the response to COMMIT was lost
+
+--- Runs a function in a transaction, like Connection:transaction. The whole function is retried,
+-- including its side effects, if the server requires that (BUSY_SNAPSHOT) or if the connection was
+-- lost before COMMIT was sent. It is not retried if the COMMIT may have been applied (`ambiguous`):
+-- see `once`.
+-- @tparam fun(conn:dqlite.connection):T fn called with a connection, whose calls fail once the
+-- timeout has expired
+-- @tparam[opt] PoolTransactionOptions opts
+-- @treturn T|nil what `fn` returns, or true if it returns nothing; or nil and the error
+function Pool:transaction(fn, opts)
+  return pool_calls.transaction(self, fn, opts)
+end
+
+--- Runs a function with retries, for `once` and migrations. See dqlite.pool.calls.
+-- @local
+function Pool:transact(fn, plan, should_retry)
+  return pool_calls.transact(self, fn, plan, should_retry)
+end
+
+--- Returns a wrapper whose methods raise errors instead of returning them. See `conn:strict`.
+-- @treturn StrictPool
+function Pool:strict()
+  return strict.new(self)
+end
+
+--- Runs a statement for each set of parameters, all or nothing. See `conn:executemany`. With an
+-- iterator, which cannot be restarted, the call is not retried.
+-- @function Pool:executemany
+-- @tparam string text one statement
+-- @tparam {Parameters,...}|fun():Parameters? list parameter sets, or an iterator that returns them
+-- @tparam[opt] CallOptions opts
+-- @treturn Outcome|nil `rows_affected` is the total
+-- @treturn dqlite.error|nil the error
+
+--- Sends statements without waiting for each response. See `conn:pipeline`.
+-- @function Pool:pipeline
+-- @tparam {PipelineEntry,...} list entries `{ sql, params = {...} }`
+-- @tparam[opt] PipelineOptions opts
+-- @treturn {PipelineAnswer,...}|nil for each entry, what fetch or execute would return, or
+-- `{ error = err }`
+-- @treturn dqlite.error|nil the error
+
+--- Runs a list of statements as one transaction. See `conn:atomic`.
+-- @function Pool:atomic
+-- @tparam {AtomicEntry,...} list entries `{ sql, params = {...} }`; `required = true` is optional
+-- @tparam[opt] PipelineOptions opts
+-- @treturn {AtomicAnswer,...}|nil for each entry, what fetch or execute would return
+-- @treturn dqlite.error|nil the error; `index` identifies the entry, if one has caused it
+
+--- Runs several statements, up to the first failure. See `conn:script`. It is retried only with the
+-- `idempotent` option, since part of it may have been applied.
+-- @function Pool:script
+-- @tparam string text statements
+-- @tparam[opt] CallOptions opts
+-- @treturn int|nil the number of statements
+-- @treturn dqlite.error|nil the error
+
+--- Checks that the leader responds.
+-- @function Pool:ping
+-- @treturn true|nil
+-- @treturn dqlite.error|nil the error
+
+for name, shortcut in pairs(pool_calls.shortcuts) do Pool[name] = shortcut end
+
+-- Connection methods that make no sense on a pool, because later calls need the same connection.
+local STATEFUL_CALLS = { rows = true, prepare = true, begin = true, commit = true, rollback = true }
+
+setmetatable(Pool, {
+  __index = function(_, name)
+    return STATEFUL_CALLS[name] and function()
+      errors.misuse(("a pool has no %s: use pool:with(function(conn) ... end) and call conn:%s"
+        .. " inside it")
+        :format(name, name))
+    end
+  end,
+})
+
 -- ---- connections ----
 
 local function acquire(self, opts)
@@ -98,31 +233,7 @@ function Pool:with(fn, opts)
   return pool_calls.with(self, conn, fn, conn.public)
 end
 
---- Options for `pool:transaction`.
--- @table PoolTransactionOptions
--- @extends TransactionOptions
--- @tfield[opt] number timeout seconds for all attempts together; default: the pool's
--- @tfield[opt] int retries the maximum number of retries; default: the pool's
--- @tfield[opt=false] bool idempotent running it twice is harmless, so it is also retried once if
--- the response to COMMIT was lost
-
---- Runs a function in a transaction, like Connection:transaction. The whole function is retried,
--- including its side effects, if the server requires that (BUSY_SNAPSHOT) or if the connection was
--- lost before COMMIT was sent. It is not retried if the COMMIT may have been applied (`ambiguous`):
--- see `once`.
--- @tparam fun(conn:dqlite.connection):T fn called with a connection, whose calls fail once the
--- timeout has expired
--- @tparam[opt] PoolTransactionOptions opts
--- @treturn T|nil what `fn` returns, or true if it returns nothing; or nil and the error
-function Pool:transaction(fn, opts)
-  return pool_calls.transaction(self, fn, opts)
-end
-
---- Runs a function with retries, for `once` and migrations. See dqlite.pool.calls.
--- @local
-function Pool:transact(fn, plan, should_retry)
-  return pool_calls.transact(self, fn, plan, should_retry)
-end
+-- ---- transactions that are applied exactly once ----
 
 --- The result of `once`.
 -- @table OnceAnswer
@@ -205,116 +316,32 @@ function Pool:watch(text, params, opts)
   return watch.rows(self, text, params, opts)
 end
 
--- ---- statements: each call borrows a connection ----
+-- ---- closing and statistics ----
 
---- Runs a statement. See `conn:execute`.
--- @function Pool:execute
--- @tparam string text one statement
--- @param[options=FetchOptions] ... parameters
--- @treturn Outcome|nil
--- @treturn dqlite.error|nil the error
-
---- Fetches all rows by column name. See `conn:fetch`.
--- @function Pool:fetch
--- @tparam string text one statement
--- @param[options=CachedOptions] ... parameters
--- @treturn {Row,...}|nil
--- @treturn dqlite.error|nil the error
-
---- Fetches all rows by position. See `conn:fetchall`.
--- @function Pool:fetchall
--- @tparam string text one statement
--- @param[options=CachedOptions] ... parameters
--- @treturn {Array,...}|nil
--- @treturn dqlite.error|nil the error
-
---- Fetches the first row by column name. See `conn:fetchone`.
--- @function Pool:fetchone
--- @tparam string text one statement
--- @param[options=CachedOptions] ... parameters
--- @treturn Row|nil the row; nil without an error when there is none
--- @treturn dqlite.error|nil the error
-
---- Fetches the first column of the first row. See `conn:fetchval`.
--- @function Pool:fetchval
--- @tparam string text one statement
--- @param[options=CachedOptions] ... parameters
--- @return the value; nil for NULL and when there is no row
--- @treturn dqlite.error|nil the error
-
---- Fetches the first column of all rows. See `conn:fetchcol`.
--- @function Pool:fetchcol
--- @tparam string text one statement
--- @param[options=CachedOptions] ... parameters
--- @treturn {any,...}|nil
--- @treturn dqlite.error|nil the error
-
---- Runs any statement and returns its rows and metadata. See `conn:query`.
--- @function Pool:query
--- @tparam string text one statement
--- @param[options=CachedOptions] ... parameters
--- @treturn Result|nil
--- @treturn dqlite.error|nil the error
-
---- Runs a statement for each set of parameters, all or nothing. See `conn:executemany`. With an
--- iterator, which cannot be restarted, the call is not retried.
--- @function Pool:executemany
--- @tparam string text one statement
--- @tparam {Parameters,...}|fun():Parameters? list parameter sets, or an iterator that returns them
--- @tparam[opt] CallOptions opts
--- @treturn Outcome|nil `rows_affected` is the total
--- @treturn dqlite.error|nil the error
-
---- Sends statements without waiting for each response. See `conn:pipeline`.
--- @function Pool:pipeline
--- @tparam {PipelineEntry,...} list entries `{ sql, params = {...} }`
--- @tparam[opt] PipelineOptions opts
--- @treturn {PipelineAnswer,...}|nil for each entry, what fetch or execute would return, or
--- `{ error = err }`
--- @treturn dqlite.error|nil the error
-
---- Runs a list of statements as one transaction. See `conn:atomic`.
--- @function Pool:atomic
--- @tparam {AtomicEntry,...} list entries `{ sql, params = {...} }`; `required = true` is optional
--- @tparam[opt] PipelineOptions opts
--- @treturn {AtomicAnswer,...}|nil for each entry, what fetch or execute would return
--- @treturn dqlite.error|nil the error; `index` identifies the entry, if one has caused it
-
---- Runs several statements, up to the first failure. See `conn:script`. It is retried only with the
--- `idempotent` option, since part of it may have been applied.
--- @function Pool:script
--- @tparam string text statements
--- @tparam[opt] CallOptions opts
--- @treturn int|nil the number of statements
--- @treturn dqlite.error|nil the error
-
---- Checks that the leader responds.
--- @function Pool:ping
--- @treturn true|nil
--- @treturn dqlite.error|nil the error
-
-for name, shortcut in pairs(pool_calls.shortcuts) do Pool[name] = shortcut end
-
--- Connection methods that make no sense on a pool, because later calls need the same connection.
-local STATEFUL_CALLS = { rows = true, prepare = true, begin = true, commit = true, rollback = true }
-
-setmetatable(Pool, {
-  __index = function(_, name)
-    return STATEFUL_CALLS[name] and function()
-      errors.misuse(("a pool has no %s: use pool:with(function(conn) ... end) and call conn:%s"
-        .. " inside it")
-        :format(name, name))
-    end
-  end,
-})
-
---- Returns a wrapper whose methods raise errors instead of returning them. See `conn:strict`.
--- @treturn StrictPool
-function Pool:strict()
-  return strict.new(self)
+--- Closes the pool. Callers waiting for a connection get an error. The call waits up to `timeout`
+-- for the connections in use to be released, then aborts the rest. A second call waits again.
+-- It also waits for the functions of `lock`, which can use the pool until they end.
+-- Where it cannot wait, as in a luv callback, it returns at once and does that in the background.
+-- Outside luv's running loop this requires `timeout`: otherwise, it aborts them at once.
+-- @tparam[opt] number timeout seconds; default: the connections' `timeout`
+-- @treturn true
+function Pool:close(timeout)
+  if timeout ~= nil and (type(timeout) ~= "number" or not (timeout >= 0)) then
+    errors.misuse("close takes a number of seconds")
+  end
+  pool_lifecycle.close(self, timeout)
+  return true
 end
 
--- ---- statistics and closing ----
+function Pool:__close()
+  self:close()
+end
+
+--- Returns true until the pool is closed.
+-- @treturn boolean
+function Pool:is_open()
+  return not self.slots.is_closing
+end
 
 --- The state of a pool, and its counters since it was created. All numbers are finite, so they can
 -- be encoded as JSON.
@@ -365,31 +392,6 @@ end
 -- @treturn string
 function Pool:metrics(labels)
   return metrics.text(self:stats(), labels)
-end
-
---- Closes the pool. Callers waiting for a connection get an error. The call waits up to `timeout`
--- for the connections in use to be released, then aborts the rest. A second call waits again.
--- It also waits for the functions of `lock`, which can use the pool until they end.
--- Where it cannot wait, as in a luv callback, it returns at once and does that in the background.
--- Outside luv's running loop this requires `timeout`: otherwise, it aborts them at once.
--- @tparam[opt] number timeout seconds; default: the connections' `timeout`
--- @treturn true
-function Pool:close(timeout)
-  if timeout ~= nil and (type(timeout) ~= "number" or not (timeout >= 0)) then
-    errors.misuse("close takes a number of seconds")
-  end
-  pool_lifecycle.close(self, timeout)
-  return true
-end
-
-function Pool:__close()
-  self:close()
-end
-
---- Returns true until the pool is closed.
--- @treturn boolean
-function Pool:is_open()
-  return not self.slots.is_closing
 end
 
 function Pool:__tostring()
