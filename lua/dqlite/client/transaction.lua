@@ -1,5 +1,5 @@
 --- A transaction handle, from `conn:begin`, for code that cannot be wrapped in a single function
--- (`conn:transaction`). In Lua 5.4, `local tx <close> = conn:begin()` rolls back unless the
+-- (`conn:transaction`). In Lua 5.4, `local handle <close> = conn:begin()` rolls back unless the
 -- transaction was committed.
 -- @classmod dqlite.transaction
 
