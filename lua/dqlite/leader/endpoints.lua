@@ -36,8 +36,8 @@ local function check_no_options(list)
       key = rawget(entry, "address") == nil and next(entry)
     end
     if type(key) == "string" then
-      errors.misuse(("the list of addresses has the key '%s': pass options as the second argument")
-        :format(errors.visible(key)))
+      errors.misuse(("the list of addresses has the key '%s': options belong outside that list, as"
+        .. " in the second argument of dqlite.connect"):format(errors.visible(key)))
     end
   end
 end

@@ -357,7 +357,7 @@ describe("a pool connects on first use if it is created in", function()
 end)
 
 describe("an option inside the list of addresses", function()
-  local ADVICE = "the list of addresses has the key 'database': pass options as the second argument"
+  local ADVICE = "the list of addresses has the key 'database': options belong outside that list"
 
   for _, name in ipairs { "connect", "create_pool", "cluster" } do
     it("is refused by " .. name, function()
