@@ -84,7 +84,7 @@ end
 function draw.writes()
   return pictures.curves({ writes_panel("0", "No added latency"),
     writes_panel("2", "2 ms round trip between nodes") },
-    "Durable writes per second, as single statements",
+    "Durable writes/s, single statements",
     "Three nodes and their clients share the machine. " .. SOURCE)
 end
 
