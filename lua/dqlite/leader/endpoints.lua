@@ -29,17 +29,20 @@ local function is_store(where)
   return (kind == "table" or kind == "userdata") and type(where.get) == "function"
 end
 
+local function string_key(given)
+  for key in next, given do
+    if type(key) == "string" then return key end
+  end
+end
+
 -- Raises for `{ address, database = "shop" }` and for `{ address, { database = "shop" } }`.
 local function check_no_options(list)
-  for key, entry in next, list do
-    if key == #list and type(list[1]) == "string" and type(entry) == "table" then
-      key = rawget(entry, "address") == nil and next(entry)
-    end
-    if type(key) == "string" then
-      errors.misuse(("the list of addresses has the key '%s': options belong outside that list, as"
-        .. " in the second argument of dqlite.connect"):format(errors.visible(key)))
-    end
-  end
+  local final = list[#list]
+  local may_be_options = type(list[1]) == "string" and type(final) == "table" and not final.address
+  local key = string_key(list) or may_be_options and string_key(final)
+  if not key then return end
+  errors.misuse(("the list of addresses has the key '%s': options belong outside that list, as in"
+    .. " the second argument of dqlite.connect"):format(errors.visible(key)))
 end
 
 --- Parses the first argument of dqlite.connect. Raises unless it is an address, a list of addresses
