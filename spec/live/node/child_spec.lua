@@ -145,7 +145,7 @@ describe("a child", function()
     assert.equal("bye", good:state())
     local pid, begin = deaf:pid(), core.now()
     deaf:stop(0.2)
-    assert.is_true(core.now() - begin >= 0.199) -- the deadline is in whole milliseconds
+    assert.is_true(core.now() - begin >= 0.2)
     assert.is_true(is_gone(pid))
     for _, child in ipairs { good, deaf } do
       assert.is_nil(child:pid())

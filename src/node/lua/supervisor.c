@@ -205,6 +205,7 @@ static void await_exit(struct child *child)
       all[2].fd = -1;
       shutdown(child->process.socket, SHUT_WR);
       deadline = dqn_now() + child->timeout_ms;
+      if (child->timeout_ms > 0) deadline++; /* dqn_now rounds down */
     }
     if (ms_until(deadline) == 0) {
       dqn_kill(&child->process);
