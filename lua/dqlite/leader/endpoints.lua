@@ -38,7 +38,7 @@ end
 -- Raises for `{ address, database = "shop" }` and for `{ address, { database = "shop" } }`.
 local function check_no_options(list)
   local final = list[#list]
-  local may_be_options = type(list[1]) == "string" and type(final) == "table" and not final.address
+  local may_be_options = list_of(list[1]) and type(final) == "table" and not final.address
   local key = string_key(list) or may_be_options and string_key(final)
   if not key then return end
   errors.misuse(("the list of addresses has the key '%s': options belong outside that list, as in"

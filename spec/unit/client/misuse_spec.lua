@@ -361,7 +361,7 @@ describe("an option inside the list of addresses", function()
 
   for _, name in ipairs { "connect", "create_pool", "cluster" } do
     it("is refused by " .. name, function()
-      for _, first in ipairs { "a:1", "a:1,b:1", "dqlite://a:1/shop" } do
+      for _, first in ipairs { "a:1", "a:1,b:1", "dqlite://a:1/shop", { "a:1", "b:1" } } do
         raises(ADVICE, function() dqlite[name] { first, database = "shop" } end)
         raises(ADVICE, function() dqlite[name] { first, { database = "shop" } } end)
       end
