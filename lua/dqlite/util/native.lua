@@ -17,16 +17,16 @@ native.THIS_LUA = THIS_LUA
 -- source.
 local LUA = _VERSION:match "%d%.%d"
 local MAKE = "`make install LUA=" .. (THIS_LUA == "LuaJIT" and "luajit" or "lua" .. LUA) .. "`"
-local LUAROCKS = "`luarocks --lua-version=" .. LUA .. " make"
-local CLIENT = "in the source directory, run " .. MAKE .. " or " .. LUAROCKS .. "`"
+local FROM_SOURCE = "in the source directory, run " .. MAKE .. " or `luarocks --lua-version=" .. LUA
+  .. " make%s` as root, or the latter with --local"
 
 local function how_to_install(rock)
-  return ("in the source directory, run %s or %s rocks/%s-scm-1.rockspec`; or install the Debian"
-    .. " package %s from `make deb`"):format(MAKE, LUAROCKS, rock, rock)
+  return FROM_SOURCE:format(" rocks/" .. rock .. "-scm-1.rockspec")
+    .. "; or install the Debian package " .. rock .. " from `make deb`"
 end
 
 local HOW_TO_INSTALL = {
-  ["dqlite.core"] = CLIENT,
+  ["dqlite.core"] = FROM_SOURCE:format "",
   ["dqlite.terminal_core"] = how_to_install "luadqlite",
   ["dqlite.node_core"] = "on Linux, install libdqlite, SQLite and libuv (Debian: libdqlite-dev,"
     .. " libsqlite3-dev, libuv1-dev), then, " .. how_to_install "lua-dqlite-node",

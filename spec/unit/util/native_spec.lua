@@ -170,6 +170,7 @@ describe("a Lua module that is not installed", function()
       local text = failure_of(code)
       assert.match("'\n\tno rock or package '" .. rock .. "' (", text, 1, true)
       assert.match(" make rocks/" .. rock .. "-scm-1.rockspec", text, 1, true)
+      assert.match("as root, or the latter with --local", text, 1, true)
     end)
   end
 
