@@ -206,7 +206,7 @@ for _, name in ipairs(machine.FILE_SYSTEMS) do
     before_each(function()
       rig = rigs.start(1)
       node, conn = rig[1], assert(rig.cluster:connect(patient { database = "first" }))
-      node:plan "slow 0 0 write open-*" -- only records these calls
+      node:record_filling()
     end)
     after_each(function()
       conn:close()
@@ -238,9 +238,14 @@ for _, name in ipairs(machine.FILE_SYSTEMS) do
       assert.equal(0, (node:count_filled_segments()))
       write_until_allocated(100000)
       assert.is_nil(node:first_hit())
-      rig:await("its segments are filled", function()
+      rig:await("it uses a filled segment", function()
         write(16, 10)
-        return node:count_filled_segments() == 3
+        return node:has_reached_filled_segment()
+      end)
+      rig:await("its segments are filled", function()
+        local filled, total = node:count_filled_segments()
+        if filled == 2 and total == 2 then write(1, 10) end -- a snapshot has left only the spares
+        return filled == 3
       end)
     end)
 

@@ -246,9 +246,26 @@ function Machine:has(name)
   return uv.fs_stat(self.dir .. "/" .. name) ~= nil
 end
 
+--- Sets a plan that only records the writes that fill a segment with zeros.
+function Machine:record_filling()
+  self:plan "slow 0 0 write open-*"
+end
+
+--- Has it closed all segments before the first that it filled since `record_filling`? This stays
+-- true, whereas a busy node may never have all of its spares filled at the same time.
+function Machine:has_reached_filled_segment()
+  local first = tonumber((self:first_hit() or ""):match "%d+$")
+  if not first then return false end
+  for number in table.concat(scratch.names(self.data), " "):gmatch "open%-(%d+)" do
+    if tonumber(number) < first then return false end
+  end
+  return true
+end
+
 --- Returns how many of its open segments are filled with zeros or entries, and how many it has.
-function Machine:count_filled_segments()
-  local _, output = sh("filefrag -v %s/open-*", self.data)
+-- @tparam[opt] string name of the only segment to count
+function Machine:count_filled_segments(name)
+  local _, output = sh("filefrag -v %s/%s", self.data, name or "open-*")
   local filled, total = 0, 0
   for extents in output:gmatch "File size of %S+ is 8388608 (.-) found" do
     filled, total = filled + (extents:find "unwritten" and 0 or 1), total + 1

@@ -64,9 +64,9 @@ local function kill_at(skip, pattern, seconds)
   await_kill(seconds or 3)
 end
 
-local function has_only_filled_segments(node)
-  local filled, total = node:count_filled_segments()
-  return filled > 1 and filled == total
+local function has_torn_filled_segment(node)
+  local name = (node:first_hit() or ""):match "^tear append (%S+)"
+  return name and node:count_filled_segments(name) == 1
 end
 
 -- Each scene gets the first victim, and returns when all victims are to crash.
@@ -89,8 +89,9 @@ end
 
 -- In a segment that was filled with zeros, the file system's journal hides no part of a torn write.
 function scenes.torn_filled(node)
-  if machine.fills_segments then
-    rig:await("its segments are filled", function() return has_only_filled_segments(node) end)
+  if machine.fills_segments and not node.checkout then -- 3.2.0 fills none
+    node:record_filling()
+    rig:await("it uses a filled segment", function() return node:has_reached_filled_segment() end)
   end
   scenes.torn(node)
 end
@@ -223,7 +224,7 @@ local function play(name, count, cuts_power)
   scenes[name](victims[1])
   machine.crash(victims, cuts_power)
   for key, is_true in pairs { rounds = true, power_cuts = cuts_power, all_down = count == #rig,
-    filled = cuts_power and has_only_filled_segments(victims[1]),
+    filled = cuts_power and has_torn_filled_segment(victims[1]),
     planned = name ~= "random" and victims[1]:first_hit() } do
     totals[key] = totals[key] + (is_true and 1 or 0)
   end
@@ -249,7 +250,7 @@ describe("three machines", function()
     print(("\n%d rounds: %d with a power cut, %d with all nodes down, %d at a chosen file call")
       :format(totals.rounds, totals.power_cuts, totals.all_down, totals.planned))
     if machine.has_power_switch then
-      print(("The file system was %s; %d power cuts hit a node whose segments were all filled")
+      print(("The file system was %s; %d power cuts tore a write in a filled segment")
         :format(machine.file_system, totals.filled))
     end
     print(("%d atomic lists were confirmed"):format(totals.lists))
