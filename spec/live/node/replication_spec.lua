@@ -2,6 +2,7 @@
 -- Tags: #luv #lua5.4 (for spec.support.raft_network)
 local ask = require "spec.support.ask"
 local cluster = require "spec.support.cluster"
+local core = require "dqlite.core"
 local damage = require "spec.support.damage"
 local eventually = require "spec.support.eventually"
 local new_network = require "spec.support.raft_network"
@@ -61,6 +62,21 @@ local function acknowledged(bytes)
   return response.last_index
 end
 
+-- Waits until the follower has all entries, and fewer than `limit` of them follow its snapshot.
+-- Raft skips a snapshot that falls due while it writes another, and tries again only at the next
+-- entry. Those entries must be rare, or the next snapshot would be out of date too.
+local function await_follower(limit)
+  local written_at = core.now()
+  eventually("it has caught up", function()
+    base, last = follower:snapshot().index, leader:last_index()
+    if stored ~= last then return false end
+    if last - base < limit then return true end
+    if core.now() - written_at < 1 then return false end
+    write(1)
+    written_at = core.now()
+  end)
+end
+
 -- Starts a standby, which never stands for election, and then cuts it off from its leader.
 -- Its snapshot, if any, is "installed", so that its log begins there, or its "own".
 local function start(snapshot)
@@ -72,11 +88,7 @@ local function start(snapshot)
   nodes.snapshot_entries = snapshot == "own" and TRAILING or NEVER
   follower = nodes:add_node "standby"
   if snapshot == "own" then nodes:compact_log(follower) else write(3) end
-  last = leader:last_index()
-  eventually("it has caught up", function()
-    base = follower:snapshot().index
-    return stored == last and (snapshot ~= "own" or last - base < TRAILING)
-  end)
+  await_follower(snapshot == "own" and TRAILING or NEVER)
   network:set(leader, follower, "hold")
   network:set(follower, leader, "hold")
   if snapshot ~= "own" then return end
