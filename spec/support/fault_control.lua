@@ -25,8 +25,10 @@ function fault_control.set(dir, what, value)
 end
 
 --- Returns the first call that the last plan has affected, or nil.
-function fault_control.first_hit(dir)
-  return scratch.read(dir .. ".done"):match "[^\n]+"
+-- @tparam string dir
+-- @tparam[opt] string action of that plan, to ignore a late call under the plan that it replaced
+function fault_control.first_hit(dir, action)
+  return scratch.read(dir .. ".done"):match((action or "") .. "[^\n]+")
 end
 
 return fault_control

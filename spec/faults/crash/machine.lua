@@ -176,8 +176,9 @@ function Machine:plan(plan, ...)
 end
 
 --- Returns the first call that its last plan has affected, or nil.
-function Machine:first_hit()
-  return faults.first_hit(self.disk)
+-- @tparam[opt] string action as for fault_control.first_hit
+function Machine:first_hit(action)
+  return faults.first_hit(self.disk, action)
 end
 
 --- Names the machines that die with this one when its plan kills it.

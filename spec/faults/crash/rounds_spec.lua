@@ -10,6 +10,7 @@ local machine = require "spec.faults.crash.machine"
 local random = require "spec.support.random"
 local rigs = require "spec.faults.crash.rig"
 local scale = require "spec.support.scale"
+local watchdog = require "spec.support.watchdog"
 
 local ROUNDS, SEED = scale.count(4), tonumber(os.getenv "SEED" or 1)
 local MIXED = os.getenv "MIXED"
@@ -65,7 +66,7 @@ local function kill_at(skip, pattern, seconds)
 end
 
 local function has_torn_filled_segment(node)
-  local name = (node:first_hit() or ""):match "^tear append (%S+)"
+  local name = (node:first_hit "tear" or ""):match "append (%S+)"
   return name and node:count_filled_segments(name) == 1
 end
 
@@ -84,7 +85,7 @@ end
 function scenes.torn(node)
   local pattern = generator:pick { "append open-* 0 *", "append *", "append * * ?????*" }
   node:plan("tear %d %d %s", upto(1), upto(1e6), pattern)
-  await_kill(3)
+  await_kill(watchdog.SECONDS)
 end
 
 -- In a segment that was filled with zeros, the file system's journal hides no part of a torn write.
@@ -225,7 +226,7 @@ local function play(name, count, cuts_power)
   machine.crash(victims, cuts_power)
   for key, is_true in pairs { rounds = true, power_cuts = cuts_power, all_down = count == #rig,
     filled = cuts_power and has_torn_filled_segment(victims[1]),
-    planned = name ~= "random" and victims[1]:first_hit() } do
+    planned = name ~= "random" and victims[1]:first_hit(name:find "^torn" and "tear") } do
     totals[key] = totals[key] + (is_true and 1 or 0)
   end
   victims[1]:plan()
