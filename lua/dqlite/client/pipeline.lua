@@ -17,7 +17,7 @@ local server_features = require "dqlite.client.server_features"
 local statement_info = require "dqlite.client.statement_info"
 local typed_columns = require "dqlite.client.typed_columns"
 
-local ipairs, pairs, setmetatable = ipairs, pairs, setmetatable
+local ipairs, setmetatable = ipairs, setmetatable
 
 local pipeline = {}
 
@@ -31,7 +31,7 @@ local params_of = entries.params_of
 -- Flags from dqlite.client.statement_info that change how the whole pipeline is checked or sent,
 -- even if only one of its statements has them.
 local TRAITS = {
-  "writes", "fails", "makes_fail", "returning", "rollback", "temporary",
+  "writes", "fails", "needs_guard", "returning", "rollback", "temporary",
   "disables_foreign_keys", "suspected", "is_read", "limits_pages",
 }
 
@@ -230,10 +230,10 @@ local function run(conn, batch)
 end
 
 -- Maps a statement flag (see TRAITS) to the check that must pass before the pipeline is sent. Each
--- check runs once, on the first statement that has the flag.
+-- check runs once, in the order of TRAITS, on the first statement that has the flag.
 local CHECKS = {
   returning = preflight.check_returning,
-  makes_fail = preflight.check_fail,
+  needs_guard = preflight.check_guard,
   temporary = preflight.check_temporary,
   disables_foreign_keys = preflight.check_foreign_keys,
   limits_pages = preflight.check_ahead,
@@ -243,9 +243,9 @@ local CHECKS = {
 
 local function check_and_run(conn, batch)
   local ready, err = preflight.check_ahead(conn, batch.widest)
-  for trait, check in pairs(CHECKS) do
-    local i = batch.first[trait]
-    if ready and i then
+  for _, trait in ipairs(TRAITS) do
+    local i, check = batch.first[trait], CHECKS[trait]
+    if ready and i and check then
       local info = batch.infos[i]
       ready, err = check(conn, info, params_of(info, batch.entries[i], batch.counts[i]))
     end

@@ -62,17 +62,21 @@ function preflight.check_returning(conn, info)
   }
 end
 
---- Rejects CREATE statements whose table or trigger uses the FAIL conflict clause. FAIL keeps the
--- rows written before an error, which crashes a node that lacks this project's guard.
+local NO_FAIL = "FAIL as a conflict clause needs a guarded node: use ABORT"
+local NO_VACUUM = "VACUUM needs guarded nodes: others can crash, or fail to start, once a database"
+  .. " has shrunk. Free pages are reused without VACUUM"
+
+--- Rejects statements that would crash an unguarded node later: VACUUM, and those that create a
+-- table or trigger with the FAIL conflict clause, which keeps the rows written before an error.
 -- @tparam table conn a connection with a call in progress
 -- @tparam table info from dqlite.client.statement_info
 -- @treturn true|nil
 -- @treturn table|nil the error
-function preflight.check_fail(conn, info)
-  if not info.makes_fail or conn.core:is_guarded() then return true end
+function preflight.check_guard(conn, info)
+  if not info.needs_guard or conn.core:is_guarded() then return true end
   return nil, errors.new {
     kind = "unsupported",
-    message = "FAIL as a conflict clause needs a guarded node: use ABORT",
+    message = info.verb == "VACUUM" and NO_VACUUM or NO_FAIL,
     address = conn.address,
     sql = info.text,
   }
@@ -209,7 +213,7 @@ function preflight.check_ahead(conn, info, ...)
   end
   if ready then ready, err = check_param_count(conn, info) end
   if ready then ready, err = preflight.check_returning(conn, info) end
-  if ready then ready, err = preflight.check_fail(conn, info) end
+  if ready then ready, err = preflight.check_guard(conn, info) end
   if ready then ready, err = preflight.check_temporary(conn, info) end
   if ready then ready, err = preflight.check_foreign_keys(conn, info) end
   if ready then ready, err = typed_columns.check(conn, info, ...) end

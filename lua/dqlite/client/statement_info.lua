@@ -133,7 +133,7 @@ local ENDS = { commit = true, rollback = true }
 -- True if the statement can be sent directly, without the checks in dqlite.client.preflight.
 -- Transaction control never is, so that Lua sees each transaction begin and end.
 local function is_plain(info)
-  return not (info.returning or info.fails or info.makes_fail or info.temporary or info.releases
+  return not (info.returning or info.fails or info.needs_guard or info.temporary or info.releases
     or info.disables_foreign_keys or info.suspected or info.control
     or info.limits_pages or info.params > statement_info.MAX_PORTABLE_PARAMS)
 end
@@ -170,7 +170,8 @@ local function examine(text, scanned)
     -- A write with OR FAIL, which keeps the rows written before an error. Outside a transaction,
     -- that crashes libdqlite 1.18.
     fails = scanned.fails and changes,
-    makes_fail = scanned.fails and effect == "define", -- defines a table or trigger with FAIL
+    -- VACUUM, or a table or trigger with FAIL: these crash an unguarded node later.
+    needs_guard = effect == "define" and (scanned.fails or scanned.verb == "VACUUM"),
     counts = changes, -- its result includes rows_affected
     inserts = inserts and changes, -- its result includes last_insert_id
     -- What an earlier statement must have done on the connection: "inserts" for

@@ -25,8 +25,7 @@ describe("a large temporary file", function()
 
   it("of VACUUM does not harm the server", function()
     assert(conn:execute("INSERT INTO t " .. SELECT))
-    local done, err = conn:execute "VACUUM"
-    if not done then assert.equal("unsupported", err.kind) end -- 1.13 to 1.18.1
+    live.fails("unsupported", conn:execute "VACUUM")
     assert.equal(1200, conn:fetchval "SELECT count(*) FROM t")
   end)
 

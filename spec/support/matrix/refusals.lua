@@ -11,6 +11,7 @@ end
 return {
   { "PRAGMA optimize cannot be used", function() return true end }, -- see docs/limits.md
   { "VACUUM would destroy the database with this version", function() return true end },
+  { "VACUUM needs guarded nodes", function(cell) return not cell.is_guarded end },
   { "cannot run through a pool", function(cell)
     return cell.is_pooled
       and (cell.class == "connection change" or cell.class == "transaction control")

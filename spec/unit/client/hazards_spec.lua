@@ -214,10 +214,41 @@ describe("a write that may fail and keep rows", function()
   end)
 end)
 
+describe("VACUUM on an unguarded node", function()
+  after_each(fake.verify)
+
+  it("is refused on every path", function()
+    each_version(function(version)
+      local conn, server = fake.open(version)
+      paths.each(function(path)
+        if path.rows or path.many or path.prepared then return end -- these accept no VACUUM at all
+        for _, text in ipairs { "VACUUM", '/**/ vacuum"main";', "; VACUUM temp" } do
+          refused(conn, server, path, text, "unsupported")
+        end
+      end)
+    end)
+  end)
+
+  it("is refused with the whole pipeline, after another statement that is checked", function()
+    each_version(function(version)
+      local conn, server = fake.open(version)
+      local _, err = conn:pipeline { { "CREATE TEMP TABLE u (a)" }, { WRITE }, { "VACUUM" } }
+      assert.matches("unsupported: VACUUM needs guarded nodes", tostring(err))
+      assert.equal(0, #server.applied)
+    end)
+  end)
+
+  it("ends a script, whose earlier statements stay applied", function()
+    local conn, server = fake.open "1.18.6"
+    assert.equal("unsupported", select(2, conn:script(WRITE .. "; VACUUM; " .. WRITE)).kind)
+    assert.equal(1, #server.applied)
+  end)
+end)
+
 describe("a statement that needs temporary files", function()
   after_each(fake.verify)
 
-  local texts = { "VACUUM", "CREATE TEMP TABLE u (a)", "CREATE TABLE temp.u AS SELECT a FROM t" }
+  local texts = { "CREATE TEMP TABLE u (a)", "CREATE TABLE temp.u AS SELECT a FROM t" }
 
   it("uses memory for them, on every path", function()
     for _, text in ipairs(texts) do
