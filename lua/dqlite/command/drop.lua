@@ -4,8 +4,10 @@
 
 local contents = require "dqlite.cluster.database"
 local core = require "dqlite.core"
+local errors = require "dqlite.error"
 local handshake = require "dqlite.protocol.handshake"
 local limits = require "dqlite.shared.limits"
+local node_status = require "dqlite.cluster.node_status"
 local output = require "dqlite.command.output"
 
 local drop = { summary = "Remove a database." }
@@ -47,7 +49,14 @@ local function measure(conn)
   return nil, failed or handshake.missing(conn.database)
 end
 
+-- A guarded leader would replicate the VACUUM. Before libdqlite 1.15, "shop" can open "shop_prod".
+local UNGUARDED = "nothing was changed, because %s is not guarded, and removing a database can"
+  .. " damage such a node or its other databases. Use DROP TABLE for the tables you no longer need"
+
 function drop.run(args, context)
+  local unguarded, failed = node_status.find_unguarded(context:cluster())
+  if unguarded == nil then return nil, failed end
+  if unguarded then return nil, UNGUARDED:format(errors.visible(unguarded)) end
   local conn, err = context:cluster():connect { database = args.database, create = true }
   if not conn then return nil, err end
   local size, done

@@ -1,0 +1,101 @@
+-- What the command refuses or omits on unguarded nodes (docs/older-nodes.md).
+local cluster = require "spec.support.cluster"
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local node_status = require "dqlite.cluster.node_status"
+local operator = require "spec.live.command.operator"
+local patient = require "spec.support.patient"
+local plain = require "spec.support.round_trip.plain"
+local scratch = require "spec.support.scratch"
+local services = require "spec.support.services"
+
+local place, shell, nodes, admin
+
+-- Starts a leader with the database "shop", and a standby. Each is "guarded" or "unguarded".
+local function start(leader, standby)
+  shell, nodes = operator(place.path, { nodes = 1, guarded = leader == "guarded" })
+  nodes.guarded = standby == "guarded"
+  if standby then nodes:add_node "standby" end
+  admin = assert(dqlite.cluster(nodes:addresses(), patient()))
+  assert.equal("", shell "luadqlite sql shop 'CREATE TABLE t AS SELECT 7 AS a'")
+end
+
+-- Unlike a connection, a dump creates no database.
+local function exists(database, node)
+  local files, err = admin:dump(database, { address = node and node.address })
+  assert(files or err.name == "DQLITE_NOTFOUND", err)
+  return files ~= nil and files[database] ~= ""
+end
+
+local function value_of(query)
+  return tonumber(shell(("luadqlite sql --format csv shop '%s' | tail -n 1"):format(query)))
+end
+
+local function new_file(script)
+  local path = place:fresh "file"
+  scratch.write(path, "")
+  local file = plain.open(path)
+  for text in script:gmatch "[^;]+" do assert(file:run(text)) end
+  file:close()
+  return path
+end
+
+before_each(function() place = scratch.new() end)
+
+after_each(function()
+  cluster.stop_all()
+  place:close()
+end)
+
+describe("drop", function()
+  for _, kinds in ipairs { { "unguarded" }, { "guarded", "unguarded" } } do
+    it("is refused before it opens a database: " .. table.concat(kinds, ", "), function()
+      start(kinds[1], kinds[2])
+      for _, name in ipairs { "shop", "sho", "other" } do
+        assert.matches(nodes.nodes[#kinds].address .. " is not guarded.*status 1\n$",
+          shell("luadqlite drop " .. name))
+      end
+      assert.is_false(exists "other")
+      assert.equal(7, value_of "SELECT a FROM t")
+    end)
+  end
+
+  it("works while a member is down", function()
+    start("guarded", "guarded")
+    nodes.nodes[2]:kill()
+    assert.matches("^shop: dropped[^\n]*\n$", shell "luadqlite drop shop")
+  end)
+end)
+
+describe("the search for an unguarded member", function()
+  it("finds a leader that is too busy for the health check", function()
+    start "unguarded"
+    local health = assert(admin:health())
+    health.nodes[1].answers, health.nodes[1].guarded = false, nil
+    rawset(admin, "health", function() return health end)
+    assert.equal(nodes.nodes[1].address, node_status.find_unguarded(admin))
+  end)
+
+  it("does not count a machine of ours that is waiting to join", function()
+    local machines = services.plan(2)
+    finally(function() machines:stop() end)
+    start "guarded"
+    machines[1]:start()
+    assert(nodes.nodes[1]:send("ADD", { id = "9", address = machines[1].address }):receive())
+    eventually("the machine responds", function() return admin:health().nodes[2].waits end)
+    assert.is_false((node_status.find_unguarded(admin)))
+  end)
+end)
+
+describe("a restore in steps #quota", function()
+  for _, standby in ipairs { "guarded", "unguarded" } do
+    it("runs VACUUM only if the standby is guarded, and it is " .. standby, function()
+      start("guarded", standby)
+      assert.equal("", shell [[luadqlite sql shop 'DROP TABLE t;
+        CREATE TABLE large AS SELECT zeroblob(1e6); DROP TABLE large']])
+      assert(admin:restore("shop", new_file "CREATE TABLE t AS SELECT 8 AS a"))
+      assert.equal(8, value_of "SELECT a FROM t")
+      assert.equal(standby == "guarded", value_of "PRAGMA page_count" < 200)
+    end)
+  end
+end)
