@@ -23,7 +23,10 @@ local function list_names(context)
   local cluster = context:cluster()
   local health, err = context:health()
   if not health then return nil, err end
-  if not server_version.is_safe(cluster, health.nodes) then return nil, CANNOT_LIST end
+  local leader, failed = cluster:leader() -- it may have been too busy for the health check
+  if not leader then return nil, failed end
+  local can_list = cluster.trusted.is_guarded and server_version.is_safe(cluster, health.nodes)
+  if not can_list then return nil, CANNOT_LIST end
   local conn, rows
   conn, err = cluster:connect { database = write_probe.DATABASE, create = true }
   if not conn then return nil, err end

@@ -87,7 +87,7 @@ local function try_marker(cluster)
   local is_written, failed = write_probe.write(cluster, health, marker)
   if is_written then return marker end
   return nil, failed and errors.describe(failed)
-    or "a member is not guarded, or its protection could not be determined"
+    or "a member is not guarded. Back up each database by its name, without --dir"
 end
 
 -- Writes a marker, retrying until --timeout in case an election is in progress.

@@ -9,6 +9,8 @@ local plain = require "spec.support.round_trip.plain"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
 
+local VERSION = require "dqlite.node_core".version_number()
+
 local place, shell, nodes, admin
 
 -- Starts a leader with the database "shop", and a standby. Each is "guarded" or "unguarded".
@@ -98,4 +100,22 @@ describe("a restore in steps #quota", function()
       assert.equal(standby == "guarded", value_of "PRAGMA page_count" < 200)
     end)
   end
+end)
+
+describe("the database of the test write", function()
+  for _, leader in ipairs { "guarded", "unguarded" } do
+    it("is added only from 1.18.3 on, under a leader that is " .. leader, function()
+      start(leader, "unguarded")
+      eventually("the standby has a copy", function() return exists("shop", nodes.nodes[2]) end)
+      assert.not_matches("status %d\n$", shell "luadqlite status; luadqlite backup shop copy.db")
+      shell "luadqlite databases; luadqlite backup --all set"
+      assert.equal(VERSION >= 11803, exists ".luadqlite")
+    end)
+  end
+
+  it("is not added in order to ask an unguarded leader for its databases", function()
+    start "unguarded"
+    assert.matches("only if all nodes are guarded", shell "luadqlite databases")
+    assert.is_false(exists ".luadqlite")
+  end)
 end)
