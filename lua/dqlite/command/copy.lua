@@ -10,9 +10,12 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local file_check = require "dqlite.cluster.file_check"
 local cluster_member = require "dqlite.cluster.member"
+local handshake = require "dqlite.protocol.handshake"
+local node_list = require "dqlite.util.node_list"
 local output = require "dqlite.command.output"
 local requests = require "dqlite.protocol.requests"
 local schemas = require "dqlite.cluster.restore_schema"
+local server_version = require "dqlite.command.server_version"
 local source = require "dqlite.cluster.restore_source"
 local write_probe = require "dqlite.command.write_probe"
 
@@ -30,6 +33,41 @@ local HEARTBEAT_SECONDS = 1 -- within this time, a follower learns of all earlie
 -- Just under 2 GiB. A node crashes (libdqlite 1.11.1) or refuses if a dump, including the WAL,
 -- reaches that size.
 local MAX_DATABASE_BYTES = 2000 * 1024 * 1024
+
+-- Returns whether a node's copy is larger than `bytes`, or nil and the error. The transfer ends
+-- there with a protocol error. A corrupt copy counts as larger.
+local function is_larger(cluster, address, database, bytes)
+  local files, err = cluster_member.ask(cluster, cluster_member.at(cluster, address),
+    cluster.settings.timeout, requests.dump, database, bytes)
+  if files or err.name == "DQLITE_NOTFOUND" then return false end
+  if err.kind == "protocol" or err.name == "SQLITE_CORRUPT" then return true end
+  return nil, output.describe(err) .. ". If the database is larger than 2 GB, do not try again: its"
+    .. " dump crashes this libdqlite. Use `luadqlite backup --dir` on a copy of a node's directory"
+end
+
+local function find_follower(health)
+  for _, node in ipairs(health.nodes) do
+    local has_copy = node.role == "voter" or node.role == "standby"
+    if has_copy and node.answers and node.address ~= health.leader then return node.address end
+  end
+end
+
+--- Refuses a name that opening would create on a leader which several databases can crash. Only a
+-- dump tells that. Since it blocks writes, the leader only confirms that a follower has no copy.
+-- @tparam table cluster
+-- @tparam table health from cluster:health()
+-- @tparam string database
+-- @return true, or nil and the error
+function copy.check_name(cluster, health, database)
+  local leader = health.leader
+  if not leader or (node_list.find_address(health.nodes, leader) or {}).guarded then return true end
+  if server_version.read(cluster, leader) ~= server_version.RISKY then return true end
+  local follower, exists, err = find_follower(health), false, nil
+  if follower then exists, err = is_larger(cluster, follower, database, contents.BLANK_BYTES) end
+  if exists == false then exists, err = is_larger(cluster, leader, database, 0) end
+  if exists then return true end
+  return nil, err or handshake.missing(database)
+end
 
 --- Checks on the leader that a database exists and is small enough to dump. A database that the
 -- leader cannot read passes, since other nodes may have an intact copy.
@@ -242,14 +280,17 @@ end
 -- @tparam string database
 -- @tparam string path of the file, which is replaced
 -- @tparam[opt] boolean must_be_current fail if the copy may be stale, even if `path` is a new file
+-- @tparam[opt] boolean may_be_mistyped run `check_name` first
 -- @treturn number|nil its size in bytes
 -- @return the error
-function copy.from_cluster(context, database, path, must_be_current)
+function copy.from_cluster(context, database, path, must_be_current, may_be_mistyped)
   local cluster = context:cluster()
   context:progress "querying the nodes"
   local health, err = survey(context, not (must_be_current or copy.exists(path)))
   if not health then return nil, err end
-  local size = 0
+  local exists, size = true, 0
+  if may_be_mistyped then exists, err = copy.check_name(cluster, health, database) end
+  if not exists then return nil, err end
   if health.leader then size, err = copy.check_size(cluster, database) end
   if not size then return nil, err end
   local address, reason = choose_node(context, health, database, path, must_be_current)

@@ -2,9 +2,11 @@
 -- @module dqlite.command.dot_commands
 
 local cancel = require "dqlite.command.cancel"
+local classes = require "dqlite.util.class"
 local completion = require "dqlite.command.completion"
 local databases = require "dqlite.command.databases"
 local errors = require "dqlite.error"
+local handshake = require "dqlite.protocol.handshake"
 local output = require "dqlite.command.output"
 
 local table, error, ipairs = table, error, ipairs
@@ -37,7 +39,7 @@ local function print_list(session, list, pattern, suffix)
   for _, text in ipairs(list) do output.write(output.printable(text), suffix) end
   if list[1] then return end
   error(pattern and "No table matches " .. errors.visible(pattern) .. "."
-    or ("Database %s does not exist or has no tables."):format(session.database), 0)
+    or handshake.missing(session.database, classes.state_of(session.conn).channel), 0)
 end
 
 local function show_tables(session, pattern)

@@ -2,6 +2,7 @@
 -- into statements, and running one. Failures are raised.
 -- @module dqlite.command.statement
 
+local classes = require "dqlite.util.class"
 local contents = require "dqlite.cluster.database"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
@@ -100,7 +101,7 @@ end
 -- first use, so being empty is the only sign of a mistyped name.
 local function check_name(conn)
   if conn:is_open() and conn:fetchval("SELECT " .. contents.EXISTS) == 0 then
-    error(handshake.missing(conn.database), 0)
+    error(handshake.missing(conn.database, classes.state_of(conn).channel), 0)
   end
 end
 

@@ -33,11 +33,19 @@ handshake.EXISTS = "SELECT 1 FROM sqlite_schema"
   .. [[ WHERE name NOT LIKE 'sqlite\_%' ESCAPE '\' LIMIT 1]]
 local TABLES = { sql = handshake.EXISTS }
 
+--- Follows the name of an empty database that was opened on an unguarded node, which keeps it.
+handshake.MAY_BE_NEW = "has no tables. If the name is wrong, opening it on this unguarded node may"
+  .. " have just created it"
+
 --- Returns the error message for a database that does not exist or has no tables.
 -- @tparam string database
+-- @tparam[opt] table channel on which it was opened
 -- @treturn string
-function handshake.missing(database)
-  return ("there is no database %s, or it has no tables"):format(errors.visible(database))
+function handshake.missing(database, channel)
+  local text = channel and not channel.core:is_guarded()
+    and "the database %s " .. handshake.MAY_BE_NEW .. ": see docs/older-nodes.md"
+    or "there is no database %s, or it has no tables"
+  return text:format(errors.visible(database))
 end
 
 local function find_tables(channel, settings, deadline)
@@ -48,7 +56,7 @@ local function find_tables(channel, settings, deadline)
     kind = "sql",
     code = 14,
     name = "SQLITE_CANTOPEN",
-    message = handshake.missing(settings.database),
+    message = handshake.missing(settings.database, channel),
     address = channel.address,
   }
 end

@@ -125,7 +125,7 @@ describe("the prompt", function()
     launch "sql shop '.tables t%' </dev/null | cat":expect "t\n[status 0]"
     launch "sql shop .databases":expect("shop  ", "[status 0]")
     launch(("--cluster dqlite://%s/shop sql .tables"):format(node.address)):expect "t\n[status 0]"
-    launch "sql shpo .schema":expect("Database shpo does not exist", "[status 1]")
+    launch "sql shpo .schema":expect("there is no database shpo", "[status 1]")
     launch "sql shop .nothing":expect("Unknown command .nothing", "[status 1]")
   end)
 

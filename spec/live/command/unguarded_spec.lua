@@ -119,3 +119,25 @@ describe("the database of the test write", function()
     assert.is_false(exists ".luadqlite")
   end)
 end)
+
+describe("a mistyped name", function()
+  local IS_RISKY = VERSION >= 11200 and VERSION < 11803
+  local CREATED = "has no tables%. If the name is wrong, .* may have just created it"
+
+  it("is not opened by backup and check with libdqlite 1.12 to 1.18.2", function()
+    start("unguarded", "unguarded")
+    for _, command in ipairs { "backup typo copy.db", "check typo" } do
+      assert.matches((IS_RISKY and "there is no database typo" or CREATED) .. ".*status 1\n$",
+        shell("luadqlite " .. command))
+    end
+    assert.equal(not IS_RISKY, exists "typo")
+  end)
+
+  it("is reported as possibly created by the other commands", function()
+    start "unguarded"
+    for _, command in ipairs { "status typo", "sql typo 'SELECT * FROM t'", "sql typo .tables",
+      "sql typo --insert-into t /dev/null" } do
+      assert.matches(CREATED, shell("luadqlite " .. command))
+    end
+  end)
+end)

@@ -45,7 +45,7 @@ live.each("a connection", function(server)
     for _ = 1, 2 do -- the server knows the name the second time
       local err = live.fails("sql", dqlite.connect(where, opts))
       assert.equal("SQLITE_CANTOPEN", err.name)
-      assert.matches("there is no database " .. name, err.message, 1, true)
+      assert.matches("database " .. name:gsub("%p", "%%%0") .. ".* has no tables", err.message)
       live.fails("sql", dqlite.create_pool(where, opts))
     end
     assert(server:connect { database = name }:execute "CREATE TABLE t (a)")
