@@ -275,4 +275,25 @@ function file_check.classify(file)
   return { kind = "intact", violation = found.violation }
 end
 
+--- Looks for a row that violates a CHECK constraint, or makes one raise an error. This takes a
+-- copy, since SQLite ignores these constraints in a read-only file.
+-- @tparam table file of dqlite.cluster.restore_source
+-- @treturn string|nil SQLite's message
+-- @treturn dqlite.error|nil the error if the check could not be run
+function file_check.find_failed_check(file)
+  local tables, err = file:select "SELECT 1 FROM sqlite_schema WHERE sql LIKE '%CHECK%'"
+  if not (tables and tables[1]) then return nil, err end
+  local copy, failed = file:scratch_copy()
+  if not copy then return nil, failed end
+  copy.file:drop_modules()
+  local rows, raised = copy:query("PRAGMA quick_check" .. ALL_COMPLAINTS)
+  repeat
+    if rows then rows, raised = copy:rows(1) end
+  until not (rows and rows[1]) or rows[1][1]:find "^CHECK "
+  copy:close()
+  if rows then return rows[1] and errors.visible(rows[1][1]) end
+  if file_check.is_schema_error(raised) then return nil, raised end
+  return reason_of(raised)
+end
+
 return file_check

@@ -141,3 +141,45 @@ describe("a mistyped name", function()
     end
   end)
 end)
+
+describe("a restore of rows that violate a CHECK", function()
+  local function file_with(column, value)
+    return new_file(([[CREATE TABLE t (a %s); PRAGMA ignore_check_constraints = ON;
+      INSERT INTO t VALUES (%s)]]):format(column, value))
+  end
+
+  local function assert_refused(path, reason)
+    for _, database in ipairs { "shop", "other" } do
+      local _, err = admin:restore(database, path, { replace = true })
+      assert.matches("unsupported: nothing was changed.*" .. reason, tostring(err))
+    end
+    assert.is_false(exists "other")
+    assert.equal(7, value_of "SELECT a FROM t")
+  end
+
+  it("is refused if any member is unguarded", function()
+    start("guarded", "unguarded")
+    assert_refused(file_with("CHECK (a > 0)", 0), "CHECK constraint failed in t")
+    assert_refused(file_with("check (json(a) NOTNULL)", "'{'"), "malformed JSON")
+    local _, err = admin:restore("other", new_file [[CREATE TABLE t (a); INSERT INTO t VALUES (1);
+      PRAGMA writable_schema = ON;
+      UPDATE sqlite_schema SET sql = 'CREATE TABLE t (a CHECK (f(a)))']])
+    assert.matches("--extension", err.message, 1, true) -- the rows may be valid
+    assert(admin:restore("shop", file_with("CHECK (a > 0)", 1), { replace = true }))
+  end)
+
+  it("is refused from a read-only file, whose constraints SQLite ignores", function()
+    start "unguarded"
+    local path = file_with("CHECK (a > 0)", 0)
+    assert.matches("CHECK constraint failed in t.*status 1\n$", shell(([[chmod a-w %s
+      [ "$(id -u)" != 0 ] || WRAPPER='setpriv --bounding-set=-all --inh-caps=-all'
+      luadqlite restore other %s]]):format(path, path)))
+  end)
+
+  it("succeeds on guarded nodes, of which one is down", function()
+    start("guarded", "guarded")
+    nodes.nodes[2]:kill()
+    assert(admin:restore("shop", file_with("CHECK (a > 0)", 0), { replace = true }))
+    assert.equal(0, value_of "SELECT a FROM t")
+  end)
+end)
