@@ -1,22 +1,12 @@
 -- Uses dqlite under Copas, with the adapter in examples/adapters. Coroutines started with
 -- copas.addthread share a connection pool with a Copas server, which a client queries.
--- Runs in LuaJIT, from the repository root. Connects to the node at DQLITE_ADDRESS, or starts its
--- own in a temporary directory.
+-- Runs in LuaJIT, from the repository root.
 local adapter = require "examples.adapters.copas"
 local copas = require "copas"
 local dqlite = require "dqlite"
 local socket = require "socket"
 
 local TASKS, CONNECTIONS, QUERIES = 20, 4, 10
-
-local address, node, dir = os.getenv "DQLITE_ADDRESS", nil, nil
-if not address then
-  dir = os.tmpname()
-  os.remove(dir) -- tmpname has created a file; the node needs a directory
-  node = assert(require "dqlite.node".new { dir = dir, address = "127.0.0.1:0" })
-  assert(node:start())
-  address = node.address
-end
 
 -- Starts a server that returns the square of a number, computed by the database.
 local function serve_squares(pool)
@@ -54,11 +44,7 @@ local function multiply(pool, i)
 end
 
 adapter.run(function()
-  local pool = assert(dqlite.create_pool(address, {
-    loop = adapter,
-    database = "copas",
-    max_size = CONNECTIONS,
-  }))
+  local pool = assert(dqlite.temporary { loop = adapter, max_size = CONNECTIONS })
   local port = serve_squares(pool)
   local sum, done, all_done = 0, 0, adapter.cond()
   for i = 1, TASKS do
@@ -75,8 +61,3 @@ adapter.run(function()
   print("the sum is " .. sum)
   pool:close()
 end)
-
-if node then
-  node:stop()
-  os.execute("rm -r '" .. dir .. "'")
-end

@@ -1,23 +1,17 @@
 -- A program written for LuaSQL and SQLite that now uses dqlite. It fills a table, reads it with a
 -- cursor, and transfers points in transactions. Only one line had to change. The original was:
 --    local env = require "luasql.sqlite3".sqlite3()
--- Connects to the nodes at DQLITE_ADDRESS ("10.0.0.1:9001,10.0.0.2:9001"), or starts its own node
--- in a temporary directory.
-local address, node, dir = os.getenv "DQLITE_ADDRESS", nil, nil
-if not address then
-  dir = os.tmpname()
-  os.remove(dir) -- tmpname has created a file; the node needs a directory
-  node = assert(require "dqlite.node".new { dir = dir, address = "127.0.0.1:0" })
-  assert(node:start())
-  address = node.address
-end
+-- Starts its own node in a temporary directory.
+local dir = os.tmpname()
+os.remove(dir) -- tmpname has created a file; the node needs a directory
+local node = assert(require "dqlite.node".new { dir = dir, address = "127.0.0.1:0" })
+assert(node:start())
 
 -- This is the changed line.
-local env = require "dqlite.luasql".dqlite(address)
+local env = require "dqlite.luasql".dqlite(node.address)
 
 local conn = assert(env:connect "people.db")
 
-assert(conn:execute "DROP TABLE IF EXISTS people")
 assert(conn:execute [[
   CREATE TABLE people (
     name VARCHAR(50) PRIMARY KEY,
@@ -67,7 +61,5 @@ print(err)
 
 conn:close()
 env:close()
-if node then
-  node:stop()
-  os.execute("rm -r '" .. dir .. "'")
-end
+node:stop()
+os.execute("rm -r '" .. dir .. "'")

@@ -1,18 +1,8 @@
 -- A hundred coroutines share a pool of eight connections. Each multiplies ten pairs of numbers on
 -- the server. While one waits for a response, the others keep running.
--- Connects to the node at DQLITE_ADDRESS, or starts its own in a temporary directory.
 local dqlite = require "dqlite"
 
 local TASKS, CONNECTIONS, QUERIES = 100, 8, 10
-
-local address, node, dir = os.getenv "DQLITE_ADDRESS", nil, nil
-if not address then
-  dir = os.tmpname()
-  os.remove(dir) -- tmpname has created a file; the node needs a directory
-  node = assert(require "dqlite.node".new { dir = dir, address = "127.0.0.1:0" })
-  assert(node:start())
-  address = node.address
-end
 
 local busy, most = 0, 0 -- active coroutines: the current and the peak number
 
@@ -30,10 +20,7 @@ local function multiply(conn, i)
 end
 
 local sum, right = dqlite.run(function()
-  local pool = assert(dqlite.create_pool(address, {
-    database = "luv_concurrent",
-    max_size = CONNECTIONS,
-  }))
+  local pool = assert(dqlite.temporary { max_size = CONNECTIONS })
   local tasks = {}
   for i = 1, TASKS do
     tasks[i] = dqlite.spawn(function()
@@ -52,8 +39,3 @@ end)
 print(("%d queries by %d coroutines, up to %d at a time"):format(
   TASKS * QUERIES, TASKS, most))
 print(("the sum is %d, all correct: %s"):format(sum, tostring(right)))
-
-if node then
-  node:stop()
-  os.execute("rm -r '" .. dir .. "'")
-end

@@ -1,16 +1,6 @@
 -- A program with its own event loop, without luv. It computes primes in small steps, and between
 -- steps it lets three dqlite coroutines write concurrently.
--- Connects to the node at DQLITE_ADDRESS, or starts its own in a temporary directory.
 local dqlite = require "dqlite"
-
-local address, node, dir = os.getenv "DQLITE_ADDRESS", nil, nil
-if not address then
-  dir = os.tmpname()
-  os.remove(dir) -- tmpname has created a file; the node needs a directory
-  node = assert(require "dqlite.node".new { dir = dir, address = "127.0.0.1:0" })
-  assert(node:start())
-  address = node.address
-end
 
 local host = dqlite.host.new()
 
@@ -21,8 +11,8 @@ local function count(pool, name)
 end
 
 host:spawn(function()
-  local pool = assert(dqlite.create_pool(address, { database = "own_loop", max_size = 3 }))
-  assert(pool:script [[DROP TABLE IF EXISTS counts; CREATE TABLE counts (name TEXT, n INTEGER)]])
+  local pool = assert(dqlite.temporary { max_size = 3 })
+  assert(pool:execute "CREATE TABLE counts (name TEXT, n INTEGER)")
   local tasks = {}
   for i, name in ipairs { "one", "two", "three" } do tasks[i] = host:spawn(count, pool, name) end
   for _, task in ipairs(tasks) do task:wait() end
@@ -57,8 +47,3 @@ while more or candidate < 1000 do
   end
 end
 print(#primes .. " primes")
-
-if node then
-  node:stop()
-  os.execute("rm -r '" .. dir .. "'")
-end

@@ -1,26 +1,23 @@
--- Creates a table, inserts a row and fetches it. Connects to the node at
--- DQLITE_ADDRESS, or starts its own in a temporary directory.
+-- Writes a row in a transaction, and fetches it in three shapes.
+--
+--     lua5.4 examples/quickstart.lua                      uses a temporary database
+--     lua5.4 examples/quickstart.lua 10.0.0.1:9001 shop   adds a table to one of yours
 local dqlite = require "dqlite"
 
-local address, node, dir = os.getenv "DQLITE_ADDRESS", nil, nil
-if not address then
-  dir = os.tmpname()
-  os.remove(dir) -- tmpname has created a file; the node needs a directory
-  node = assert(require "dqlite.node".new { dir = dir, address = "127.0.0.1:0" })
-  assert(node:start())
-  address = node.address
+local function open(address, database)
+  if not address then return dqlite.temporary() end
+  assert(database, "give the database's exact name after the address")
+  return dqlite.connect(address, { database = database })
 end
 
-local conn = assert(dqlite.connect(address, { database = "quickstart" }))
-assert(conn:execute "CREATE TABLE IF NOT EXISTS greetings (id INTEGER PRIMARY KEY, text TEXT)")
-assert(conn:execute("INSERT INTO greetings (text) VALUES (?)", { "hello" }))
+local db = assert(open(...)):strict() -- raises errors instead of returning them
 
-for _, row in ipairs(assert(conn:fetch "SELECT id, text FROM greetings")) do
-  print(row.id, row.text)
-end
+db:transaction(function(tx)
+  tx:execute "CREATE TABLE IF NOT EXISTS greetings (id INTEGER PRIMARY KEY, text TEXT)"
+  tx:execute("INSERT INTO greetings (text) VALUES (?)", { "hello" })
+end)
 
-conn:close()
-if node then
-  node:stop()
-  os.execute("rm -r '" .. dir .. "'")
-end
+for _, row in ipairs(db:fetch "SELECT id, text FROM greetings") do print(row.id, row.text) end
+print("by position", db:fetchall("SELECT id, text FROM greetings")[1][2])
+print("one value", db:fetchval "SELECT count(*) FROM greetings")
+db:close()

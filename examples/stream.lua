@@ -1,7 +1,5 @@
 -- Reads 100,000 rows one at a time. `rows` holds only one frame (about 4 KiB) in memory, whereas
--- `fetchall` holds the entire result. If you leave the loop early, the next call reads the
--- remaining rows. Connects to the node at DQLITE_ADDRESS, or starts its own in a temporary
--- directory.
+-- `fetchall` holds the entire result. If you leave the loop early, the next call stops the query.
 local dqlite = require "dqlite"
 
 local ROWS = 100000
@@ -9,16 +7,8 @@ local SQL = [[
   WITH RECURSIVE numbers (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < ?)
   SELECT n, 'row ' || n AS text FROM numbers]]
 
-local address, node, dir = os.getenv "DQLITE_ADDRESS", nil, nil
-if not address then
-  dir = os.tmpname()
-  os.remove(dir) -- tmpname has created a file; the node needs a directory
-  node = assert(require "dqlite.node".new { dir = dir, address = "127.0.0.1:0" })
-  assert(node:start())
-  address = node.address
-end
-
-local conn = assert(dqlite.connect(address, { database = "stream" }))
+local pool = assert(dqlite.temporary())
+local conn = assert(pool:acquire())
 
 -- Returns Lua's memory use in KB, not counting garbage.
 local function memory()
@@ -48,8 +38,5 @@ for row in conn:rows(SQL, { ROWS }) do
 end
 print("after the break", assert(conn:fetchval "SELECT 'the connection still works'"))
 
-conn:close()
-if node then
-  node:stop()
-  os.execute("rm -r '" .. dir .. "'")
-end
+conn:release()
+pool:close()

@@ -1,19 +1,14 @@
 -- Starts a proxy that prints the messages between a client and a node, and sends a few statements
--- through it. luv forwards the bytes, and dqlite.wire decodes them. Connects to the node at
--- DQLITE_ADDRESS, which must be an IP address, or starts its own in a temporary directory. If one
--- side reads slowly, the proxy buffers the data in memory.
+-- through it. luv forwards the bytes, and dqlite.wire decodes them. Starts its own node in a
+-- temporary directory. If one side reads slowly, the proxy buffers the data in memory.
 local uv = require "luv"
 local dqlite = require "dqlite"
 local wire = require "dqlite.wire"
 
-local address, node, dir = os.getenv "DQLITE_ADDRESS", nil, nil
-if not address then
-  dir = os.tmpname()
-  os.remove(dir) -- tmpname has created a file; the node needs a directory
-  node = assert(require "dqlite.node".new { dir = dir, address = "127.0.0.1:0" })
-  assert(node:start())
-  address = node.address
-end
+local dir = os.tmpname()
+os.remove(dir) -- tmpname has created a file; the node needs a directory
+local node = assert(require "dqlite.node".new { dir = dir, address = "127.0.0.1:0" })
+assert(node:start())
 
 local HIDDEN = { db = true, flags = true, heartbeat = true, unused = true, vfs = true }
 
@@ -57,7 +52,7 @@ assert(proxy:bind("127.0.0.1", 0))
 assert(proxy:listen(16, function()
   local client, server = uv.new_tcp(), uv.new_tcp()
   proxy:accept(client)
-  local host, port = address:match "^(.*):(%d+)$"
+  local host, port = node.address:match "^(.*):(%d+)$"
   assert(server:connect(host, tonumber(port), function(err)
     if err then return client:close(), server:close(), print(err) end
     forward(client, server, "request", "->")
@@ -78,7 +73,5 @@ dqlite.run(function()
 end)
 
 uv.run() -- until the other handles are closed
-if node then
-  node:stop()
-  os.execute("rm -r '" .. dir .. "'")
-end
+node:stop()
+os.execute("rm -r '" .. dir .. "'")

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # with_tls_node.sh LUA BUILD COMMAND...: runs the command beside a temporary node that requires TLS.
-# The command finds the node and its certificates in DQLITE_CLUSTER and DQLITE_TLS_*.
+# The command finds the node and its certificates in TEMPORARY_NODE and DQLITE_TLS_*.
 set -eu
 top=$(realpath "$(dirname "$0")/../..")
 lua=(env -i "LUA_PATH=$top/lua/?.lua;$top/lua/?/init.lua;;" "LUA_CPATH=$2/$1/?.so;;" "$(command -v "$1")")
@@ -22,4 +22,4 @@ io.write(node.address, "\n"):flush()
 require "dqlite".sleep(3600)
 LUA
 read -r address <"$dir/address"
-DQLITE_CLUSTER=$address "${@:3}"
+TEMPORARY_NODE=$address "${@:3}"

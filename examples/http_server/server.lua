@@ -2,13 +2,13 @@
 -- cqueues controller and share a connection pool. While one request waits for the database, the
 -- others keep running.
 --
---    luajit server.lua [PORT [ADDRESS...]]
+--    luajit server.lua [PORT [DATABASE ADDRESS...]]
 --
 --    GET  /items        returns all items as JSON
 --    GET  /items/ID     returns one item
 --    POST /items        adds an item, {"name": "bolt", "count": 7}; returns 201 and the item
 --
--- Connects to the cluster at the given addresses, or starts its own node in a temporary directory.
+-- Adds its table to the given database, or starts its own node in a temporary directory.
 -- On SIGTERM or Ctrl-C, the server finishes the requests in progress and exits.
 local cjson = require "cjson.safe"
 local condition = require "cqueues.condition"
@@ -19,7 +19,10 @@ local http_server = require "http.server"
 local signal = require "cqueues.signal"
 
 local unpack = table.unpack or unpack
-local port, addresses = tonumber(arg[1]) or 8080, { unpack(arg, 2) }
+local port, database, addresses = tonumber(arg[1]) or 8080, arg[2], { unpack(arg, 3) }
+if database and (database:find ":%d+$" or not addresses[1]) then
+  error("give the database's exact name after the port, and then the addresses", 0)
+end
 
 local BODY_MOST = 64 * 1024 -- bytes
 local GRACE = 10 -- seconds allowed for requests in progress to finish at shutdown
@@ -157,7 +160,7 @@ end
 
 local function run()
   pool = assert(dqlite.create_pool(addresses, {
-    database = "items",
+    database = database or "items",
     timeout = 3, -- how long a request waits for the database, in seconds
     min_size = 0, -- the server can start before the database
     max_size = 8,

@@ -45,7 +45,7 @@ describe("the HTTP server", function()
 
   local function start(prelude)
     local command = subprocess.lua_command("-e", prelude, "examples/http_server/server.lua", "0",
-      address)
+      "items", address)
     process = leashed.start(command, place:fresh "server")
     eventually("it serves", function()
       local output, errors = process:output()

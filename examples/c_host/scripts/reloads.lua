@@ -16,7 +16,7 @@ local function read_forever(pool)
 end
 
 coroutine.wrap(function()
-  local pool = assert(dqlite.create_pool(assert(os.getenv "DQLITE_CLUSTER"), options))
+  local pool = assert(dqlite.create_pool(assert(os.getenv "TEMPORARY_NODE"), options))
   -- Under valgrind, the first TLS handshakes can take longer than the 5 seconds that a node allows.
   for _ = 1, 5 do
     if pool:fetchval "SELECT 1" then break end
