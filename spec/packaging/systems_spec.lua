@@ -175,7 +175,8 @@ describe("the choice of suites", function()
     end
     local quick = files_in("quick", "")
     assert.matches("spec/faults/crash/.*spec/live/.*spec/nginx/", quick)
-    assert.equal(quick, files_in("gate", ", system$"))
+    local repeated, count = files_in("gate", ", system$"):gsub("%S*/delayed_damage_spec.lua\n", "")
+    assert.same({ quick, 1 }, { repeated, count })
   end)
 
   it("delays a different kind of call in each round of `make test-jitter`", function()
