@@ -100,12 +100,20 @@ local function unreachable(search, now)
   end
 end
 
+local function has_response(search, now)
+  for _, node in ipairs(search.nodes) do
+    if node.responds and not is_silent(node, now) then return true end
+  end
+end
+
 local function quorum(search, now)
   local voters, answering, undecided, known = count_voters(search, now)
   local needed = math.floor(voters / 2) + 1
   if answering < needed and answering + undecided >= needed then
     return "there was too little time to hear from enough nodes"
   end
+  -- The cluster may be healthy, if the client lacks a certificate or a route.
+  if not has_response(search, now) then return "no node could be reached" end
   if not known and answering > 0 then
     return ("%d of %d nodes %s but know%s of no others: not joined yet?"):format(answering, voters,
       answering == 1 and "responds" or "respond", answering == 1 and "s" or "")

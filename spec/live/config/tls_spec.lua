@@ -65,6 +65,15 @@ live.each("TLS", function(server)
     for _, name in ipairs { "good", "older" } do assert.equal(42, ask(name)) end
   end)
 
+  it("does not report a lost quorum to a client that lacks a certificate", function()
+    local address, trust = proxies.addresses.demanding, { verify = false }
+    local store = dqlite.store.memory { { id = "1", address = address, role = "voter" } }
+    for _, where in ipairs { { address }, store } do
+      local err = live.fails("no_leader", dqlite.connect(where, { tls = trust, timeout = 0.3 }))
+      assert.not_matches("quorum", err.message)
+    end
+  end)
+
   it("needs no name for a numeric address that the certificate has", function()
     assert.equal(42, ask("numbered", { server_name = false }))
     refuses("connect", "is not for '127%.0%.0%.1', but for node%.test:", "good",
