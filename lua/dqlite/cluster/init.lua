@@ -258,7 +258,8 @@ end
 -- again; it starts over. Until it completes, the database has a table `dqlite_restoring`.
 --
 -- The file is checked before anything is changed, and refused if it is corrupt or has values that
--- would crash a node. The check takes a few seconds per 100 MB and blocks other coroutines.
+-- would crash a node. If a responding member is unguarded, rows that violate a CHECK are refused as
+-- "unsupported". The check takes a few seconds per 100 MB and blocks other coroutines.
 -- The schema is then rehearsed on the leader, and the rows of each table are counted at the end.
 -- Requires the lua-dqlite-node rock, which includes SQLite.
 -- @tparam string database

@@ -43,7 +43,7 @@ handshake.MAY_BE_NEW = "has no tables. If the name is wrong, opening it on this 
 -- @treturn string
 function handshake.missing(database, channel)
   local text = channel and not channel.core:is_guarded()
-    and "the database %s " .. handshake.MAY_BE_NEW .. ": see docs/older-nodes.md"
+    and "the database %s " .. handshake.MAY_BE_NEW .. ": see docs/existing-clusters.md"
     or "there is no database %s, or it has no tables"
   return text:format(errors.visible(database))
 end

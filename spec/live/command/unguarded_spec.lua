@@ -1,4 +1,4 @@
--- What the command refuses or omits on unguarded nodes (docs/older-nodes.md).
+-- What the command refuses or omits on unguarded nodes (docs/existing-clusters.md).
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
