@@ -8,13 +8,15 @@ local new_checker = require "spec.faults.raft.checker"
 local new_network = require "spec.support.raft_network"
 local new_random = require "spec.support.random"
 local new_workload = require "spec.faults.raft.workload"
+local probe = require "dqlite.cluster.probe"
 local salvage = require "dqlite.node.salvage"
 local scratch = require "spec.support.scratch"
 
 local LATENCY = 0.02 -- seconds: a heartbeat every 30 ms, and an election after 0.3 to 0.6 s
 local REQUEST_SECONDS, PROBE_SECONDS = 2, 0.05
 local OFTEN, NEVER = 8, 100000 -- entries between snapshots; most seeds leave that to the node
-local VOTER = 0
+local VOTER, SPARE = 0, 2
+local ROLES = { [VOTER] = "a voter", [SPARE] = "a spare" }
 local MAX_SEED = 1 << 30
 
 local Rig = {}
@@ -148,9 +150,9 @@ end
 
 -- ---- members ----
 
--- Repeats requests until a node is a voter, or has no role. An election may interrupt any of them.
+-- Repeats requests until a node has this role, or none. An election may interrupt any of them.
 local function change_member(self, node, role, request_for)
-  self:await(("node %s is %s"):format(node.id, role and "a voter" or "removed"), function()
+  self:await(("node %s is %s"):format(node.id, ROLES[role] or "removed"), function()
     local leader = self:leader().inner
     local members, current = ask(leader, "CLUSTER", { format = 1 }, REQUEST_SECONDS), nil
     for _, member in ipairs(members and members.servers or {}) do
@@ -176,6 +178,25 @@ function Rig:add()
   local node = self.cluster:add_node(nil, tostring(self.last_id))
   self.states[node] = "up"
   self:promote(node)
+end
+
+--- Makes a node a spare.
+function Rig:demote(node)
+  change_member(self, node, SPARE, function() return "ASSIGN", { id = node.id, role = "spare" } end)
+end
+
+--- Waits until no running node holds log entries for a message or a write.
+function Rig:await_release()
+  self:await("no node holds entries", function()
+    for _, node in ipairs(self.nodes) do
+      if self.states[node] == "up" then
+        local rows = probe.show(node.inner, { timeout = REQUEST_SECONDS }, "NODE")
+        local count = rows and rows[1].held_entries
+        if count ~= 0 then return false, ("node %s holds %s"):format(node.id, count) end
+      end
+    end
+    return true
+  end)
 end
 
 --- Removes a member for good.

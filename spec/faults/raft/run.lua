@@ -88,10 +88,20 @@ local function run_round()
   await_all()
 end
 
+-- A follower fails for good, and misses some writes before it is demoted or removed.
 local function replace_a_follower()
   local node = rig.random:pick(rig.nodes)
   if node == rig:leader() then return end
+  rig:kill(node)
+  rig.workload:write(rig:leader())
+  rig:pause(0.1)
+  if rig.random:chance(0.5) then faults.transfer(rig) end
+  if rig.random:chance(0.5) then
+    rig:demote(node)
+    rig:await_release()
+  end
   rig:remove(node)
+  rig:await_release()
   rig:add()
   await_all()
 end

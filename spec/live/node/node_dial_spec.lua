@@ -49,3 +49,14 @@ describe("a leader whose standbys never respond", function()
     end))
   end)
 end)
+
+describe("a sole voter", function()
+  after_each(cluster.stop_all)
+
+  it("starts while its standby is down", function()
+    local two = cluster.start { nodes = 2, roles = { "voter", "standby" } }
+    two.nodes[2]:kill()
+    two.nodes[1]:restart()
+    two.nodes[1]:assert_lives()
+  end)
+end)

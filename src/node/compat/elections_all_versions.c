@@ -4,6 +4,7 @@
 #include <sys/param.h>
 
 #include "node/compat/raft_io.h"
+#include "node/os/memory_model.h"
 #include "node/raft/message.h"
 #include "node/storage/disk.h"
 #include "node/storage/snapshot_policy.h"
@@ -35,6 +36,20 @@ static bool is_compacted(const struct dqn_node *node, uint64_t index,
   *base = (struct dqn_log_position){MAX(log->snapshot_index, 1),
                                     MAX(log->snapshot_term, 1)};
   return index <= log->offset && index < base->index;
+}
+
+/* Counts the references to entries, apart from those of the log itself. Only the
+ * build of `make test-raft` calls this. */
+static uint64_t count_held_entries(const struct raft_since_1_17 *raft)
+{
+  const struct raft_log *log = raft->log;
+  uint64_t n = 0;
+  for (size_t i = 0; i < log->n_references; i++) {
+    const struct entry_reference *each = &log->references[i];
+    for (; each && each->count; each = each->next) n += each->count;
+  }
+  size_t end = log->back + (log->back < log->front ? log->capacity : 0);
+  return n - (end - log->front);
 }
 
 /* ---- messages that are dropped ---- */
@@ -115,6 +130,8 @@ static void tick(struct io *io)
     dqn_fail_node(dqn_loop_node, DQN_NO_DAMAGE,
                   "Raft has shut down: it is out of memory, or its log "
                   "conflicts with the leader's");
+  if (DQN_SHRINK > 1)
+    dqn_loop_node->log.n_held = count_held_entries((void *)io->raft);
   raft_tick(io);
 }
 

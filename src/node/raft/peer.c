@@ -341,6 +341,7 @@ int dqn_raft_write(uv_write_t *request, uv_stream_t *handle,
   struct dqc_bytes header = {(const uint8_t *)bufs->base, bufs->len};
   struct dqn_raft_message message;
   if (dqn_loop_node && dqn_raft_parse(header, &message) == DQN_PARSED) {
+    dqn_loop_node->raft_writes++;
     if (dqn_loop_node->log.snapshot_stored)
       dqn_raft_report_snapshot((uint8_t *)bufs->base, &message);
     dqn_progress_on_send(dqn_loop_node, handle, &message);
