@@ -2,6 +2,8 @@
 local ask = require "spec.support.ask"
 local cluster = require "spec.support.cluster"
 local eventually = require "spec.support.eventually"
+local proxy = require "spec.support.proxy"
+local services = require "spec.support.services"
 local uv = require "luv"
 
 local POOL_THREADS = 4 -- of libuv, which also write raft's log
@@ -58,5 +60,28 @@ describe("a sole voter", function()
     two.nodes[2]:kill()
     two.nodes[1]:restart()
     two.nodes[1]:assert_lives()
+  end)
+end)
+
+describe("another cluster's node at a member's address", function()
+  after_each(cluster.stop_all)
+  after_each(proxy.stop_all)
+
+  it("is logged only until that member is removed", function()
+    local ours, front = services.start(1), proxy.start(cluster.start { nodes = 1 }:leader().address)
+    finally(function() ours:stop() end)
+    local function change(name, fields)
+      eventually(name, function() return ask(ours[1].address, name, fields) end)
+    end
+    local function count_after_two_dials()
+      front:reset()
+      eventually("raft has dialed twice", function() return front:count() >= 2 end)
+      return #ours[1]:events "refused"
+    end
+    change("ADD", { id = "9", address = front.address })
+    change("ASSIGN", { id = "9", role = "standby" })
+    ours[1]:await_event("refused", "belongs to another cluster")
+    change("REMOVE", { id = "9" })
+    assert.equal(count_after_two_dials(), count_after_two_dials())
   end)
 end)

@@ -176,11 +176,11 @@ int dqn_dial_member(void *data, const char *address, int *fd)
       (!other.hash || other.hash == dqn_node_hash(bytes_of(address))) &&
       belongs(node, address, &own, &other);
   /* Raft keeps dialing members that were removed. */
-  if (has_address(&own.members, address))
-    dqn_check_superseded(node, address, &other);
+  bool is_listed = has_address(&own.members, address);
+  if (is_listed) dqn_check_superseded(node, address, &other);
   if (dqn_has_failed(node)) return 1;
   if (!is_member) {
-    log_refusal(address);
+    if (is_listed) log_refusal(address);
     return 1;
   }
   dqn_note_member_memory(node, &own.members, &other);
