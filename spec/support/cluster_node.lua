@@ -245,7 +245,7 @@ end
 function Node:last_index()
   return consistently(self.dir, function()
     local list = files.list(self.dir)
-    local index = list.closed[#list.closed].last
+    local index = list.closed[1] and list.closed[#list.closed].last or 0
     for _, segment in ipairs(list.open) do
       for _, run in ipairs(files.scan(segment)) do index = index + run.entries end
     end

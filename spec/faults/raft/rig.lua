@@ -77,14 +77,6 @@ function Rig:kill(node)
   self.checker:check_stored(tonumber(node.id), salvage.plan(node.dir).last_index)
 end
 
--- Hazard: "aborts if it is stopped before it has stored a committed entry"
---
--- Not every build of libdqlite names the functions in its backtrace.
-local function is_documented_abort(errors)
-  return errors:find "sm_move: Assertion"
-    and (errors:find "appendLeaderCb" or not errors:find "dqlite_fail")
-end
-
 --- Stops a node in good order, unless it is down or about to crash.
 function Rig:stop(node)
   if self.states[node] ~= "up" then return end
@@ -93,9 +85,7 @@ function Rig:stop(node)
   self.checker:note("node %s is stopping", node.id)
   node:stop()
   local output, errors = node.process:output()
-  if is_documented_abort(errors) then
-    print(("node %s has aborted while it stopped, which is a documented fault"):format(node.id))
-  elseif not output:find "stopped\n" then
+  if not output:find "stopped\n" then
     error(("node %s has failed to stop: %s"):format(node.id, errors), 0)
   end
   self.states[node] = "stopped"

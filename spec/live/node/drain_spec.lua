@@ -227,6 +227,52 @@ describe("a node that stops", function()
     assert.equal(NOT_LEADER, response_of(raw))
   end)
 
+  describe("while its disk is behind", function()
+    before_each(function()
+      start { latency = cluster.STEADY, faulty = true }
+      eventually("all nodes have the table", function()
+        local index = leader:last_index()
+        return followers[1]:last_index() == index and followers[2]:last_index() == index
+      end)
+      leader:set_fault("plan", "hang 0 0 append *")
+    end)
+
+    -- The disk resumes only once the sessions are closed, when Raft cancels its waiting writes.
+    local function stop_leader()
+      local idle = leader:send("LEADER", {})
+      assert(idle:receive())
+      leader.process.leash:write "end\n"
+      leader.process.leash:flush()
+      eventually("the session is closed", function() return not idle.channel.stream:alive() end)
+      idle:close()
+      leader:set_fault("plan", nil)
+      eventually("its process has ended", function() return not leader:is_running() end)
+      leader:assert_stops()
+    end
+
+    it("does not abort, although the others have committed its entries", function()
+      local pool = assert(dqlite.create_pool(nodes:addresses(), patient()))
+      for id = 1, 3 do
+        assert(pool:execute("REPLACE INTO t (rowid) VALUES (?)", { id }, { idempotent = true }))
+      end
+      pool:close()
+      stop_leader()
+      leader:restart()
+      assert.equal(3, count_rows())
+    end)
+
+    it("confirms no write that only one other node has stored", function()
+      followers[2]:kill()
+      local writes, before = {}, followers[1]:last_index()
+      for i = 1, 3 do
+        writes[i] = leader:send("EXEC_SQL", { sql = "CREATE TABLE t (a)" }, "db" .. i)
+      end
+      eventually("that node has an entry", function() return followers[1]:last_index() > before end)
+      stop_leader()
+      for _, write in ipairs(writes) do assert.are_not.equal("RESULT", response_of(write)) end
+    end)
+  end)
+
   it("looks to an idle client as if it had just closed the connection", function()
     start { nodes = 1 }
     leader:stop()

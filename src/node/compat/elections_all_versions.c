@@ -1,5 +1,6 @@
-/* Workarounds for the elections of every libdqlite so far. They run in the loop
- * thread. Each names its entry in docs/internals/server-hazards.md. */
+/* Workarounds for the elections of every libdqlite so far, and others that need
+ * raft's state. They run in the loop thread. Each names its entry in
+ * docs/internals/server-hazards.md. */
 #include <stdbool.h>
 #include <sys/param.h>
 
@@ -13,6 +14,7 @@
 static struct io original;
 static io_callback *raft_tick;
 static receive_callback *raft_receive;
+static callback *raft_stored; /* for a leader's own entries */
 static size_t members_offset, status_offset; /* in struct raft; 0 if unknown */
 
 static bool is_in_state(const struct raft *raft, int state)
@@ -135,6 +137,26 @@ static void tick(struct io *io)
   raft_tick(io);
 }
 
+/* Hazard: "aborts if it is stopped before it has stored a committed entry"
+ *
+ * After a failure, raft removes the entries, even if it has applied them. Once
+ * it has shut down, it ignores a success, and so acknowledges nothing. In any
+ * other state, it would count these entries toward the quorum. */
+static void on_stored(void *request, int status)
+{
+  struct dqn_node *node = dqn_loop_node;
+  bool is_closed = node && is_in_state(node->raft_io->raft, RAFT_UNAVAILABLE);
+  raft_stored(request, is_closed ? 0 : status);
+}
+
+static int append(struct io *io, void *request, const struct entry *entries,
+                  unsigned n, callback *stored)
+{
+  bool leads = is_in_state(io->raft, RAFT_LEADER);
+  if (leads && !raft_stored) raft_stored = stored;
+  return original.append(io, request, entries, n, leads ? on_stored : stored);
+}
+
 static int start(struct io *io, unsigned tick_ms, io_callback *on_tick,
                  receive_callback *on_receive)
 {
@@ -167,6 +189,7 @@ static void wrap_io(struct dqn_node *node)
     identify_layout(node);
   }
   node->raft_io->start = start;
+  node->raft_io->append = append;
 }
 
 const struct dqn_compat dqn_elections_all_versions = {

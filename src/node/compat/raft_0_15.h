@@ -5,7 +5,6 @@
 
 #include "node/compat/raft_io.h"
 
-#define RAFT_LEADER 3
 #define RAFT_CHANGE 3 /* the type of an entry with a configuration */
 #define RAFT_NOTLEADER 7
 
