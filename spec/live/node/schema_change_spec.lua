@@ -3,6 +3,8 @@ local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local paths = require "spec.support.paths"
 local patient = require "spec.support.patient"
+local random = require "spec.support.random"
+local scale = require "spec.support.scale"
 
 local TRIGGER = "CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END"
 local RESET = [[DROP TABLE IF EXISTS t; DROP TABLE IF EXISTS u; CREATE TABLE t (a, b);
@@ -22,13 +24,23 @@ local CHANGES = {
   { "CREATE INDEX i ON t (a, b)", "PRAGMA index_info(i)", 2 },
 }
 
+local function in_list(method)
+  return function(conn, text, params)
+    return paths.call(conn, method, { { text, params = params } })
+  end
+end
+
+local function query(conn, text, params)
+  return conn:query(text, params or {})
+end
+
 local ROUTES = {
-  ["on its own"] = function(conn, text) return conn:query(text) end,
-  ["in a transaction"] = function(conn, text)
-    return conn:transaction(function() return conn:query(text) end)
+  ["on its own"] = query,
+  ["in a transaction"] = function(conn, text, params)
+    return conn:transaction(function() return query(conn, text, params) end)
   end,
-  ["in an atomic list"] = function(conn, text) return paths.call(conn, "atomic", { { text } }) end,
-  ["in a pipeline"] = function(conn, text) return paths.call(conn, "pipeline", { { text } }) end,
+  ["in an atomic list"] = in_list "atomic",
+  ["in a pipeline"] = in_list "pipeline",
 }
 
 describe("after another connection has changed the schema", function()
@@ -147,6 +159,20 @@ describe("after another connection has changed the schema", function()
     end)
   end)
 
+  it("a statement that fails while it runs is not repeated", function()
+    local OVERFLOW = "SELECT abs(-9223372036854775807 - column1) FROM (VALUES %s)"
+    assert(other:script(RESET))
+    assert(mine:fetch "SELECT x FROM u")
+    for _, text in ipairs { OVERFLOW:format "(1)", OVERFLOW:format "(0), (1)",
+      "INSERT INTO u " .. OVERFLOW:format "(0), (1)" } do
+      local statement = assert(mine:prepare(text))
+      assert.matches("overflow", select(2, statement:query()).message)
+      local runs, err = mine:fetchval("SELECT run FROM sqlite_stmt WHERE sql = ?", text)
+      if err then return pending(err.message) end -- sqlite_stmt is a compile option
+      assert.equal(1, runs, text)
+    end
+  end)
+
   it("a wrong statement keeps its error, and takes no snapshot", function()
     assert(other:script(RESET))
     assert(mine:execute "BEGIN")
@@ -154,6 +180,95 @@ describe("after another connection has changed the schema", function()
     assert(other:execute "INSERT INTO t VALUES (1, 2)")
     assert(mine:script "INSERT INTO t VALUES (3, 4); COMMIT")
   end)
+end)
+
+-- Two databases pass through the same random schemas, in many of which a statement is invalid. In
+-- one, each statement is prepared on its own connection, so that no other can reveal a change to
+-- it. In the other, it runs unprepared on the connection that has made the change.
+describe("in random schemas, a prepared statement does the same as an unprepared one", function()
+  local DEFINITIONS = { -- @ is the name, and # differs each time
+    "TABLE @ AS SELECT # AS a", "TABLE @ AS SELECT # AS a, 'x' AS b", "TABLE @ AS SELECT # AS b",
+    "TABLE @ (a UNIQUE, b)", "VIEW @ (a) AS VALUES (#)",
+    "VIEW @ (a, b) AS SELECT * FROM (VALUES (#, 'x'), (0, 'y'))",
+    "VIEW @ AS SELECT a + # AS a, b FROM base", "VIEW @ AS SELECT * FROM missing",
+  }
+  local STATEMENTS = {
+    { "SELECT * FROM p" }, { "SELECT * FROM p UNION ALL SELECT * FROM q" },
+    { "SELECT * FROM p JOIN q USING (b)" }, { "SELECT a FROM p, q" },
+    { "SELECT * FROM q ORDER BY 2" }, { "SELECT a FROM p WHERE b LIKE ?", "x%" },
+    { "WITH c (x, y) AS (SELECT * FROM q) SELECT x FROM c WHERE y LIKE ?", "x%" },
+    { "INSERT INTO p SELECT * FROM q LIMIT 1" }, { "INSERT INTO q VALUES (?, 'x')", 1 },
+    { "INSERT INTO p (a) VALUES (1) ON CONFLICT (a) DO UPDATE SET b = 'x'" },
+    { "UPDATE p SET a = a + 1000" }, { "DELETE FROM q WHERE a IN (SELECT * FROM p) RETURNING a" },
+  }
+  local RUNS_TO_PREPARE = 2
+  local node, conns
+
+  local function connect(opts)
+    table.insert(conns, node:connect(opts))
+    return conns[#conns]
+  end
+
+  local function outcome(conn, route, entry)
+    local rows, err = route(conn, entry[1], entry[2] and { entry[2] })
+    if not rows then return (err.message:gsub(" in database '%a+'", "")) end
+    local result = { columns = rows.columns, rows_affected = rows.rows_affected }
+    for i, row in ipairs(rows) do result[i] = row end
+    return result
+  end
+
+  local function reconnect(user)
+    if user.conn then user.conn:close() end
+    user.conn, user.runs = connect(), 0
+  end
+
+  -- Until it is prepared, a query can miss that a view of constants was replaced (docs/limits.md).
+  -- The client tries only once to prepare it, so an early failure calls for a new connection.
+  local function outcome_for(user, route, entry)
+    local is_prepared = user.runs >= RUNS_TO_PREPARE
+    if not is_prepared then assert(user.conn:fetch "SELECT a FROM base") end
+    local result = outcome(user.conn, route, entry)
+    user.runs = user.runs + 1
+    if not is_prepared and type(result) == "string" then reconnect(user) end
+    return result
+  end
+
+  local function redefine(conn, name, definition)
+    local kind = conn:fetchval("SELECT type FROM sqlite_schema WHERE name = ?", name)
+    if kind then assert(conn:execute(("DROP %s %s"):format(kind, name))) end
+    assert(conn:execute("CREATE " .. definition:gsub("@", name)))
+  end
+
+  before_each(function() node, conns = cluster.start({ nodes = 1 }).nodes[1], {} end)
+  after_each(function()
+    for _, conn in ipairs(conns) do conn:close() end
+    cluster.stop_all()
+  end)
+
+  for title, route in pairs(ROUTES) do
+    it(title, function()
+      local generator, users, seen = random(tonumber(os.getenv "SEED" or 1)), {}, {}
+      local admin, model = connect(), connect { database = "model", statement_cache = 0 }
+      for _, conn in ipairs { admin, model } do
+        redefine(conn, "base", "TABLE @ AS SELECT 1 AS a, 'x' AS b")
+      end
+      for step = 1, 20 + scale.count(50) do
+        local name, text = generator:pick { "p", "q" }, generator:pick(DEFINITIONS):gsub("#", step)
+        for _, conn in ipairs { admin, model } do redefine(conn, name, text) end
+        for i, entry in ipairs(STATEMENTS) do
+          users[i] = users[i] or {}
+          -- A connection that has met a view of constants compiles all its queries for each run.
+          if step == 1 or generator:chance(0.1) then reconnect(users[i]) end
+          for _ = 1, generator:pick { 0, 1, 1, 3 } do
+            local expected = outcome(model, route, entry)
+            assert.same(expected, outcome_for(users[i], route, entry), step .. ": " .. entry[1])
+            seen[type(expected)] = true
+          end
+        end
+      end
+      assert.same({ string = true, table = true }, seen) -- both errors and results
+    end)
+  end
 end)
 
 describe("a pool that has prepared SELECT *", function()

@@ -35,14 +35,9 @@ static __thread struct {
   unsigned char kinds[DQN_MAX_COLUMNS];
 } rows;
 
-static int count_runs(sqlite3_stmt *stmt)
-{
-  return sqlite3_stmt_status(stmt, SQLITE_STMTSTATUS_RUN, 0);
-}
-
 static int next_row(sqlite3_stmt *stmt)
 {
-  bool is_begun = stmt == rows.begun && count_runs(stmt) == rows.runs;
+  bool is_begun = stmt == rows.begun && dqn_count_runs(stmt) == rows.runs;
   rows.begun = NULL;
   return is_begun ? rows.result : dqn_step(stmt);
 }
@@ -96,7 +91,7 @@ static int column_count(sqlite3_stmt *stmt)
   if (n > 0 && (!sqlite3_stmt_busy(stmt) ||
                 (client && client->request.needs_no_more_rows))) {
     rows.result = step_early(client, stmt);
-    rows.runs = count_runs(stmt);
+    rows.runs = dqn_count_runs(stmt);
     rows.begun = stmt;
     n = sqlite3_column_count(stmt);
     if (check_recompiled(client, stmt)) {

@@ -14,6 +14,11 @@ extern const struct dqn_hook dqn_statement_hooks[];
  * NULL. */
 int dqn_check_column_names(struct dqn_client *client, sqlite3_stmt *stmt);
 
+static inline int dqn_count_runs(sqlite3_stmt *stmt)
+{
+  return sqlite3_stmt_status(stmt, SQLITE_STMTSTATUS_RUN, 0);
+}
+
 /* Like sqlite3_step, but runs a write to its end if the client expects no
  * rows. libdqlite would abandon it before it has committed. */
 int dqn_step(sqlite3_stmt *stmt);
