@@ -44,8 +44,9 @@ OR EXISTS (SELECT 1 FROM pragma_foreign_key_list(?1) WHERE "table" = ?1 COLLATE 
 OR ?2 AND EXISTS (SELECT 1 FROM sqlite_schema AS s, pragma_foreign_key_list(s.name) AS f
   WHERE f."table" = ?1 COLLATE NOCASE)]]
 
--- A multi-row INSERT gets no more rows once its texts and blobs reach this size.
-local MAX_BATCH_BYTES = 64 * 1024
+-- A multi-row INSERT ends at the next round number of rows once its texts and blobs reach the first
+-- size, and at once if they reach the second.
+local BATCH_BYTES, MAX_BATCH_BYTES = 64 * 1024, 192 * 1024
 
 -- ---- reading the parameter sets ----
 
@@ -162,12 +163,18 @@ local function run_each(self)
 end
 
 -- ---- combining parameter sets into multi-row INSERTs ----
+--
+-- The leader compiles and keeps one statement for each number of rows. So that there are few, that
+-- number is round: a multiple of `unit_rows`, or a smaller power of two. Only a remainder of less
+-- than one unit can have any number.
 
 -- Flattens up to `max_rows` sets, fewer if they are large, into one list. Returns the list and the
 -- number of sets. Values are copied because an iterator may reuse its table.
 local function read_sets(self, max_rows)
-  local values, width, rows, size = {}, self.insert.params, 0, 0
-  while rows < max_rows and size < MAX_BATCH_BYTES do
+  local values, width, unit, rows, size = {}, self.insert.params, self.unit_rows, 0, 0
+  local round = 1
+  while rows < max_rows and size < (rows == round and BATCH_BYTES or MAX_BATCH_BYTES) do
+    if rows == round then round = rows < unit and math.min(2 * rows, unit) or rows + unit end
     local set, wrong = self:next()
     local bytes
     if set then wrong, bytes = calls.check_params(self.info, set) end
@@ -216,10 +223,20 @@ local function slice(values, first, last)
   return part
 end
 
+local insert_rows
+
+-- Like `insert_rows`, in two parts, of which the first has `first` rows.
+local function insert_parts(self, done, rows, values, first)
+  local middle = first * self.insert.params
+  return insert_rows(self, done, first, slice(values, 1, middle))
+    or insert_rows(self, done + first, rows - first, slice(values, middle + 1, values.n))
+end
+
 -- Inserts the `rows` sets that follow the first `done`. If that fails, each half is tried in turn,
 -- to find the offending set. Returns the error, which has no index if no particular set caused it.
-local function insert_rows(self, done, rows, values)
-  local conn = self.conn
+function insert_rows(self, done, rows, values)
+  local conn, rounded = self.conn, rows - rows % self.unit_rows
+  if rounded > 0 and rounded < rows then return insert_parts(self, done, rows, values, rounded) end
   local answer, err = request.run(conn, "execute", text_for(self, rows), values)
   if answer then
     self.total = self.total + answer.rows_affected
@@ -228,24 +245,19 @@ local function insert_rows(self, done, rows, values)
   if not conn.channel.stream then return err end
   if rows == 1 or err.kind == "busy" then return with_index(done + 1, err) end
   if err.kind ~= "value" and not transaction_survived(conn) then return err end
-  local half = math.floor(rows / 2)
-  local middle = half * self.insert.params
-  return insert_rows(self, done, half, slice(values, 1, middle))
-    or insert_rows(self, done + half, rows - half, slice(values, middle + 1, values.n))
+  return insert_parts(self, done, rows, values, math.floor(rows / 2))
 end
 
 -- Each statement takes a round trip, so it gets as many rows as it can have and still be prepared.
-local function max_rows_of(conn, insert)
-  local rows = statement_info.MAX_PORTABLE_PARAMS / insert.params
-  if server_features.announces_params_32bit(conn) then
-    local room = statement_info.MAX_CACHED_SQL_BYTES - #insert.head - #insert.tail
-    rows = math.max(rows, room / (#row_text(insert) + 1))
-  end
-  return math.floor(rows)
+local function max_units_of(conn, insert, unit_rows)
+  if not server_features.announces_params_32bit(conn) then return 1 end
+  local room = statement_info.MAX_CACHED_SQL_BYTES - #insert.head - #insert.tail
+  return math.max(math.floor(room / (#row_text(insert) + 1) / unit_rows), 1)
 end
 
 local function run_multi_row(self)
-  local done, max_rows = 0, max_rows_of(self.conn, self.insert)
+  self.unit_rows = math.floor(statement_info.MAX_PORTABLE_PARAMS / self.insert.params)
+  local done, max_rows = 0, self.unit_rows * max_units_of(self.conn, self.insert, self.unit_rows)
   repeat
     local values, rows = read_batch(self, max_rows)
     local err = rows > 0 and insert_rows(self, done, rows, values)
@@ -296,6 +308,7 @@ local function perform(conn, info, stmt, next_set)
     insert = nil, -- the parsed INSERT, if it is rewritten for many rows
     text = nil, -- the latest rewritten INSERT
     rows_in_text = 0,
+    unit_rows = 0, -- the rows that fit in one INSERT on any server
     server_error = false, -- true once the server has returned an error for a parameter set
     failure = nil, -- the error that stops the run
   }, Run)

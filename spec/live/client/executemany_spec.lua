@@ -376,12 +376,12 @@ live.each("executemany of wide rows", function(server)
   local COLUMNS, ROWS = 20, 300
   local WIDE = "INSERT INTO wide VALUES (?" .. (", ?"):rep(COLUMNS - 1) .. ")"
   local run = request.run
-  local conn, list, inserts
+  local conn, list, inserts, texts
 
   before_each(function()
-    conn, list, inserts = server:connect(), {}, 0
+    conn, list, inserts, texts = server:connect(), {}, 0, {}
     function request.run(state, name, text, ...)
-      if tostring(text):find "^INSERT" then inserts = inserts + 1 end
+      if tostring(text):find "^INSERT" then inserts, texts[text] = inserts + 1, true end
       return run(state, name, text, ...)
     end
     local columns = { "id INTEGER PRIMARY KEY" }
@@ -401,9 +401,34 @@ live.each("executemany of wide rows", function(server)
     assert.equal(ROWS, conn:fetchval "SELECT count(*) FROM wide WHERE c20 = id * 20")
   end)
 
+  local function count_texts()
+    local count = 0
+    for _ in pairs(texts) do count = count + 1 end
+    return count
+  end
+
+  it("uses few distinct statements for rows of varying length", function()
+    local i = 0
+    assert.same({ rows_affected = 600 }, conn:executemany(WIDE, function()
+      i = i + 1
+      list[1][1], list[1][2] = i, ("x"):rep(math.floor(800 * 1.006 ^ i))
+      return i <= 600 and list[1] or nil
+    end))
+    assert.is_true(count_texts() <= 8, count_texts())
+  end)
+
+  it("uses few distinct statements for lists of varying length", function()
+    for i = ROWS, ROWS - 30, -1 do
+      assert.same({ rows_affected = i }, conn:executemany(WIDE, list))
+      assert.equal(i, conn:execute "DELETE FROM wide".rows_affected)
+      list[i] = nil
+    end
+    assert.is_true(count_texts() <= 11 + 5, count_texts()) -- below 12 rows, and multiples of that
+  end)
+
   it("names the first set that fails", function()
     for _, wrong in ipairs { dqlite.null, dqlite.blob "not a text" } do
-      for _, i in ipairs { 1, 2, 64, 65, 66, 150, ROWS - 1 } do
+      for _, i in ipairs { 1, 2, 60, 61, 64, 65, 66, 150, ROWS - 1 } do
         list[i][2], list[i + 1][2] = wrong, wrong
         assert.equal(i, live.fails("constraint", conn:executemany(WIDE, list)).index)
         list[i][2], list[i + 1][2] = "", ""

@@ -223,12 +223,22 @@ describe("an INSERT for many rows", function()
   end)
 
   it("has fewer rows if they are large, so that each INSERT fits into a request", function()
-    for size, rows in pairs { [1000] = { 66, 34 }, [40000] = { 2, 2, 1 }, [70000] = { 1, 1 } } do
+    for size, rows in pairs { [1000] = { 50, 50 }, [40000] = { 2, 2, 1 }, [70000] = { 1, 1 } } do
       local conn, server = open(nil, { max_message_size = 100000 })
       local list, count = {}, 0
       for _, n in ipairs(rows) do count = count + n end
       for i = 1, count do list[i] = { dqlite.blob(("x"):rep(size)) } end
       assert.same({ rows_affected = count }, conn:executemany(JOINED, list))
+      assert.same(rows, rows_sent(server))
+    end
+  end)
+
+  it("ends at a round number of rows after 64 KB, and at once after 192 KB", function()
+    for size, rows in pairs { [70000] = { 8, 2 }, [200000] = { 5, 5 } } do
+      local conn, server = open()
+      local list = sets(10)
+      list[5] = { ("x"):rep(size) }
+      assert.same({ rows_affected = 10 }, conn:executemany(JOINED, list))
       assert.same(rows, rows_sent(server))
     end
   end)
