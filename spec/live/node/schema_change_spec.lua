@@ -3,6 +3,7 @@ local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local paths = require "spec.support.paths"
 local patient = require "spec.support.patient"
+local preload = require "spec.support.preload"
 local random = require "spec.support.random"
 local scale = require "spec.support.scale"
 
@@ -269,6 +270,32 @@ describe("in random schemas, a prepared statement does the same as an unprepared
       assert.same({ string = true, table = true }, seen) -- both errors and results
     end)
   end
+end)
+
+describe("a prepared search with LIKE ? through a view or a CTE", function()
+  local PRINT_EXPLAIN = [[
+    #include <dlfcn.h>
+    #include <sqlite3.h>
+    #include <stdio.h>
+    #include <string.h>
+    int sqlite3_exec(sqlite3 *db, const char *sql, sqlite3_callback row, void *data, char **error)
+    {
+      __typeof__(&sqlite3_exec) real = dlsym(dlopen("libsqlite3.so.0", RTLD_LAZY), "sqlite3_exec");
+      if (sql && strncmp(sql, "EXPLAIN ", 8) == 0) puts("EXPLAIN");
+      return real(db, sql, row, data, error);
+    }]]
+
+  it("runs EXPLAIN only when it is prepared", function()
+    assert.equal(("EXPLAIN\nMei\nMei\nMei\n"):rep(2), preload(PRINT_EXPLAIN, [[
+      local node = assert(require "dqlite.node".new { address = "127.0.0.1:0", dir = ... })
+      assert(node:start())
+      local conn = assert(require "dqlite".connect(node.address, require "spec.support.patient" {}))
+      assert(conn:script "CREATE TABLE t AS SELECT 'Mei' AS a; CREATE VIEW v AS SELECT a FROM t")
+      for _, with in ipairs { "", "WITH v AS (SELECT a FROM t) " } do
+        local statement = assert(conn:prepare(with .. "SELECT a FROM v WHERE a LIKE ?"))
+        for _ = 1, 3 do print((statement:fetchval "m%")) end
+      end]]))
+  end)
 end)
 
 describe("a pool that has prepared SELECT *", function()
