@@ -5,6 +5,7 @@ local eventually = require "spec.support.eventually"
 local leashed = require "spec.support.leashed"
 local nodes = require "spec.support.cluster"
 local patient = require "spec.support.patient"
+local preload = require "spec.support.preload"
 local probe = require "dqlite.cluster.probe"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
@@ -144,6 +145,44 @@ describe("a single node", function()
       eventually("a write succeeds", function() return conn:execute "DELETE FROM orders" end)
     end)
   end
+end)
+
+describe("the check for deleted files", function()
+  -- Reports the calls for the lock file that would ask the server of a network file system.
+  local PRINT_REQUESTS = [[
+    #include <dlfcn.h>
+    #include <fcntl.h>
+    #include <stdio.h>
+    #include <string.h>
+    #include <sys/stat.h>
+    #include <unistd.h>
+    #define REAL(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
+    static void report(int fd, const char *what)
+    {
+      char link[32], path[4096] = "";
+      sprintf(link, "/proc/self/fd/%d", fd);
+      if (readlink(link, path, sizeof path - 1) > 0 && strstr(path, "lua-dqlite.lock")) puts(what);
+    }
+    int fstat(int fd, struct stat *info)
+    {
+      report(fd, "asks");
+      return fstatat(fd, "", info, AT_EMPTY_PATH);
+    }
+    int statx(int fd, const char *path, int flags, unsigned mask, struct statx *info)
+    {
+      report(fd, flags & AT_STATX_DONT_SYNC ? "cached" : "asks");
+      return REAL(statx)(fd, path, flags, mask, info);
+    }]]
+
+  it("does not wait for a network disk", function()
+    local output = preload(PRINT_REQUESTS, [[
+      local node = assert(require "dqlite.node".new { address = "127.0.0.1:0", dir = ... })
+      assert(node:start())
+      print "started"
+      assert(not node:disk_error())]])
+    assert.matches("started.*cached", output)
+    assert.not_matches("started.*asks", output)
+  end)
 end)
 
 describe("a cluster", function()

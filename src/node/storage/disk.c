@@ -1,9 +1,10 @@
 /* Retries and times file operations (disk.h). Runs in any thread. */
-#define _DEFAULT_SOURCE
+#define _GNU_SOURCE /* statx */
 
 #include "node/storage/disk.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <limits.h>
 #include <poll.h>
 #include <sys/stat.h>
@@ -127,8 +128,15 @@ void dqn_disk_tick(struct dqn_disk *disk, int ms)
   pthread_mutex_unlock(&disk->lock);
 }
 
+/* On NFS and FUSE, fstat asks the server, and so would hang with the disk. */
 bool dqn_is_deleted(int fd)
 {
+  if (fd < 0) return false;
+#ifdef STATX_NLINK /* since musl 1.2.5 */
+  struct statx known;
+  if (!statx(fd, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_NLINK, &known))
+    return known.stx_mask & STATX_NLINK && known.stx_nlink == 0;
+#endif
   struct stat file;
   return fstat(fd, &file) == 0 && file.st_nlink == 0;
 }
