@@ -132,7 +132,7 @@ describe("a single node", function()
       node.snapshot_entries = 100000 -- so that no other snapshot follows
       node:restart()
       run_on(node, "mkdir moved && mv " .. pattern .. " moved")
-      single:add_node "standby"
+      local standby = single:add_node "standby"
       local raw = assert(dqlite.session.connect(node.address, { timeout = watchdog.SECONDS }))
       finally(function() raw:close() end)
       eventually("its disk has failed", function()
@@ -141,6 +141,7 @@ describe("a single node", function()
       conn:close()
       conn = node:connect { database = "shop" }
       assert.equal("bolt", conn:fetchval "SELECT item FROM orders")
+      single:remove(standby) -- so that raft does not look for the snapshot again
       run_on(node, "mv moved/* .")
       eventually("a write succeeds", function() return conn:execute "DELETE FROM orders" end)
     end)

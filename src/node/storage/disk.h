@@ -39,7 +39,7 @@ struct dqn_disk {
   int fd; /* of the lock file in the node's directory */
   /* These are read without the lock. */
   int error; /* the most serious errno of the operations in progress, or 0 */
-  int has_lost_snapshot; /* it was missing when raft last needed it */
+  int has_lost_snapshot; /* raft has needed it, and it is still missing */
   int is_fenced; /* a failure has reached libdqlite, so no file may change */
   int64_t n_segments; /* allocated since the start, one at a time */
   int64_t mean_write_bytes; /* a moving average of the writes to the log */

@@ -14,6 +14,7 @@
 #include "node/raft/lease.h"
 #include "node/raft/status.h"
 #include "node/storage/disk.h"
+#include "node/storage/listing.h"
 #include "node/storage/snapshot_policy.h"
 
 #define TICK_MS 100
@@ -132,6 +133,15 @@ static void log_slow_disk(struct dqn_watchdog *watchdog,
   }
 }
 
+/* Raft looks for its snapshot only as the leader, which this node cannot become
+ * while the flag is set. */
+static void look_for_snapshot(const struct dqn_node *node)
+{
+  int *is_lost = &node->disk->has_lost_snapshot;
+  if (dqn_is_set(is_lost) && !dqn_lacks_snapshot(node->dir))
+    dqn_set_flag(is_lost, false);
+}
+
 static void *run(void *data)
 {
   struct dqn_watchdog *watchdog = data;
@@ -142,6 +152,7 @@ static void *run(void *data)
     release_memory(watchdog);
     reload_certificates(watchdog);
     dqn_log_flush();
+    look_for_snapshot(watchdog->node);
     dqn_disk_tick(disk, TICK_MS);
     struct dqn_disk_status status = dqn_disk_status(disk);
     log_slow_disk(watchdog, status);
