@@ -62,10 +62,10 @@ end
 
 -- Runs a handover on a new cluster, and returns what the function has seen. The drain's limits are
 -- real time, so the function raises if it has missed one. It must not judge what it has seen.
-local function observe(fn)
+local function observe(fn, opts)
   return attempts.until_undisturbed(function()
     stop()
-    start()
+    start(opts)
     return fn()
   end)
 end
@@ -85,13 +85,14 @@ describe("a handover", function()
     assert.equal("RESULT", observe(function()
       local write, began = begin_commit(INSERT), core.now()
       local transfer = begin_transfer()
-      core.sleep(0.1)
-      followers[1]:thaw()
+      followers[1]:thaw() -- Raft alone would hand over now, although two of four are no quorum
+      core.sleep(0.5)
+      followers[2]:thaw()
       local response = response_of(write)
       assert_within(MAX_DRAIN_SECONDS, began)
       assert.equal("EMPTY", response_of(transfer))
       return response
-    end))
+    end, { nodes = 4, latency = cluster.STEADY }))
   end)
 
   it("does not report a request that was partly committed as not applied", function()

@@ -38,7 +38,7 @@ local function write(count)
 end
 
 -- Encodes an AppendEntries. Its entries have the real leader's term before the index `fork`.
-local function append(previous_index, last_index, fork)
+local function append(previous_index, last_index, fork, commit_index, term)
   local function term_of(index)
     return index == 0 and 0 or index < (fork or last + 1) and OWN_TERM or TERM
   end
@@ -47,8 +47,8 @@ local function append(previous_index, last_index, fork)
     table.insert(headers, raft_wire.words(term_of(index), BARRIER + 8 * ENTRY_WORDS * 2 ^ 32))
     table.insert(data, ("mark%04d"):format(index):rep(ENTRY_WORDS))
   end
-  return raft_wire.words(raft_wire.APPEND_ENTRIES, 40 + 16 * #data, TERM, previous_index,
-    term_of(previous_index), 0, #data, table.concat(headers), table.concat(data))
+  return raft_wire.words(raft_wire.APPEND_ENTRIES, 40 + 16 * #data, term or TERM, previous_index,
+    term_of(previous_index), commit_index or 0, #data, table.concat(headers), table.concat(data))
 end
 
 local function response_to(bytes)
@@ -111,6 +111,13 @@ describe("a follower", function()
     start()
     assert.equal(1, acknowledged(append(0, last + 1)))
     assert.equal(last + 1, acknowledged(append(1, last + 1)))
+  end)
+
+  it("commits no stale entry because of a message that it skips", function()
+    start()
+    assert.equal(last + 1, acknowledged(append(last, last + 1, last + 2, 0, TERM - 1)))
+    assert.equal(1, acknowledged(append(0, last + 1, last + 1, last + 1)))
+    assert.equal(last + 1, acknowledged(append(1, last + 1))) -- Raft stops if that is committed
   end)
 
   it("tells a candidate of an earlier term its own, unless that term is 0", function()
