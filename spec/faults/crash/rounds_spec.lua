@@ -90,7 +90,7 @@ end
 
 -- In a segment that was filled with zeros, the file system's journal hides no part of a torn write.
 function scenes.torn_filled(node)
-  if machine.fills_segments and not node.checkout then -- 3.2.0 fills none
+  if machine.fills_segments then
     node:record_filling()
     rig:await("it uses a filled segment", function() return node:has_reached_filled_segment() end)
   end
