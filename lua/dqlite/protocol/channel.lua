@@ -230,7 +230,7 @@ end
 -- @tparam string leader name of that node
 function Channel:interrupt_for_new_leader(leader)
   self.new_leader = errors.visible(leader)
-  if not self.stream then return end
+  if not (self.stream and self.stream.interrupt) then return end
   self.stream:interrupt(("the node is not responding, and %s is now the leader"):format(
     self.new_leader))
 end
@@ -238,7 +238,7 @@ end
 --- Interrupts the waiting call because the connection is half-open, so no response will arrive.
 function Channel:interrupt_as_half_open()
   self.is_half_open = true
-  if not self.stream then return end
+  if not (self.stream and self.stream.interrupt) then return end
   self.stream:interrupt("the connection was silently dropped, though the node responds on new"
     .. " connections")
 end

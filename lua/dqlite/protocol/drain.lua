@@ -101,10 +101,14 @@ end
 -- @tparam[opt] table cause the error that ended it
 function drain.abandon(self, cause)
   if cause and not self.cause then self.cause = cause end
-  self.abandoned, self.stream, self.owner = self.stream, false, false
+  local stream, user = self.stream, self:user()
+  self.abandoned, self.stream, self.owner = stream, false, false
   if not self.loop.background then return end
-  self.abandoned:interrupt(cause and cause.message
-    or "the connection was closed by another coroutine")
+  if stream.interrupt then
+    stream:interrupt(cause and cause.message or "the connection was closed by another coroutine")
+  elseif user and user ~= loops.running() then
+    return self:close() -- the only way to end a wait on this stream from the option `dial`
+  end
   drain_in_background(self)
   self:report_closed()
 end

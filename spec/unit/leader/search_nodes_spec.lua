@@ -41,6 +41,35 @@ describe("the search for the leader", function()
     assert.same({ "not_leader", second.address }, { err.kind, err.leader })
   end)
 
+  describe("with a dial function whose streams cannot be interrupted", function()
+    local function dial(address, deadline)
+      local stream, plain = assert(search.loop.connect(address, deadline)), {}
+      for _, name in ipairs { "recv", "send", "alive", "close" } do
+        plain[name] = function(_, ...) return stream[name](stream, ...) end
+      end
+      return plain
+    end
+
+    search.each_way("a call to a silent leader ends with its timeout", function(make)
+      local first, second = search.node(), search.follower ""
+      search.join(first)
+      local conn = assert(make { first.address, second.address } { timeout = 5, dial = dial })
+      first.answers.LEADER, first.answers.QUERY_SQL = {}, {}
+      search.says(second, second.address)
+      assert.equal("timeout", select(2, conn:fetchval "SELECT 1").kind)
+      conn:close()
+    end)
+
+    search.each_way("closing the connection ends the call of another coroutine", function(make)
+      local node = search.node()
+      local conn = assert(make { node.address } { timeout = 5, dial = dial })
+      node.answers.QUERY_SQL = {}
+      local task = search.spawn(function() return conn:fetchval "SELECT 1" end)
+      conn:close()
+      assert.equal("closed", select(2, task:wait()).kind)
+    end)
+  end)
+
   search.each_way("a node that does not answer a second time is disconnected", function(make)
     local mute, leader = search.follower "", search.node()
     search.says(leader, "")
