@@ -282,7 +282,7 @@ function Connection:features()
   return server_features.all(state_of(self))
 end
 
---- Returns the connection to its pool. An open transaction is rolled back, and prepared statements
+--- Releases the connection to its pool. An open transaction is rolled back, and prepared statements
 -- are closed. The object cannot be used afterwards. Calling `release` again does nothing.
 -- @treturn true
 function Connection:release()
