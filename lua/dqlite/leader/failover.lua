@@ -27,8 +27,8 @@ Failover.__index = Failover
 
 Failover.OVERDUE_SECONDS = 0.25 -- polling begins when a response is this late
 
--- The pause between two polls of a node; the longer pause that is used once polling has lasted
--- SLOW_AFTER_SECONDS; and the timeout of one poll.
+-- The pause between two polls of a node; the longer pause that is used while the leader responds,
+-- or once polling has lasted SLOW_AFTER_SECONDS; and the timeout of one poll.
 local PAUSE_SECONDS, SLOW_PAUSE_SECONDS, SLOW_AFTER_SECONDS, PROBE_SECONDS = 0.025, 0.25, 15, 1
 
 -- A former leader that still responds has this long to report the outcome of its requests.
@@ -55,6 +55,7 @@ function failovers.new(cluster, loop, settings)
     round = nil, -- the current round of polling, while responses are overdue
     confirmed_at = -math.huge, -- when a node last responded as the leader
     silent_since = false, -- since when polls have found no leader
+    leader_poll_at = 0, -- when the leader's next poll is due; it cannot be silent before that
     probed_until = 0, -- when the last round ended, or the deadline of its latest poll
   }, Failover)
 end
@@ -148,6 +149,7 @@ end
 local function close(round)
   round.over = true
   for probe in pairs(round.probes) do probe:close() end
+  for _, ended in ipairs(round.conds) do ended:signal() end
 end
 
 local function stop(self)
@@ -164,10 +166,24 @@ local function is_needed(self)
   return false
 end
 
-local function pause(self, round)
-  local now = self.loop.now()
-  local seconds = now - round.began > SLOW_AFTER_SECONDS and SLOW_PAUSE_SECONDS or PAUSE_SECONDS
-  loops.pause(self.loop, loops.jitter(seconds))
+-- True if all calls wait for a node that responds as the undisputed leader. They are merely slow
+-- then, and frequent polls from many clients would make them slower.
+local function is_leader_responding(self, round)
+  local leader
+  for _, theirs in pairs(round.identities) do leader = theirs.leads and theirs.leader or leader end
+  if not leader or is_contradicted(round, leader) then return false end
+  for channel in pairs(self.calls) do
+    if channel.leader_name ~= leader then return false end
+  end
+  return true
+end
+
+local function pause(self, round, probe, ended)
+  local now, theirs = self.loop.now(), round.identities[probe.name]
+  local is_slow = now - round.began > SLOW_AFTER_SECONDS or is_leader_responding(self, round)
+  local due = now + loops.jitter(is_slow and SLOW_PAUSE_SECONDS or PAUSE_SECONDS)
+  if theirs and theirs.leads then self.leader_poll_at = due end
+  ended:wait(due)
 end
 
 local function is_ours(cluster, theirs, deadline)
@@ -197,9 +213,11 @@ local function probe_once(self, round, probe)
 end
 
 local function probe_loop(self, round, probe)
+  local ended = loops.cond(self.loop)
+  round.conds[#round.conds + 1] = ended
   while not round.over and is_needed(self) do
     probe_once(self, round, probe)
-    if not round.over then pause(self, round) end
+    if not round.over then pause(self, round, probe, ended) end
   end
   probe:close()
   round.probes[probe] = nil
@@ -228,6 +246,7 @@ local function begin(self)
     began = self.loop.now(),
     over = false,
     probes = {},
+    conds = {}, -- on which the polls pause; signalled when the round ends
     known = {}, -- the set of node names being polled
     identities = {}, -- node name -> its last response, if that is to be believed
     count = 0,
@@ -252,7 +271,7 @@ end
 -- @treturn number|nil its end
 function Failover:silence(after)
   if not self.silent_since then return nil end
-  local from = math.max(self.silent_since, after)
+  local from = math.max(self.silent_since, self.leader_poll_at, after)
   local to = math.min(self.probed_until, self.loop.now())
   if to - from >= MIN_SILENCE_SECONDS then return from, to end
 end
