@@ -92,6 +92,24 @@ describe("a worker whose nodes", function()
   end
 end)
 
+describe("dqlite.connect in a worker", function()
+  after_each(nginx_cluster.stop_all)
+
+  it("does not wait for a single node that hangs, although it uses a pool", function()
+    local one = cluster.start { nodes = 1 }
+    local inside = nginx_cluster.inside(nginx_cluster.start_inside(one, { workers = 1 }))
+    local function connect()
+      return inside [[
+        local conn, err = dqlite.connect(where[1], { timeout = 3600, connect_timeout = 0.5 })
+        return conn and conn:close() and "connected" or err.kind]]
+    end
+    inside "return" -- the first request has its own sockets
+    eventually("it connects", function() return connect() == "connected" end)
+    one.nodes[1]:freeze()
+    assert.equal("timeout", connect())
+  end)
+end)
+
 describe("a worker that starts during an outage, with shared_dict,", function()
   after_each(nginx_cluster.stop_all)
 

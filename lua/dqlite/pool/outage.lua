@@ -42,6 +42,8 @@ local MIN_GAP_SECONDS = 1 -- if no leader search runs for longer, the outage may
 -- coroutines run.
 local REJECTION_SECONDS = 0.001
 
+local BUSY_PAUSE_SECONDS = 0.02 -- between two attempts to connect to a busy node
+
 -- If a leader search overruns its deadline by more than this, the process itself was blocked, so
 -- the failure is no evidence of an outage.
 local MAX_LATE_SECONDS = 0.25
@@ -65,7 +67,8 @@ function outages.new(pool, loop)
     dialing = setmetatable({}, { __mode = "k" }),
     err = false, -- the error of the last failed search
     search = false, -- the last search seen; it may end before its caller has resumed to set `err`
-    fastest = false, -- the pool's fastest connect in seconds; false if it has never connected
+    has_connected = pool.outage and pool.outage.has_connected, -- in this loop or an earlier one
+    fastest = false, -- the fastest connect in this loop, in seconds; false if there was none
     waiting = false, -- calls that count toward `loop.max_waiting`: coroutine -> its deadline
     rejected_at = 0, -- when a call last failed because of the outage
     full_probe_at = 0, -- when the next long probe is due
@@ -233,7 +236,9 @@ local function search(self, opens, deadline, is_probe)
   local channel, err = pool.cluster:reach(pool.settings, opens, deadline,
     { since = self.since, is_probe = is_probe })
   local now = self.loop.now()
-  if channel then self.fastest = math.min(self.fastest or math.huge, now - began) end
+  if channel then
+    self.has_connected, self.fastest = true, math.min(self.fastest or math.huge, now - began)
+  end
   if channel or searches.FINAL[err.kind] then
     finish(self, now)
   elseif now > deadline + MAX_LATE_SECONDS then
@@ -316,6 +321,13 @@ function Outage:reject()
   return nil, err
 end
 
+-- True if a pool's only address has timed out although it has worked before. A list of addresses is
+-- retried by the leader search. Pools with a manager stand for single connections, which fail.
+local function may_be_busy(self, err)
+  local pool = self.pool
+  return err.kind == "timeout" and self.has_connected and not (pool.manager or pool.slots.closed)
+end
+
 --- Connects to the leader for a call, unless the call has to fail fast.
 -- @tparam table call from dqlite.pool.call_record
 -- @tparam[opt] table slot the slot reserved for the connection
@@ -333,7 +345,10 @@ function Outage:connect(call, slot)
   end
   if slot then self.dialing[slot] = { generation = slot.generation, deadline = limit } end
   local channel, err = search(self, true, limit, is_probe)
+  local tries_again = not channel and may_be_busy(self, err)
+    and loops.back_off(self.loop, BUSY_PAUSE_SECONDS, limit)
   if slot then self.dialing[slot] = nil end
+  if tries_again then return self:connect(call, slot) end
   if channel or not call.cutoff or searches.FINAL[err.kind] then return channel, err end
   now = self.loop.now()
   local is_limited = is_probe or limit < deadline and now >= limit

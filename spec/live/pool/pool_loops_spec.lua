@@ -56,6 +56,15 @@ live.each("a pool", function(server)
     end)
   end)
 
+  it("waits for a busy node that it has reached from another loop", function()
+    open { on_event = function() end } -- so that no other pool shares its cluster object
+    function pool.cluster.reach(cluster)
+      cluster.reach = nil
+      return nil, require "dqlite.error".new { kind = "timeout", message = "no response in time" }
+    end
+    assert.equal(1, dqlite.run(pool.fetchval, pool, "SELECT 1"))
+  end)
+
   it("says what to do if its connections are in use outside of the loop", function()
     local conn = assert(open():acquire())
     dqlite.run(function()

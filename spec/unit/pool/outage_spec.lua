@@ -377,6 +377,79 @@ describe("a pool without a leader", function()
   end)
 end)
 
+describe("a pool with one address", function()
+  local function run_single(kind, fn)
+    run_world(kind, function()
+      local pool = assert(dqlite.create_pool(server.ADDRESS, { loop = world.loop }))
+      local held = assert(pool:acquire()) -- so that other calls have to connect
+      fn(pool)
+      held:release()
+      pool:close(0)
+    end)
+  end
+
+  local function assert_fails_after(expected, kind, ...)
+    local seconds, _, err = timed(...)
+    assert.equal(kind, err.kind)
+    assert.near(expected, seconds, 0.1)
+  end
+
+  for _, name in ipairs { "hang", "drop packets" } do
+    it("waits for a busy node, whose connections " .. name, function()
+      run_single("luv", function(pool)
+        go_down(FAULTS[name])
+        world:after(7, come_back)
+        for _, call in ipairs(steady_load(pool, 4, 10)) do assert.is_nil(call.err) end
+      end)
+    end)
+  end
+
+  it("waits for 10 s, and then fails fast", function()
+    run_single("script", function(pool)
+      go_down(HANG)
+      assert_fails_after(10, "no_leader", pool.acquire, pool)
+      assert_fails_after(0, "no_leader", pool.acquire, pool)
+    end)
+  end)
+
+  it("stops waiting once a connection is refused", function()
+    run_single("script", function(pool)
+      go_down(HANG)
+      world:after(3, function() server.rates = REFUSE end)
+      assert_fails_after(4, "connect", pool.acquire, pool)
+    end)
+  end)
+
+  it("stops waiting once it is closed", function()
+    run_single("luv", function(pool)
+      go_down(HANG)
+      world:after(1, function() pool:close(0) end)
+      assert.near(2, timed(pool.acquire, pool), 0.1)
+    end)
+  end)
+
+  it("does not spin if its connections time out at once", function()
+    run_single("script", function(pool)
+      local dials = 0
+      function world.loop.connect()
+        dials = dials + 1
+        assert.is_true(dials < 1000)
+        return nil, "timeout", "no response in time"
+      end
+      assert.is_nil((pool:acquire()))
+    end)
+  end)
+
+  it("does not make dqlite.connect or another pool's first connection wait", function()
+    run_single("script", function()
+      go_down(HANG)
+      for _, open in ipairs { dqlite.connect, dqlite.create_pool } do
+        assert_fails_after(2, "timeout", open, server.ADDRESS, { loop = world.loop })
+      end
+    end)
+  end)
+end)
+
 describe("a pool with a leader", function()
   it("keeps using its connections while it cannot make new ones", function()
     run("nginx", { max_size = 2 }, function(pool)
