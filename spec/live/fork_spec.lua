@@ -58,6 +58,10 @@ local function verify_refused(name, use, things)
   end
 end
 
+local function verify_pool_refused(pool)
+  verify_refused("fetch", USES["a pool's fetch"], { pool = pool })
+end
+
 live.each("after a fork", function(server)
   local things
 
@@ -116,6 +120,32 @@ live.each("after a fork", function(server)
       verify_unharmed()
     end)
   end
+
+  for source, where in pairs {
+    ["an address"] = function() return server.address end,
+    ["a list"] = function() return { server.address } end,
+    ["a cluster"] = function() return dqlite.cluster(server.address) end,
+  } do
+    it("a pool works in every child until the parent uses it, if made from " .. source, function()
+      subprocess.fork(function() -- a parent that has the same loop as its children
+        local nodes = where()
+        assert(dqlite.connect(nodes, server:options()))
+        local pool = assert(dqlite.create_pool(nodes, server:options { min_size = 0 })):strict()
+        local dict = pool:dict "visits"
+        local function visit() return dict:incr("n", 1, 0) end
+        for i = 1, 2 do subprocess.fork(function() assert.equal(i, pool:lock("l", visit)) end) end
+        assert.equal(2, dict:get "n")
+        subprocess.fork(function() verify_pool_refused(pool) end)
+      end)
+    end)
+  end
+
+  it("the child cannot use a temporary database, even an unused one", function()
+    local pool = assert(dqlite.temporary { min_size = 0 })
+    subprocess.fork(function() verify_pool_refused(pool) end)
+    assert.equal(1, pool:fetchval "SELECT 1")
+    pool:close()
+  end)
 
   it("the child can close what it has inherited without affecting the parent", function()
     for _ = 1, 2 do

@@ -380,13 +380,12 @@ function state.use_loop(self, settings, loop)
 end
 
 --- Binds the cluster to a loop on first use. Raises if it is closed, is bound to another loop or
--- was created in another process, or if waiting is not possible here.
+-- was used by another process, or if waiting is not possible here.
 -- @tparam table settings
 -- @tparam[opt] table loop the loop that the settings select, if the caller already knows it
 -- @local
 function Cluster:bind(settings, loop)
-  local is_nginx = not self.loop and loops.is_nginx(settings.loop)
-  if is_nginx then self.process = fork.current() end -- it may have been created before the fork
+  if not self.loop then self.process = fork.current() end -- it may have been created before a fork
   self:check_open()
   if settings.direct and not self.is_direct then
     errors.misuse("option 'direct' applies only to a single node:"
@@ -399,13 +398,14 @@ function Cluster:bind(settings, loop)
   state.use_loop(self, settings, loop)
 end
 
---- Returns the cluster itself, or a copy for a pool that runs in another loop.
+--- Returns the cluster itself, or a copy for a pool that runs in another loop or process.
 -- @tparam table loop
 -- @treturn table
 -- @local
 function Cluster:for_loop(loop)
   local home = self.loop or self.home
-  if not home or home == loop then return self end
+  local is_used_by_parent = self.loop and fork.is_inherited(self.process)
+  if not home or home == loop and not is_used_by_parent then return self end
   local other = setmetatable({}, Cluster)
   for name, value in pairs(self) do other[name] = value end
   other.home, other.loop, other.failover, other.deposed = loop, nil, nil, {}

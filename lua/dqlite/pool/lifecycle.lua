@@ -140,12 +140,19 @@ function lifecycle.open(Pool, cluster, settings, options, manager)
   return nil, failure
 end
 
+-- Takes over a pool from the parent process, or raises if the two would share sockets or a node.
+local function adopt(pool)
+  local remedy = "create one in this process, after the fork"
+  if pool.options.remove_node then fork.check(pool.process, "the pool", remedy) end
+  if pool.loop then
+    fork.check(pool.process, "the pool", remedy .. ", or set min_size = 0 and do not use it before")
+  end
+  pool.process = fork.current()
+end
+
 --- Binds the pool to a loop, see Pool:bind.
 function lifecycle.bind(pool)
-  if not pool.loop and loops.may_start_later(pool.settings.loop) then
-    pool.process = fork.current()
-  end
-  fork.check(pool.process, "the pool", "create one in this process, after the fork")
+  if fork.is_inherited(pool.process) then adopt(pool) end
   if pool.loop then
     pool.cluster:check_open()
     if pool.slots.has_leak then pool.slots:reclaim() end
