@@ -28,7 +28,7 @@ local statements = require "dqlite.lsqlite3.statement"
 
 local ipairs, math, pairs, setmetatable = ipairs, math, pairs, setmetatable
 local getmetatable, select, tonumber, type = getmetatable, select, tonumber, type
-local unpack = table.unpack or rawget(_G, "unpack")
+local unpack = table.unpack or unpack
 
 -- The constants of lsqlite3. This table starts with the value types and the flags of `open`. The
 -- loops below add the result codes (without the prefix SQLITE_) and the authorizer's action codes,

@@ -40,7 +40,7 @@ local pcall, select, setmetatable, tostring, type = pcall, select, setmetatable,
 local resty = { _VERSION = dqlite._VERSION }
 resty.__name = "resty.dqlite"
 
-local unpack = table.unpack or rawget(_G, "unpack")
+local unpack = table.unpack or unpack
 local copy_arguments, number = options.copy_arguments, resty_options.number
 local examine, is_row_estimate = resty_statement.examine, resty_statement.is_row_estimate
 

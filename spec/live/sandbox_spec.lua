@@ -1,5 +1,6 @@
--- A program loads the library, then removes what its scripts must not have.
+-- Programs that change Lua's environment, before or after they load the library.
 local live = require "spec.support.live"
+local nginx = require "spec.support.nginx"
 local selection = require "spec.support.selection"
 local subprocess = require "spec.support.subprocess"
 local watchdog = require "spec.support.watchdog"
@@ -66,6 +67,53 @@ live.each("without globals, every call works", function(server)
       end)
     else
       pending("on " .. place[1] .. ": Lua 5.1 cannot wait there")
+    end
+  end
+end)
+
+-- What hosts do to Lua's environment before they load the library.
+local HOSTS = {
+  ["lets its globals inherit from Lua's"] = [[
+    local globals, inherited, setmetatable = _G, {}, setmetatable
+    for name, value in pairs(globals) do inherited[name], globals[name] = value, nil end
+    setmetatable(globals, { __index = inherited })]],
+  ["forbids reading undefined globals"] = [[
+    require "luv" -- which reads a missing global itself
+    dofile, io, os, jit = nil, false, false, jit or false
+    setmetatable(_G, { __index = function(_, name) error("there is no global " .. name) end })]],
+  ["removes everything optional"] = [[
+    dofile, loadfile, io, os, package.loaded.io, package.loaded.os = nil
+    for name in pairs(debug) do
+      if name ~= "traceback" and name ~= "getinfo" then debug[name] = nil end
+    end]],
+}
+
+local CALLS = [[
+  local dqlite = require "dqlite"
+  local function work()
+    local pool = assert(dqlite.create_pool(%q, { database = %q, timeout = %f,
+      int64 = jit and "cdata" or nil, array_mt = { __metatable = "rows" } })):strict()
+    pool:transaction(function(tx) tx:script "CREATE TABLE t (a); INSERT INTO t VALUES (1)" end)
+    local locked = pool:lock("l", function() return pool:fetchval "SELECT a FROM t" end)
+    local rows = pool:watch "SELECT a + 1 AS b FROM t"()
+    local large = pool:once("id", function(tx) return tx:fetchval "SELECT 1 << 60" end).value
+    print(locked, rows[1].b, getmetatable(rows), pool:fetchval("SELECT ? >> 58", { large }))
+    pool:close()
+  end
+  dqlite.run(work)]]
+
+live.each("a query, a transaction, a lock and a watch work", function(server)
+  for host, setup in pairs(HOSTS) do
+    for _, lua in ipairs { "lua5.4", "luajit" } do
+      it(("on %s, in a host that %s"):format(lua, host), function()
+        local cpath = nginx.cpath():gsub("luajit/%?", lua .. "/?")
+        local module = io.open((cpath:gsub("%?.*", "dqlite/core.so")))
+        if not module then return pending("run `make LUA=" .. lua .. "` first") end
+        module:close()
+        local program = setup .. CALLS:format(server.address, server.database, watchdog.SECONDS)
+        assert.equal("1\t2\trows\t4\n", subprocess.output_of(("LUA_CPATH=%s %s -e %s 2>&1"):format(
+          subprocess.quote(cpath), lua, subprocess.quote(program))))
+      end)
     end
   end
 end)

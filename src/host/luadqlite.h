@@ -44,7 +44,10 @@
  *
  * The Lua state needs the standard libraries base, package, string, table, math
  * and coroutine. It also needs debug.traceback and debug.getinfo; the rest of
- * debug, and io, are optional. Without io.open, stores in files do not work.
+ * debug, io, dofile and loadfile are optional. Without io.open, stores in files
+ * and restores do not work. TLS, restores and nodes need os, and dqlite.luasql
+ * needs debug.getmetatable. If reading an undefined global raises an error, set
+ * io and os to false instead of removing them.
  *
  * A program with a libuv loop passes it to luv before it runs any script:
  *

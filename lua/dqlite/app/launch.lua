@@ -5,7 +5,7 @@ local node_core = require "dqlite.node_core"
 local numbers = require "dqlite.util.number"
 
 local package, table, pairs, type = package, table, pairs, type
-local load = rawget(_G, "loadstring") or load
+local load = _VERSION == "Lua 5.1" and loadstring or load
 
 local launch = {}
 

@@ -7,7 +7,7 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 
 local ipairs, tonumber = ipairs, tonumber
-local unpack = table.unpack or rawget(_G, "unpack")
+local unpack = table.unpack or unpack
 
 local drop_table = {}
 

@@ -8,7 +8,7 @@ local errors = require "dqlite.error"
 local examined = require "dqlite.client.statement_info".examined
 
 local getmetatable, ipairs, pairs, tostring, type = getmetatable, ipairs, pairs, tostring, type
-local copy, unpack = core.copy, table.unpack or rawget(_G, "unpack")
+local copy, unpack = core.copy, table.unpack or unpack
 
 local entries = {}
 

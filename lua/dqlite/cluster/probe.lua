@@ -8,7 +8,7 @@ local requests = require "dqlite.protocol.requests"
 local session = require "dqlite.session"
 
 local ipairs, math, pairs, table = ipairs, math, pairs, table
-local unpack = rawget(table, "unpack") or rawget(_G, "unpack")
+local unpack = table.unpack or unpack
 
 local probe = {
   STATUS_DATABASE = core.extensions.STATUS_DATABASE, -- `luadqlite status` writes to it

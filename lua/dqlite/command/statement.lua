@@ -9,12 +9,13 @@ local errors = require "dqlite.error"
 local handshake = require "dqlite.protocol.handshake"
 local options = require "dqlite.config.options"
 local output = require "dqlite.command.output"
+local platform = require "dqlite.util.platform"
 local statement_info = require "dqlite.client.statement_info"
 
-local io, error, ipairs, pcall, rawget, type = io, error, ipairs, pcall, rawget, type
+local io, error, ipairs, pcall, type = io, error, ipairs, pcall, type
 
 -- How to return large integers, so that they keep all digits and can be told from text.
-local INT64 = rawget(_G, "jit") and "cdata" or "wrap"
+local INT64 = platform.is_luajit and "cdata" or "wrap"
 
 local statement = {}
 

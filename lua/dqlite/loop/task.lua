@@ -14,7 +14,7 @@ local tasks = {}
 local Task = {}
 Task.__name = "dqlite.loop.task"
 
-local unpack = table.unpack or rawget(_G, "unpack")
+local unpack = table.unpack or unpack
 
 local function pack(...)
   return { n = select("#", ...), ... }

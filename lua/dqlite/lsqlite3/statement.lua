@@ -9,7 +9,7 @@ local statement_info = require "dqlite.client.statement_info"
 
 local error, ipairs, math, pairs, select = error, ipairs, math, pairs, select
 local setmetatable, type = setmetatable, type
-local unpack = table.unpack or rawget(_G, "unpack")
+local unpack = table.unpack or unpack
 
 local statements = {}
 

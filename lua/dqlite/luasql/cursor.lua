@@ -15,7 +15,7 @@ local Cursor = object.class "cursor"
 
 local NULL = dqlite.null
 
-local unpack = table.unpack or rawget(_G, "unpack")
+local unpack = table.unpack or unpack
 
 --- Creates a cursor over a query result, and adds it to the connection's open cursors.
 -- @tparam table result of Connection:query

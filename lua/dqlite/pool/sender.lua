@@ -23,7 +23,7 @@ local records = require "dqlite.pool.call_record"
 local request = require "dqlite.client.request"
 
 local math, pairs, pcall, setmetatable = math, pairs, pcall, setmetatable
-local unpack = table.unpack or rawget(_G, "unpack")
+local unpack = table.unpack or unpack
 
 local STALL_SECONDS = 0.02 -- an exchange that makes no progress for this long has stalled
 

@@ -11,6 +11,7 @@ local check_independent = require "dqlite.client.statement_info".check_independe
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local limits = require "dqlite.shared.limits"
+local platform = require "dqlite.util.platform"
 local pool_options = require "dqlite.config.pool_options"
 local retry = require "dqlite.client.retry"
 
@@ -40,7 +41,7 @@ local RESERVE_SECONDS = 0.25
 -- intact whatever the pool's options are.
 local READ_OPTIONS = require "dqlite.config.options".new {
   null = core.null,
-  int64 = rawget(_G, "jit") and "cdata" or "string",
+  int64 = platform.is_luajit and "cdata" or "string",
   blobs = "wrap",
 }
 

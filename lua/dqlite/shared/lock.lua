@@ -28,7 +28,7 @@ local options = require "dqlite.config.options"
 local retry = require "dqlite.client.retry"
 
 local math, table, error, ipairs, select = math, table, error, ipairs, select
-local setmetatable, type, unpack = setmetatable, type, table.unpack or rawget(_G, "unpack")
+local setmetatable, type, unpack = setmetatable, type, table.unpack or unpack
 
 local Lock = {}
 Lock.__name = "dqlite.lock"

@@ -12,7 +12,6 @@ local until_commit = require "dqlite.config.pool_options".until_commit
 
 local math, error, ipairs, pairs = math, error, ipairs, pairs
 local setmetatable, type = setmetatable, type
-local metatable_of = debug.getmetatable
 
 local watch = {}
 
@@ -28,10 +27,10 @@ local function copy(fields)
 end
 
 -- Cached rows are shared with other callers, so the application gets a copy that it may modify.
-local function copy_rows(rows)
+local function copy_rows(pool, rows)
   local copied = {}
   for i = 1, #rows do copied[i] = copy(rows[i]) end
-  return setmetatable(copied, metatable_of(rows))
+  return setmetatable(copied, pool.settings.array_mt or nil)
 end
 
 local function is_same(a, b)
@@ -141,7 +140,7 @@ local function next_rows(self)
     if rows and rows ~= self.rows then
       local has_changed = not is_same(rows, self.rows)
       self.rows, self.ran_at, self.missing_since = rows, began, nil
-      if has_changed then return copy_rows(rows) end
+      if has_changed then return copy_rows(pool, rows) end
     elseif not rows then
       on_error(self, err)
     end

@@ -235,7 +235,7 @@ function check.one_of(...)
   end
 end
 
-local is_luajit = rawget(_G, "jit") ~= nil
+local is_luajit = require "dqlite.util.platform".is_luajit
 local int64_policy = check.one_of("string", "cdata", "number", "string-all", "wrap")
 
 function check.int64(value)

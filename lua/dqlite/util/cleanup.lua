@@ -4,7 +4,8 @@
 
 local getmetatable, setmetatable = getmetatable, setmetatable
 local running = coroutine.running
-local new_proxy = rawget(_G, "newproxy") -- Lua 5.1 has no __gc for tables
+-- Lua 5.1 has no __gc for tables.
+local new_proxy = _VERSION == "Lua 5.1" and require "dqlite.util.platform".global "newproxy"
 local has_coroutine_close = rawget(coroutine, "close") ~= nil -- from Lua 5.4 on
 
 local cleanup = {}

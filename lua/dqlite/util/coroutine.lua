@@ -4,6 +4,7 @@
 -- @module dqlite.util.coroutine
 
 local core = require "dqlite.core"
+local platform = require "dqlite.util.platform"
 
 local pcall = pcall
 
@@ -16,7 +17,7 @@ local native_is_yieldable = rawget(coroutine, "isyieldable") or core.is_yieldabl
 
 --- True if a coroutine can yield inside pcall. This goes by the version rather than by a test,
 -- because nginx's coroutine functions cannot yield while a module is being loaded.
-coroutines.yields_in_pcall = rawget(_G, "jit") ~= nil or _VERSION ~= "Lua 5.1"
+coroutines.yields_in_pcall = platform.is_luajit or _VERSION ~= "Lua 5.1"
 
 --- The sentinel that `coroutines.yield` returns, instead of raising, where yielding is impossible.
 -- It is needed only in Lua versions that cannot test for that beforehand.
@@ -25,7 +26,9 @@ coroutines.REFUSED = {}
 -- ---- yieldability ----
 
 -- C functions that allow a yield in the functions that they call.
-local YIELDABLE_C_FUNCTIONS = { [pcall] = true, [xpcall] = true, [dofile] = true }
+local YIELDABLE_C_FUNCTIONS = { [pcall] = true, [xpcall] = true }
+local dofile = platform.global "dofile"
+if dofile then YIELDABLE_C_FUNCTIONS[dofile] = true end
 
 --- Returns true if the caller can yield. In Lua 5.2 it wrongly returns true in a finalizer and in
 -- an xpcall handler; `refusable` catches the failed yield in those cases.

@@ -10,7 +10,7 @@ local native = {
   VERSION = "3.3.0",
 }
 
-local THIS_LUA = rawget(_G, "jit") and "LuaJIT" or _VERSION
+local THIS_LUA = require "dqlite.util.platform".is_luajit and "LuaJIT" or _VERSION
 native.THIS_LUA = THIS_LUA
 
 -- The rocks are not on luarocks.org yet, so the installation hints all describe building from

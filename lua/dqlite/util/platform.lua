@@ -1,4 +1,4 @@
---- Decides whether the library runs in nginx.
+--- Finds out what the host provides: nginx, LuaJIT and optional globals.
 -- @module dqlite.util.platform
 
 -- The global `ngx` proves nothing, because test frameworks replace it with a mock. Only nginx
@@ -7,7 +7,19 @@ local is_nginx = rawget(coroutine, "_wrap") ~= nil and rawget(coroutine, "_yield
 
 local ngx = is_nginx and package.loaded.ngx or nil
 
+-- Returns a global that may not exist. Globals can be inherited, which rawget would miss, or
+-- strict, so that reading a missing one raises an error.
+local function global(name)
+  local exists, value = pcall(function() return _G[name] end)
+  return exists and value or nil
+end
+
+-- An inherited `jit` may be a stub, which some hosts return for any undefined global.
+local jit = _VERSION == "Lua 5.1" and global "jit"
+
 return {
+  global = global,
+  is_luajit = type(jit) == "table" and (rawget(_G, "jit") or rawget(jit, "version")) ~= nil,
   ngx = ngx, -- nginx's API; nil anywhere else
   subsystem = ngx and ngx.config.subsystem, -- "http" or "stream"
 }
