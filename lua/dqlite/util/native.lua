@@ -60,6 +60,9 @@ local function fail(...)
   error("dqlite: " .. string.format(...), 0)
 end
 
+local HIDDEN_API = "If not, this program does not export Lua's API: link it with -Wl,-E, or name"
+  .. " its shared Lua library in LD_PRELOAD. "
+
 -- Raises an error that explains why `require` has failed. Its own message comes last, as it ends
 -- with the list of places that were searched.
 local function explain(name, reason)
@@ -73,8 +76,9 @@ local function explain(name, reason)
   elseif reason:find "undefined symbol: dqlite_" then
     fail("libdqlite is too old for %s, which needs 1.11.1 or newer: %s", name, reason)
   end
-  fail("the C module %s cannot be loaded into %s; was it built for another Lua? %s",
-    name, THIS_LUA, reason)
+  local lacks_api = reason:find "symbol" and reason:find "luaL?_"
+  fail("the C module %s cannot be loaded into %s; was it built for another Lua? %s%s",
+    name, THIS_LUA, lacks_api and HIDDEN_API or "", reason)
 end
 
 -- Returns " (path)" with the C module's location, for an error message, or "" if that is unknown,

@@ -105,6 +105,18 @@ describe("C modules", function()
     assert.match("libssl-dev", text, 1, true)
   end)
 
+  it("that cannot find Lua's API lead to an error that says how to export it", function()
+    for reason, is_hidden in pairs {
+      ["core.so: undefined symbol: lua_gettop"] = true, -- glibc
+      ["Error relocating core.so: luaL_error: symbol not found"] = true, -- musl
+      ["core.so: undefined symbol: statx"] = false,
+      ["lua_modules/core.so: file too short"] = false,
+    } do
+      local text = refusal("dqlite", "dqlite.core", ("error(%q, 0)"):format(reason))
+      assert.equal(is_hidden, text:find "does not export Lua's API" ~= nil, text)
+    end
+  end)
+
   -- Those for other versions that are built in the same directory. Lua 5.1 and LuaJIT share theirs.
   local build, this = package.cpath:match "([^;]*)/([^/;]+)/%?%.so"
   for _, other in ipairs { "lua5.5", "lua5.4", "lua5.3", "lua5.2", "luajit" } do
