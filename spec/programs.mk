@@ -200,7 +200,8 @@ $(out)/spec/packaging/host/libuv_host: spec/packaging/host/libuv_host.c $(out)/l
 .PHONY: preload-test
 preload-test: $(out)/spec/packaging/host/preload_test
 $(out)/spec/packaging/host/preload_test: spec/packaging/host/preload_test.c spec/core/support/check.c spec/faults/oom/alloc.c \
-    $(out)/obj/host/client_text.o $(out)/obj/host/node_text.o $(out)/libluadqlite.a $(out)/luadqlite.h
+    $(out)/obj/host/client_text.o $(out)/obj/host/node_text.o $(out)/obj/host/embedded.o \
+    $(out)/libluadqlite.a $(out)/luadqlite.h
 	@mkdir -p $(@D)
 	$(call say,link $@)
-	$(quiet)$(compile) -I$(out) -Ispec/faults -Ispec/core -o $@ $(filter %.c %.o %.a,$^) $(lua_libs) -lm
+	$(quiet)$(compile) -I$(out) -Ispec/faults -Ispec/core -o $@ $(filter %.c %.o %.a,$^) $(lua_libs) -lm -pthread

@@ -15,8 +15,13 @@ function escape(char) {
   return char ~ /[ -~]/ ? char : sprintf("\\%03o", code[char])
 }
 
+# Also reserves room for the bytecode, which is larger than the text if that has few comments.
 function end_module() {
-  if (modules) print ",\n  NULL};"
+  if (!modules) return
+  print ",\n  NULL};"
+  printf "static char bytes_%d[%d];\n", modules, 3 * total
+  printf "static struct dqh_bytecode code_%d = {.bytes = bytes_%d, .capacity = %d};\n",
+    modules, modules, 3 * total
 }
 
 # Begins a module, whose name follows from its path: lua/dqlite/loop/backend/luv.lua is dqlite.loop.backend.luv.
@@ -29,7 +34,7 @@ function begin_module(path,    name) {
   names[++modules] = name
   chunks[modules] = "@" path
   printf "\nstatic const char *const text_%d[] = {", modules
-  size = 0
+  size = total = 0
 }
 
 BEGIN {
@@ -41,6 +46,7 @@ FNR == 1 { begin_module(FILENAME) }
 
 {
   size += length($0) + 1
+  total += length($0) + 1
   if (length($0) > 4000) exit failed = 1
   if (size > 4000) {
     printf ","
@@ -57,7 +63,7 @@ END {
   end_module()
   printf "\nconst struct dqh_module %s[] = {\n", list
   for (i = 1; i <= modules; i++) {
-    printf "  {\"%s\", \"%s\", text_%d},\n", names[i], chunks[i], i
+    printf "  {\"%s\", \"%s\", text_%d, &code_%d},\n", names[i], chunks[i], i, i
   }
-  print "  {NULL, NULL, NULL}};"
+  print "  {0}};"
 }

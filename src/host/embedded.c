@@ -25,11 +25,48 @@ static int compile(lua_State *L, const struct dqh_module *module)
 #endif
 }
 
+static int append(lua_State *L, const void *bytes, size_t size, void *data)
+{
+  struct dqh_bytecode *code = data;
+  (void)L;
+  if (size > code->capacity - code->size) return 1;
+  if (size) memcpy(code->bytes + code->size, bytes, size);
+  code->size += size;
+  return 0;
+}
+
+/* Saves the function on the top of the stack, with its line numbers, if this
+ * is its second compilation. */
+static void save_bytecode(lua_State *L, struct dqh_bytecode *code)
+{
+  if (__atomic_add_fetch(&code->compilations, 1, __ATOMIC_RELAXED) != 2)
+    return;
+#if LUA_VERSION_NUM >= 503
+  int status = lua_dump(L, append, code, 0);
+#else
+  int status = lua_dump(L, append, code);
+#endif
+  __atomic_store_n(&code->is_ready, status == 0, __ATOMIC_RELEASE);
+}
+
+/* Pushes the saved function. False if there is none, or if Lua refuses it. */
+static bool load_bytecode(lua_State *L, const struct dqh_module *module)
+{
+  const struct dqh_bytecode *code = module->code;
+  if (!__atomic_load_n(&code->is_ready, __ATOMIC_ACQUIRE)) return false;
+  int status = luaL_loadbuffer(L, code->bytes, code->size, module->chunk);
+  if (status != 0) lua_pop(L, 1);
+  return status == 0;
+}
+
 int dqh_load(lua_State *L, const struct dqh_module *modules)
 {
   const struct dqh_module *module =
       &modules[lua_tointeger(L, lua_upvalueindex(1))];
-  if (compile(L, module)) return lua_error(L);
+  if (!load_bytecode(L, module)) {
+    if (compile(L, module)) return lua_error(L);
+    save_bytecode(L, module->code);
+  }
   lua_insert(L, 1);
   lua_call(L, lua_gettop(L) - 1, 1);
   return 1;

@@ -3,14 +3,27 @@
 #ifndef DQH_EMBEDDED_H
 #define DQH_EMBEDDED_H
 
+#include <stdbool.h>
+
 #include "lua/compat.h"
 
 #pragma GCC visibility push(hidden)
+
+/* The bytecode of a module, for all states and threads. Only the thread that
+ * raises `compilations` to 2 writes it, and others read it once `is_ready` is
+ * set. A program with one state never touches the pages of `bytes`. */
+struct dqh_bytecode {
+  char *bytes;
+  size_t capacity, size;
+  unsigned compilations; /* atomic */
+  bool is_ready; /* atomic */
+};
 
 struct dqh_module {
   const char *name; /* NULL ends a list */
   const char *chunk; /* "@dqlite/pool/init.lua" */
   const char *const *text; /* the text in pieces, then NULL */
+  struct dqh_bytecode *code;
 };
 
 extern const struct dqh_module dqh_client[];
@@ -22,7 +35,7 @@ extern const struct dqh_module dqh_node[];
 void dqh_preload(lua_State *L, const struct dqh_module *modules,
                  lua_CFunction load, const char *name, lua_CFunction open);
 
-/* The body of `load`: compiles its module from the list, runs it with the
+/* The body of `load`: loads its module from the list, runs it with the
  * arguments of `load`, and leaves one result, which `load` must return. */
 int dqh_load(lua_State *L, const struct dqh_module *modules);
 

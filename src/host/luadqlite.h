@@ -33,7 +33,8 @@
  * The client's memory comes from the allocator of the Lua state, except for what
  * OpenSSL and luv allocate. Sockets and nodes are closed by the garbage
  * collector, by lua_close at the latest. Several threads can use the library at
- * the same time, each with its own state.
+ * the same time, each with its own state. The second state that loads a module
+ * saves its bytecode in static memory, so that later ones need not compile it.
  *
  * The client starts a thread for each host name that it is resolving. The thread
  * blocks all signals, uses no Lua state, and ends when getaddrinfo returns, which

@@ -5,7 +5,7 @@
 
 DQL_EXPORT int luadqlite_preload_tls(lua_State *L)
 {
-  static const struct dqh_module none[] = {{NULL, NULL, NULL}};
+  static const struct dqh_module none[] = {{0}};
   dqh_preload(L, none, NULL, "dqlite.tls_core", luaopen_dqlite_tls_core);
   return 0;
 }

@@ -1,9 +1,10 @@
 /* Tests libluadqlite.a in a program that has no files on disk and no
- * libdqlite. The lists of embedded texts are linked a second time for
- * comparison. */
+ * libdqlite. The embedded modules and their loader are linked a second time,
+ * because the archive hides them. */
 #include <lauxlib.h>
 #include <lua.h>
 #include <lualib.h>
+#include <pthread.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -138,6 +139,101 @@ static void check_again(void)
   close_state(L);
 }
 
+/* ---- shared bytecode ---- */
+
+static int load_visible(lua_State *L)
+{
+  return dqh_load(L, dqh_client);
+}
+
+/* Loads dqh_client in a new state. Returns NULL if that has failed. */
+static void *use_new_state(void *unused)
+{
+  lua_State *L = luaL_newstate();
+  (void)unused;
+  luaL_openlibs(L);
+  luadqlite_preload(L);
+  dqh_preload(L, dqh_client, load_visible, "unused", luaopen_math);
+  bool works = strcmp(run(L, require_all), "") == 0 &&
+               strstr(run(L, "require 'dqlite'.sleep(-1)"), "app:1: sleep");
+  lua_close(L);
+  return works ? "works" : NULL;
+}
+
+static void forget_bytecode(void)
+{
+  for (const struct dqh_module *each = dqh_client; each->name; each++) {
+    struct dqh_bytecode *code = each->code;
+    *code = (struct dqh_bytecode){.bytes = code->bytes,
+                                  .capacity = code->capacity};
+  }
+}
+
+static const struct dqh_module *main_module(void)
+{
+  const struct dqh_module *each = dqh_client;
+  while (strcmp(each->name, "dqlite") != 0) each++;
+  return each;
+}
+
+static void check_all_saved(void)
+{
+  for (const struct dqh_module *each = dqh_client; each->name; each++) {
+    check_about(each->name);
+    CHECK(each->code->is_ready);
+  }
+  check_about(NULL);
+}
+
+static void check_sharing(void)
+{
+  struct dqh_bytecode *code = main_module()->code;
+  forget_bytecode();
+  CHECK(use_new_state(NULL));
+  CHECK_EQ(code->size, 0);
+  CHECK(use_new_state(NULL));
+  check_all_saved();
+  CHECK(use_new_state(NULL));
+  CHECK_EQ(code->compilations, 2);
+}
+
+static void check_refused_bytecode(void)
+{
+  struct dqh_bytecode *code = main_module()->code;
+  forget_bytecode();
+  for (int i = 0; i < 2; i++) CHECK(use_new_state(NULL));
+  code->bytes[1] = '?'; /* part of the signature */
+  CHECK(use_new_state(NULL));
+  CHECK_EQ(code->compilations, 3);
+}
+
+static void check_oversized_bytecode(void)
+{
+  struct dqh_bytecode *code = main_module()->code;
+  size_t capacity = code->capacity;
+  forget_bytecode();
+  code->capacity = 100;
+  for (int i = 0; i < 3; i++) CHECK(use_new_state(NULL));
+  CHECK(!code->is_ready && code->size <= 100);
+  code->capacity = capacity;
+}
+
+static void check_threads(void)
+{
+  enum { THREADS = 8 };
+  pthread_t threads[THREADS];
+  forget_bytecode();
+  for (int i = 0; i < THREADS; i++) {
+    CHECK_EQ(pthread_create(&threads[i], NULL, use_new_state, NULL), 0);
+  }
+  for (int i = 0; i < THREADS; i++) {
+    void *result = NULL;
+    pthread_join(threads[i], &result);
+    CHECK(result);
+  }
+  check_all_saved();
+}
+
 /* ---- misuse, and a lack of memory ---- */
 
 static int fill_and_preload(lua_State *L)
@@ -215,6 +311,10 @@ int main(void)
   TEST(check_all_modules());
   TEST(check_names());
   TEST(check_again());
+  TEST(check_sharing());
+  TEST(check_refused_bytecode());
+  TEST(check_oversized_bytecode());
+  TEST(check_threads());
   TEST(check_full_stack());
   TEST(check_without_package());
   TEST(check_without_memory());
