@@ -20,6 +20,7 @@ local PARTS = {
     "--loads put pool transaction hot-row dict:set dict:incr" },
   { title = "Transactions", target = "bench-writes",
     "--systems lua-dqlite postgresql --loads pgbench --rounds 5 --seconds 2" },
+  { title = "Many processes", target = "bench-writes", "--loads many-processes --seconds 5" },
   { title = "Pool options", target = "bench-writes",
     "--systems lua-dqlite --loads options:put options:get --delays 0 --rounds 5" },
   { title = "Mixed loads", target = "bench-mixed", "--seconds 2" },

@@ -10,8 +10,8 @@ local with_nginx = require "bench.writes.with_nginx"
 local with_pgbench = require "bench.writes.with_pgbench"
 local with_writers = require "bench.writes.with_writers"
 
-local loads = { NAMES = { "put", "pool", "transaction", "hot-row", "dict:set", "dict:incr",
-  "options:put", "options:get", "pgbench", "95/5", "50/50", "reads", "beside-report",
+local loads = { NAMES = { "put", "pool", "transaction", "hot-row", "many-processes", "dict:set",
+  "dict:incr", "options:put", "options:get", "pgbench", "95/5", "50/50", "reads", "beside-report",
   "beside-query", "beside-database" } }
 
 local MAX_PROCESSES, DEFAULT_WRITERS = 4, 64
@@ -26,12 +26,13 @@ end
 local function increments(rows)
   return { take_sample = with_writers, variants = {
     { label = "read and atomic", kinds = "dqlite", operation = "optimistic:" .. rows },
-    { kinds = "dqlite postgresql", operation = "transaction:" .. rows },
+    { kinds = "dqlite postgresql", operation = "transaction:" .. rows, is_interactive = true },
   } }
 end
 
 local function tpcb_variant(label, kinds, operation, take_sample)
   return { label = label, kinds = kinds, operation = operation,
+    is_interactive = label == "transaction" or label == "plain",
     take_sample = tpcb.verified(take_sample) }
 end
 
@@ -51,12 +52,15 @@ end
 
 -- `kinds` lists the kinds of system that can run the load, and `prepare(cluster)` runs before the
 -- first round. Each of the `variants` overrides some fields, and gets its own row with its `label`.
+-- `is_interactive` marks transactions with a round trip for each statement.
 local DEFINITIONS = {
   put = { operation = "put", kinds = "dqlite etcd postgresql", take_sample = with_writers,
     writers = { 1, 4, 16, 64, 256 } },
   pool = { operation = "put", kinds = "dqlite etcd", take_sample = with_writers, processes = 1 },
   transaction = increments(data.KEYS),
   ["hot-row"] = increments(1),
+  ["many-processes"] = { operation = "transaction", kinds = "dqlite postgresql",
+    take_sample = with_writers, is_interactive = true, writers = { 100 }, max_processes = 100 },
   ["dict:set"] = { operation = "set", kinds = "dqlite", take_sample = with_nginx, processes = 2 },
   ["dict:incr"] = { operation = "incr", kinds = "dqlite", take_sample = with_nginx, processes = 2 },
   ["options:put"] = compare_options "put",
@@ -93,9 +97,10 @@ function loads.select(options)
   local list = {}
   for _, name in ipairs(options.loads) do
     local definition = DEFINITIONS[name]
+    local max_processes = definition.max_processes or MAX_PROCESSES
     for _, writers in ipairs(options.writers or definition.writers or { DEFAULT_WRITERS }) do
       list[#list + 1] = setmetatable({ name = name, writers = writers,
-        processes = definition.processes or math.min(writers, MAX_PROCESSES) },
+        processes = definition.processes or math.min(writers, max_processes) },
         { __index = definition })
     end
   end

@@ -22,12 +22,12 @@ local function read_options()
     .. " runs its nodes."):args "2-3":count "*":argname { "<name>", "<dir>", "<shell>" }
   parser:option("--loads", "Default: all. put: single writes from up to four processes; pool: from"
     .. " one; transaction: read a counter and write it; hot-row: always the same counter;"
-    .. " dict: in nginx; pgbench: its"
+    .. " many-processes: transactions, with a process for each writer; dict: in nginx; pgbench: its"
     .. " transaction of five statements; options: a pool with and without a hook and limits. The"
     .. " others are those of make bench-mixed.")
     :args "+":choices(loads.NAMES)
   parser:option("--writers", "Default: 1 4 16 64 256 for put, 1 64 for pgbench, 128 for options,"
-    .. " 8 for some reads, otherwise 64."):args "+":convert(tonumber)
+    .. " 100 for many-processes, 8 for some reads, otherwise 64."):args "+":convert(tonumber)
   parser:option("--delays", "Milliseconds added to a round trip between members. Default: 0 2.")
     :args "+":convert(tonumber)
   parser:option("--dir", "Directory for the data, on a disk. Default: $BENCH_DIR, or the build"
@@ -51,8 +51,10 @@ local function start_cluster(sandbox, system, delay_ms)
   local max_writers = math.max(table.unpack(statistics.column(chosen_loads, "writers")))
   local addresses, members, query = require("bench.writes.servers." .. system.kind)(sandbox,
     network.new(sandbox, options.build, delay_ms), system, max_writers)
-  return { system = system, sandbox = sandbox, addresses = addresses, members = members,
+  local cluster = { system = system, sandbox = sandbox, addresses = addresses, members = members,
     query = query, disk = options.file_system.disk }
+  loads.warm_up(cluster)
+  return cluster
 end
 
 local function take_sample(row)
@@ -61,29 +63,37 @@ local function take_sample(row)
   return sample
 end
 
-local function measure_load(clusters, load, delay_ms)
+local function measure_load(load, delay_ms, cluster_for)
   local rows = {}
-  for _, cluster in ipairs(clusters) do
-    for _, variant in ipairs(loads.variants(load, cluster.system)) do
+  for _, system in ipairs(chosen_systems) do
+    for _, variant in ipairs(loads.variants(load, system)) do
+      local cluster = cluster_for(system, variant)
       if variant.prepare then variant.prepare(cluster) end
-      rows[#rows + 1] = { delay_ms = delay_ms, load = variant, system = cluster.system,
-        cluster = cluster }
+      rows[#rows + 1] = { delay_ms = delay_ms, load = variant, system = system, cluster = cluster }
     end
   end
   local samples = harness.run_rounds(options.rounds, rows, take_sample)
   for _, row in ipairs(rows) do print(report.line(row, samples[row], samples[rows[1]])) end
 end
 
+-- Interactive transactions get a fresh cluster. The large commits of other loads leave unfilled
+-- segments behind, in which each small commit takes more flushes.
+local function measure_loads(sandbox, delay_ms)
+  local shared = {}
+  for _, load in ipairs(chosen_loads) do
+    harness.with_sandbox(function(own_sandbox)
+      measure_load(load, delay_ms, function(system, variant)
+        if variant.is_interactive then return start_cluster(own_sandbox, system, delay_ms) end
+        shared[system] = shared[system] or start_cluster(sandbox, system, delay_ms)
+        return shared[system]
+      end)
+    end, options.dir)
+  end
+end
+
 io.stdout:setvbuf "line"
 print(("%sThe file system is %s.\n\n%s"):format(markdown.method(options),
   options.file_system.description, report.HEADER))
 for _, delay_ms in ipairs(options.delays) do
-  harness.with_sandbox(function(sandbox)
-    local clusters = {}
-    for i, system in ipairs(chosen_systems) do
-      clusters[i] = start_cluster(sandbox, system, delay_ms)
-      loads.warm_up(clusters[i])
-    end
-    for _, load in ipairs(chosen_loads) do measure_load(clusters, load, delay_ms) end
-  end, options.dir)
+  harness.with_sandbox(function(sandbox) measure_loads(sandbox, delay_ms) end, options.dir)
 end
