@@ -118,7 +118,7 @@ function scheduler.park(wait, deadline)
   local _, whose = coroutine.yield(wait, OURS)
   if whose == OURS then return true end
   if wait.parked == thread then leave(wait) end
-  return nil, "misuse", "a coroutine waiting for dqlite was resumed by something else"
+  return nil, "misuse", "a waiting coroutine was resumed by something other than its loop"
 end
 
 local function begin(fn) copas.addthread(fn) end
