@@ -1,6 +1,6 @@
 -- Uses dqlite under Copas, with the adapter in examples/adapters. Coroutines started with
 -- copas.addthread share a connection pool with a Copas server, which a client queries.
--- Runs in LuaJIT, from the repository root.
+-- Runs in LuaJIT, from the repository root. With Copas 4, it also runs in Lua 5.4.
 local adapter = require "examples.adapters.copas"
 local copas = require "copas"
 local dqlite = require "dqlite"

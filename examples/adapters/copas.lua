@@ -2,13 +2,19 @@
 --
 --    local conn = dqlite.connect(address, { loop = require "examples.adapters.copas" })
 --
--- It targets Debian 12's Copas (lua-copas 1.2.0, which reports version 1.1.7) on LuaJIT.
--- That version has no timers, so the adapter tracks the deadlines and `copas.step` checks them.
+-- It supports Copas 4, and Debian 12's lua-copas 1.2.0 (which reports version 1.1.7) on LuaJIT.
+-- The latter has no timers, so the adapter tracks the deadlines and `copas.step` checks them.
 -- A copas.addserver handler that has waited for dqlite must close its client socket explicitly.
+-- Do not remove a Copas thread or cancel its timer during a call, or it keeps its locks.
 local adapter = require "dqlite.adapter"
 local copas = require "copas"
 
 local now = adapter.now
+local unpack = table.unpack or unpack
+
+local IS_COPAS_1 = copas._VERSION:find "^Copas 1%." ~= nil
+assert(IS_COPAS_1 or copas._VERSION:find "^Copas 4%.",
+  "this adapter needs Copas 1.2 or 4, not " .. copas._VERSION)
 
 local scheduler = { name = "copas" }
 
@@ -37,26 +43,41 @@ local step = copas.step
 function copas.step(timeout)
   local patience = due[1] and 0 or math.max(first_end() - now(), 0)
   if timeout then patience = math.min(patience, timeout) end
-  step(patience < math.huge and patience or nil)
+  local handled, err = step(patience < math.huge and patience or nil)
   wake_expired()
   local calls = due
   due = {}
   for _, call in ipairs(calls) do call[1](call[2]) end
+  return handled, err
+end
+
+-- Keeps the loop of Copas 4 running while the adapter has work that Copas does not know about.
+local finished = copas.finished
+if finished then
+  function copas.finished() return not (due[1] or next(ends)) and finished() end
 end
 
 -- ---- descriptors ----
 
--- Under Copas, a coroutine yields the object it is waiting for and the queue to add both to. This
+-- In Copas 1, a coroutine yields the object it is waiting for and the queue to add both to. This
 -- queue does nothing, because the adapter resumes the coroutine with copas.addthread.
 local OURS = { insert = function() end, push = function() end }
+
+-- Copas 4 accepts only its own queues. There, a negative time sleeps until copas.wakeup.
+local function suspend(wait)
+  if IS_COPAS_1 then coroutine.yield(wait, OURS) else copas.sleep(-1) end
+end
 
 -- Returns the set of sockets that Copas watches for reading or writing. Copas does not export it,
 -- but yields it when a socket has to wait.
 local function set_of(method)
   local function fails() return nil, "timeout", 0 end
   local routine = coroutine.create(copas[method])
-  local _, _, set = coroutine.resume(routine, { receive = fails, send = fails }, "")
-  return set
+  local socket = { receive = fails, send = fails }
+  while true do -- Copas 4 sometimes pauses first
+    local _, awaited, set = assert(coroutine.resume(routine, socket, ""))
+    if awaited == socket then return set end
+  end
 end
 
 local SETS = { r = { set_of "receive" }, w = { set_of "send" } }
@@ -67,12 +88,12 @@ local function getfd(wait) return wait.fd end
 local function dirty() return false end
 
 -- Creates the coroutine that Copas resumes when the descriptor is ready. It cannot be the program's
--- own: Copas would close the descriptor when that coroutine ends (copas.autoclose).
+-- own: Copas 1 would close the descriptor when that coroutine ends (copas.autoclose).
 local function watcher_of(wait)
   return coroutine.create(function()
     while true do
       scheduler.wake(wait)
-      coroutine.yield(wait, OURS)
+      suspend(wait)
     end
   end)
 end
@@ -95,7 +116,12 @@ end
 
 -- ---- waiting ----
 
-local function resume(thread) copas.addthread(thread, OURS) end
+local woken = setmetatable({}, { __mode = "k" }) -- the coroutines that the adapter is resuming
+
+local function resume(thread)
+  woken[thread] = true
+  if IS_COPAS_1 then copas.addthread(thread) else copas.wakeup(thread) end
+end
 
 -- Ends the wait. The coroutine is resumed later.
 local function leave(wait)
@@ -115,8 +141,9 @@ function scheduler.park(wait, deadline)
   wait.parked = thread
   if deadline and deadline < math.huge then ends[wait] = deadline end
   if wait.wanted then watch(wait) end
-  local _, whose = coroutine.yield(wait, OURS)
-  if whose == OURS then return true end
+  woken[thread] = nil
+  suspend(wait)
+  if woken[thread] then return true end
   if wait.parked == thread then leave(wait) end
   return nil, "misuse", "a waiting coroutine was resumed by something other than its loop"
 end
