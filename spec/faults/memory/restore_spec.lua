@@ -36,13 +36,19 @@ describe("a file as large as the quota #quota", function()
     disk:close()
   end)
 
-  for _, indexes in ipairs { 1, 4 } do
-    it(("is restored with %d indexes, and then over itself"):format(indexes), function()
+  for title, case in pairs {
+    ["one index"] = { indexes = 1 },
+    ["four indexes"] = { indexes = 4 },
+    ["an unguarded follower #slow"] = { indexes = 1, is_mixed = true }, -- which rules out VACUUM
+  } do
+    it(("is restored, and then over itself, with %s"):format(title), function()
+      local indexes = case.indexes
       all, groups, disk = services.plan(3), {}, scratch.new "/var/tmp"
       for i, node in ipairs(all) do
         groups[i] = cgroups.new(all.place, MEMORY)
         if not groups[i] then return pending "needs the right to create memory cgroups" end
-        node.dir, node.variables = disk:fresh "node", node.variables .. " " .. groups[i].prefix
+        local prefix = case.is_mixed and i == 3 and "DQLITE_GUARD=0" or groups[i].prefix
+        node.dir, node.variables = disk:fresh "node", node.variables .. " " .. prefix
         node:start()
       end
       eventually("three voters", function() return all:run "status":find "1 more voter" end)
