@@ -6,6 +6,7 @@ local node_status = require "dqlite.cluster.node_status"
 local operator = require "spec.live.command.operator"
 local patient = require "spec.support.patient"
 local plain = require "spec.support.round_trip.plain"
+local restore = require "dqlite.cluster.restore"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
 
@@ -95,6 +96,9 @@ describe("a restore in steps #quota", function()
       start("guarded", standby)
       assert.equal("", shell [[luadqlite sql shop 'DROP TABLE t;
         CREATE TABLE large AS SELECT zeroblob(1e6); DROP TABLE large']])
+      local small = { page_count = 2, page_size = 4096, freelist_count = 0 }
+      local quota = assert(restore.check_quota(admin, { shop = small }))
+      assert.equal(standby == "guarded", quota.databases.shop.growth < 0)
       assert(admin:restore("shop", new_file "CREATE TABLE t AS SELECT 8 AS a"))
       assert.equal(8, value_of "SELECT a FROM t")
       assert.equal(standby == "guarded", value_of "PRAGMA page_count" < 200)
