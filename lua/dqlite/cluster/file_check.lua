@@ -281,7 +281,8 @@ end
 -- @treturn string|nil SQLite's message
 -- @treturn dqlite.error|nil the error if the check could not be run
 function file_check.find_failed_check(file)
-  local tables, err = file:select "SELECT 1 FROM sqlite_schema WHERE sql LIKE '%CHECK%'"
+  local tables, err = file:select [[SELECT 1 FROM sqlite_schema
+    WHERE type = 'table' AND upper(sql) GLOB '*[^A-Z_]CHECK[^A-Z0-9_]*']]
   if not (tables and tables[1]) then return nil, err end
   local copy, failed = file:scratch_copy()
   if not copy then return nil, failed end

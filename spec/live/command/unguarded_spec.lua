@@ -2,6 +2,7 @@
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
+local file_check = require "dqlite.cluster.file_check"
 local node_status = require "dqlite.cluster.node_status"
 local operator = require "spec.live.command.operator"
 local patient = require "spec.support.patient"
@@ -9,6 +10,7 @@ local plain = require "spec.support.round_trip.plain"
 local restore = require "dqlite.cluster.restore"
 local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
+local source = require "dqlite.cluster.restore_source"
 
 local VERSION = require "dqlite.node_core".version_number()
 
@@ -170,6 +172,13 @@ describe("a restore of rows that violate a CHECK", function()
       UPDATE sqlite_schema SET sql = 'CREATE TABLE t (a CHECK (f(a)))']])
     assert.matches("--extension", err.message, 1, true) -- the rows may be valid
     assert(admin:restore("shop", file_with("CHECK (a > 0)", 1), { replace = true }))
+  end)
+
+  it("is ruled out without a copy if only names contain that word", function()
+    local file = assert(source.open(new_file "CREATE TABLE checks (checksum, last_check)"))
+    finally(function() file:close() end)
+    function file.scratch_copy() return nil, "the disk is full" end
+    assert.same({}, { file_check.find_failed_check(file) })
   end)
 
   it("is refused from a read-only file, whose constraints SQLite ignores", function()
