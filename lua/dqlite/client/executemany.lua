@@ -165,8 +165,8 @@ end
 -- ---- combining parameter sets into multi-row INSERTs ----
 --
 -- The leader compiles and keeps one statement for each number of rows. So that there are few, that
--- number is round: a multiple of `unit_rows`, or a smaller power of two. Only a remainder of less
--- than one unit can have any number.
+-- number is round: `max_rows`, a multiple of `unit_rows`, or a smaller power of two. Only a
+-- remainder of less than one unit can have any number.
 
 -- Flattens up to `max_rows` sets, fewer if they are large, into one list. Returns the list and the
 -- number of sets. Values are copied because an iterator may reuse its table.
@@ -235,7 +235,7 @@ end
 -- Inserts the `rows` sets that follow the first `done`. If that fails, each half is tried in turn,
 -- to find the offending set. Returns the error, which has no index if no particular set caused it.
 function insert_rows(self, done, rows, values)
-  local conn, rounded = self.conn, rows - rows % self.unit_rows
+  local conn, rounded = self.conn, rows == self.max_rows and rows or rows - rows % self.unit_rows
   if rounded > 0 and rounded < rows then return insert_parts(self, done, rows, values, rounded) end
   local answer, err = request.run(conn, "execute", text_for(self, rows), values)
   if answer then
@@ -249,15 +249,16 @@ function insert_rows(self, done, rows, values)
 end
 
 -- Each statement takes a round trip, so it gets as many rows as it can have and still be prepared.
-local function max_units_of(conn, insert, unit_rows)
-  if not server_features.announces_params_32bit(conn) then return 1 end
+local function max_rows_of(conn, insert, unit_rows)
+  if not server_features.announces_params_32bit(conn) then return unit_rows end
   local room = statement_info.MAX_CACHED_SQL_BYTES - #insert.head - #insert.tail
-  return math.max(math.floor(room / (#row_text(insert) + 1) / unit_rows), 1)
+  return math.max(math.floor(room / (#row_text(insert) + 1)), unit_rows)
 end
 
 local function run_multi_row(self)
   self.unit_rows = math.floor(statement_info.MAX_PORTABLE_PARAMS / self.insert.params)
-  local done, max_rows = 0, self.unit_rows * max_units_of(self.conn, self.insert, self.unit_rows)
+  local done, max_rows = 0, max_rows_of(self.conn, self.insert, self.unit_rows)
+  self.max_rows = max_rows
   repeat
     local values, rows = read_batch(self, max_rows)
     local err = rows > 0 and insert_rows(self, done, rows, values)
@@ -309,6 +310,7 @@ local function perform(conn, info, stmt, next_set)
     text = nil, -- the latest rewritten INSERT
     rows_in_text = 0,
     unit_rows = 0, -- the rows that fit in one INSERT on any server
+    max_rows = 0, -- those that fit on this one
     server_error = false, -- true once the server has returned an error for a parameter set
     failure = nil, -- the error that stops the run
   }, Run)

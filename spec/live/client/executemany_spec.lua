@@ -397,8 +397,14 @@ live.each("executemany of wide rows", function(server)
   it("uses more than 255 parameters where the node is known to accept them", function()
     assert.same({ rows_affected = ROWS }, conn:executemany(WIDE, list))
     local count = inserts
-    assert.equal(live.is_guarded(conn) and conn:features().statement_tail and 5 or 25, count)
+    assert.equal(live.is_guarded(conn) and conn:features().statement_tail and 6 or 25, count)
     assert.equal(ROWS, conn:fetchval "SELECT count(*) FROM wide WHERE c20 = id * 20")
+  end)
+
+  it("fills each statement, even if a long text leaves room for few rows", function()
+    local long = WIDE .. (" ON CONFLICT (id) DO UPDATE SET c2 = '%s'"):format(("x"):rep(2560))
+    assert.same({ rows_affected = ROWS }, conn:executemany(long, list))
+    assert.equal(live.is_guarded(conn) and conn:features().statement_tail and 15 or 25, inserts)
   end)
 
   local function count_texts()
