@@ -43,6 +43,7 @@ describe("a client whose response is overdue", function()
     ["its leader hangs"] = function() nodes[1].answers.LEADER = {} end,
     ["its leader steps down"] = function() search.says(nodes[1], "") end,
     ["the followers have elected another leader"] = function() elect_second(2) end,
+    ["a follower names another leader"] = function() elect_second(3) end,
   } do
     search.it("polls quickly again once " .. event, function()
       local call = start_call(5)
@@ -67,6 +68,15 @@ describe("a client whose response is overdue", function()
     function search.network.arrival() return search.loop.now() + 0.45 end
     search.loop.sleep(3)
     for _ = 1, 200 do search.fails("pool", pool:acquire { timeout = 0.03 }) end
+    finish(call)
+  end)
+
+  search.it("notices an outage although the followers respond", function()
+    local call = start_call(20)
+    search.loop.sleep(1)
+    nodes[1].answers.LEADER = {}
+    search.loop.sleep(12)
+    search.fails("no_leader", pool:acquire { timeout = 0.03 })
     finish(call)
   end)
 
