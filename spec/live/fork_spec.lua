@@ -135,7 +135,10 @@ live.each("after a fork", function(server)
         local function visit() return dict:incr("n", 1, 0) end
         for i = 1, 2 do subprocess.fork(function() assert.equal(i, pool:lock("l", visit)) end) end
         assert.equal(2, dict:get "n")
-        subprocess.fork(function() verify_pool_refused(pool) end)
+        subprocess.fork(function()
+          verify_pool_refused(pool)
+          assert.error_matches(visit, "set min_size = 0 and do not use it before")
+        end)
       end)
     end)
   end
