@@ -106,6 +106,16 @@ describe("a restore in steps #quota", function()
       assert.equal(standby == "guarded", value_of "PRAGMA page_count" < 200)
     end)
   end
+
+  it("keeps a descending index compact without VACUUM", function()
+    start("guarded", "unguarded")
+    assert.equal("", shell "luadqlite sql shop 'UPDATE t SET a = zeroblob(2e5); DROP TABLE t'")
+    local path = new_file [[CREATE TABLE t AS WITH n (a) AS
+      (SELECT 1 UNION ALL SELECT a + 1 FROM n LIMIT 2000) SELECT a FROM n;
+      CREATE INDEX newest ON t (a DESC, zeroblob(200))]]
+    assert(admin:restore("shop", path))
+    assert.near(#scratch.read(path) / 4096, value_of "PRAGMA page_count", 5)
+  end)
 end)
 
 describe("the database of the test write", function()
