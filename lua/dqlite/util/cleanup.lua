@@ -4,8 +4,7 @@
 
 local getmetatable, setmetatable = getmetatable, setmetatable
 local running = coroutine.running
--- Lua 5.1 has no __gc for tables.
-local new_proxy = _VERSION == "Lua 5.1" and require "dqlite.util.platform".global "newproxy"
+local new_proxy = require "dqlite.util.platform".newproxy -- Lua 5.1 has no __gc for tables
 local has_coroutine_close = rawget(coroutine, "close") ~= nil -- from Lua 5.4 on
 
 local cleanup = {}

@@ -27,8 +27,7 @@ coroutines.REFUSED = {}
 
 -- C functions that allow a yield in the functions that they call.
 local YIELDABLE_C_FUNCTIONS = { [pcall] = true, [xpcall] = true }
-local dofile = platform.global "dofile"
-if dofile then YIELDABLE_C_FUNCTIONS[dofile] = true end
+if platform.dofile then YIELDABLE_C_FUNCTIONS[platform.dofile] = true end
 
 --- Returns true if the caller can yield. In Lua 5.2 it wrongly returns true in a finalizer and in
 -- an xpcall handler; `refusable` catches the failed yield in those cases.
