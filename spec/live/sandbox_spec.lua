@@ -111,7 +111,8 @@ live.each("a query, a transaction, a lock and a watch work", function(server)
         if not module then return pending("run `make LUA=" .. lua .. "` first") end
         module:close()
         local program = setup .. CALLS:format(server.address, server.database, watchdog.SECONDS)
-        assert.equal("1\t2\trows\t4\n", subprocess.output_of(("LUA_CPATH=%s %s -e %s 2>&1"):format(
+        local command = "LUA_PATH='lua/?.lua;lua/?/init.lua;;' LUA_CPATH=%s %s -e %s 2>&1"
+        assert.equal("1\t2\trows\t4\n", subprocess.output_of(command:format(
           subprocess.quote(cpath), lua, subprocess.quote(program))))
       end)
     end
