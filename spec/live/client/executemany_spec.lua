@@ -404,7 +404,8 @@ live.each("executemany of wide rows", function(server)
   it("fills each statement, even if a long text leaves room for few rows", function()
     local long = WIDE .. (" ON CONFLICT (id) DO UPDATE SET c2 = '%s'"):format(("x"):rep(2560))
     assert.same({ rows_affected = ROWS }, conn:executemany(long, list))
-    assert.equal(live.is_guarded(conn) and conn:features().statement_tail and 15 or 25, inserts)
+    local count = inserts -- `features` may send an INSERT of its own
+    assert.equal(live.is_guarded(conn) and conn:features().statement_tail and 15 or 25, count)
   end)
 
   local function count_texts()
