@@ -405,7 +405,8 @@ live.each("executemany of wide rows", function(server)
     local long = WIDE .. (" ON CONFLICT (id) DO UPDATE SET c2 = '%s'"):format(("x"):rep(2560))
     assert.same({ rows_affected = ROWS }, conn:executemany(long, list))
     local count = inserts -- `features` may send an INSERT of its own
-    assert.equal(live.is_guarded(conn) and conn:features().statement_tail and 15 or 25, count)
+    local max_rows = live.is_guarded(conn) and conn:features().statement_tail and 23 or 12
+    assert.equal(math.ceil(ROWS / max_rows), count)
   end)
 
   local function count_texts()
