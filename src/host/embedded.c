@@ -41,11 +41,13 @@ static void save_bytecode(lua_State *L, struct dqh_bytecode *code)
 {
   if (__atomic_add_fetch(&code->compilations, 1, __ATOMIC_RELAXED) != 2)
     return;
+  int top = lua_gettop(L);
 #if LUA_VERSION_NUM >= 503
   int status = lua_dump(L, append, code, 0);
 #else
   int status = lua_dump(L, append, code);
 #endif
+  lua_settop(L, top); /* LuaJIT pushes a message if it runs out of memory */
   __atomic_store_n(&code->is_ready, status == 0, __ATOMIC_RELEASE);
 }
 

@@ -169,10 +169,10 @@ static void forget_bytecode(void)
   }
 }
 
-static const struct dqh_module *main_module(void)
+static const struct dqh_module *module_named(const char *name)
 {
   const struct dqh_module *each = dqh_client;
-  while (strcmp(each->name, "dqlite") != 0) each++;
+  while (strcmp(each->name, name) != 0) each++;
   return each;
 }
 
@@ -187,7 +187,7 @@ static void check_all_saved(void)
 
 static void check_sharing(void)
 {
-  struct dqh_bytecode *code = main_module()->code;
+  struct dqh_bytecode *code = module_named("dqlite")->code;
   forget_bytecode();
   CHECK(use_new_state(NULL));
   CHECK_EQ(code->size, 0);
@@ -199,7 +199,7 @@ static void check_sharing(void)
 
 static void check_refused_bytecode(void)
 {
-  struct dqh_bytecode *code = main_module()->code;
+  struct dqh_bytecode *code = module_named("dqlite")->code;
   forget_bytecode();
   for (int i = 0; i < 2; i++) CHECK(use_new_state(NULL));
   code->bytes[1] = '?'; /* part of the signature */
@@ -209,7 +209,7 @@ static void check_refused_bytecode(void)
 
 static void check_oversized_bytecode(void)
 {
-  struct dqh_bytecode *code = main_module()->code;
+  struct dqh_bytecode *code = module_named("dqlite")->code;
   size_t capacity = code->capacity;
   forget_bytecode();
   code->capacity = 100;
@@ -304,6 +304,32 @@ static void check_without_memory(void)
   }
 }
 
+/* Loads a small module as the second state does, and lets one request fail.
+ * Returns the number of requests. */
+static size_t save_without(size_t request)
+{
+  lua_State *L = open_state();
+  dqh_preload(L, dqh_client, load_visible, "unused", luaopen_math);
+  run(L, "return package.preload['dqlite.util.platform']");
+  forget_bytecode();
+  module_named("dqlite.util.platform")->code->compilations = 1;
+  alloc.first = alloc.last = request;
+  alloc.running = 1;
+  int rc = lua_pcall(L, 0, 1, 0);
+  alloc.running = 0;
+  if (rc != 0) CHECK_TEXT(lua_tostring(L, -1), "not enough memory");
+  size_t calls = alloc.calls;
+  close_state(L);
+  return calls;
+}
+
+static void check_saving_without_memory(void)
+{
+  size_t all = save_without((size_t)-1);
+  CHECK(all > 10);
+  for (size_t request = 1; request <= all; request++) save_without(request);
+}
+
 int main(void)
 {
   CHECK(check_texts(dqh_client) > 80);
@@ -318,5 +344,6 @@ int main(void)
   TEST(check_full_stack());
   TEST(check_without_package());
   TEST(check_without_memory());
+  TEST(check_saving_without_memory());
   return check_done();
 }
