@@ -69,15 +69,21 @@ local function suspend(wait)
 end
 
 -- Returns the set of sockets that Copas watches for reading or writing. Copas does not export it,
--- but yields it when a socket has to wait.
+-- but yields it when a socket has to wait. The call then runs to its end, because its pending
+-- timeout would keep the loop of Copas 4.0 to 4.5 running.
 local function set_of(method)
-  local function fails() return nil, "timeout", 0 end
-  local routine = coroutine.create(copas[method])
-  local socket = { receive = fails, send = fails }
-  while true do -- Copas 4 sometimes pauses first
-    local _, awaited, set = assert(coroutine.resume(routine, socket, ""))
-    if awaited == socket then return set end
+  local found
+  local function transfer()
+    if found then return 0 end
+    return nil, "timeout", 0
   end
+  local routine = coroutine.create(copas[method])
+  local socket = { receive = transfer, send = transfer }
+  while coroutine.status(routine) ~= "dead" do
+    local _, awaited, set = assert(coroutine.resume(routine, socket, ""))
+    if awaited == socket then found = set end
+  end
+  return found
 end
 
 local SETS = { r = { set_of "receive" }, w = { set_of "send" } }
