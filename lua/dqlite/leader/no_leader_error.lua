@@ -126,12 +126,13 @@ local function quorum(search, now)
     voters, answering == 1 and "responds" or "respond", needed, needed == 1 and "is" or "are")
 end
 
-local function new_error(seconds, reason)
+local function new_error(seconds, reason, cause)
   return errors.new {
     kind = "no_leader",
     message = ("no leader was found in %s s (%s)"):format(numbers.format("%.1f", seconds), reason),
     fatal = true,
     retryable = true,
+    cause = cause,
   }
 end
 
@@ -143,10 +144,10 @@ function no_leader.error(search, since)
   for _, node in ipairs(search.nodes) do
     if node.local_error then return node.local_error end
   end
-  local now = search.loop.now()
-  local verdict = tie(search) or unreachable(search, now) or quorum(search, now)
+  local now, conflict = search.loop.now(), tie(search)
+  local verdict = conflict or unreachable(search, now) or quorum(search, now)
   return new_error(now - (since or search.outage_since or search.began),
-    verdict .. "; " .. reasons(search, now))
+    verdict .. "; " .. reasons(search, now), conflict and { name = "tie", problem = conflict })
 end
 
 --- Returns the error for a leader that has stopped responding, before any search has begun.
