@@ -3,7 +3,9 @@
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
+local nginx = require "spec.support.nginx"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
+local uv = require "luv"
 
 local PRELUDE = [[
   kept.db = kept.db or assert(dqlite.create_pool(where, { timeout = HOUR }))
@@ -167,5 +169,36 @@ describe("a reload of nginx", function()
     server:reload()
     await_exit()
     assert.is_true((pool:dict "d":get "flushed"))
+  end)
+end)
+
+-- During a reload, init_by_lua runs in the old configuration, which nginx then frees.
+describe("a pool from init_by_lua", function()
+  after_each(function()
+    uv.os_unsetenv "MALLOC_PERTURB_"
+    nginx_cluster.stop_all()
+  end)
+
+  it("does not crash the worker after a reload", function()
+    local address = cluster.start { nodes = 1 }:leader().address
+    uv.os_setenv("MALLOC_PERTURB_", "165") -- overwrites freed memory
+    local server = nginx.start {
+      workers = 1,
+      http = ("init_by_lua_block { db = require 'dqlite'.create_pool(%q) }"):format(address),
+      locations = {
+        ["/query"] = "ngx.print((db:fetchval 'SELECT 1'))",
+        -- After this pause, `acquire` has to wake the periodic work.
+        ["/acquire"] = [[
+          ngx.sleep(require "dqlite.nginx.jobs".WAKE_SECONDS + 0.3)
+          db:acquire():release()
+          ngx.print(1)]],
+      },
+    }
+    server:reload()
+    for _, path in ipairs { "/query", "/query", "/query", "/acquire" } do
+      assert.equal("1", assert(server:get(path)).body)
+    end
+    server:stop()
+    assert.same({}, server:errors())
   end)
 end)

@@ -3,6 +3,9 @@
 -- A Lua VM that serves a single request (`lua_code_cache off`) must not start endless work, which
 -- would keep it alive. So the first request that a VM sees runs its jobs itself. So does any
 -- request or timer while nginx has no free timer for them.
+--
+-- Loading this module must not create a semaphore. In init_by_lua, that would keep a pointer to the
+-- log of the configuration that a reload is about to free.
 -- @module dqlite.nginx.jobs
 
 local core = require "dqlite.core"
@@ -60,7 +63,8 @@ local RETRY_SECONDS, MIN_RETRY_SECONDS = 1, 0.01
 local NO_TIMER = "dqlite: nginx has no free timer, so each request or timer opens its own"
   .. " connections, which is slow: raise lua_max_%s_timers"
 
-local queue, job_queued = {}, semaphore.new(0)
+local queue = {}
+local job_queued -- a semaphore that wakes `job_timer`
 local requested_at = -math.huge -- when a timer was requested that has not started
 local busy_timers = 0 -- how many timers were running when nginx last refused one
 local is_refused = false -- nginx has refused a timer, and has started none since
@@ -102,6 +106,7 @@ end
 -- and so ends their jobs.
 function job_timer()
   local me = ngx.ctx
+  job_queued = job_queued or semaphore.new(0)
   current, requested_at, is_refused = me, -math.huge, false
   local count, ticks = run_jobs(), 0
   repeat
@@ -211,12 +216,12 @@ end
 local tickers, is_ticking = {}, false -- the set of functions passed to `every_tick`
 
 local hurried_at = -math.huge -- when `tick_faster` was last called
-local hurried = semaphore.new(0) -- wakes `tick_loop`
+local hurried -- a semaphore that wakes `tick_loop`
 
 --- Makes the periodic functions run more often for the next WAKE_SECONDS.
 function jobs.tick_faster()
   hurried_at = now()
-  if hurried:count() < 0 then hurried:post(1) end
+  if hurried and hurried:count() < 0 then hurried:post(1) end
 end
 
 local function tick()
@@ -233,6 +238,7 @@ end
 -- ended requests, which may hold the write lock that others are waiting for. So while requests are
 -- acquiring connections, the functions run more often, using up to 2% of the worker's time.
 local function tick_loop()
+  hurried = hurried or semaphore.new(0)
   local heartbeat = semaphore.new(0)
   local counter = spawn(count_responsive_time, heartbeat)
   repeat
