@@ -2,12 +2,26 @@
 local cluster = require "spec.support.cluster"
 local eventually = require "spec.support.eventually"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
+local tls = require "spec.support.tls"
+
+-- Each request on a connection, and the handshake before them, insert a row.
+local TLS_SERVER = [[
+  server {
+    listen unix:%s/tls ssl;
+    ssl_certificate %s;
+    ssl_certificate_key %s;
+    ssl_certificate_by_lua_block { package.loaded.insert() }
+    location / { content_by_lua_block { ngx.say("changes: ", package.loaded.insert()) } }
+  }]]
 
 describe("dqlite.lsqlite3 in requests", function()
-  local server, inside
+  local server, inside, made
 
   setup(function()
-    server = nginx_cluster.start_inside(cluster.start { nodes = 1 }, { workers = 1 })
+    made = tls.certificates()
+    made:authority "one"
+    server = nginx_cluster.start_inside(cluster.start { nodes = 1 },
+      { workers = 1, http = TLS_SERVER:format(made.dir, made:path "one", made:key_path "one") })
     inside = nginx_cluster.inside(server)
     inside [[
       kept.sqlite3 = require "dqlite.lsqlite3"
@@ -18,6 +32,7 @@ describe("dqlite.lsqlite3 in requests", function()
   teardown(function()
     local errors = server and server:errors "a transaction was abandoned"
     nginx_cluster.stop_all()
+    made:close()
     assert.same({}, errors)
   end)
   before_each(function() inside [[kept.db:exec "DELETE FROM t"]] end)
@@ -34,6 +49,23 @@ describe("dqlite.lsqlite3 in requests", function()
     end)
     assert.same({ 2, 2, 0 }, { request.results() })
     assert.equal(2, inside("return " .. COUNT))
+  end)
+
+  -- A request's ngx.ctx inherits from that of the handshake.
+  it("shares no state among the requests of a TLS connection", function()
+    assert.same({ "1", "1", 3 }, { inside(([[
+      function package.loaded.insert()
+        kept.db:exec "INSERT INTO t VALUES (NULL)"
+        return kept.db:total_changes()
+      end
+      local sock = ngx.socket.tcp()
+      sock:settimeout(WATCHDOG * 1000)
+      assert(sock:connect "unix:%s/tls" and sock:sslhandshake())
+      local function get()
+        assert(sock:send "GET / HTTP/1.1\r\nHost: one\r\n\r\n")
+        return sock:receiveuntil "changes: "() and sock:receive()
+      end
+      return get(), get(), %s]]):format(made.dir, COUNT)) })
   end)
 
   it("has a single transaction for all coroutines of a request", function()
