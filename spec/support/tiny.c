@@ -3,6 +3,7 @@
  *   twice(n)       returns 2 * n
  *   run(sql, ...)  runs each text, ignores errors, and counts the successes
  *   abandon(sql)   steps a statement once, and never finalizes it
+ *   relapse(1)     abandons another statement when its own is reset
  *   tally(sql)     counts a query's rows, and takes an error for their end
  *   backwards      a collation, which also replaces NOCASE if $TINY_NOCASE is set
  *   box            an empty virtual table, whose shadow table is NAME_data
@@ -46,6 +47,19 @@ static void abandon(sqlite3_context *context, int n, sqlite3_value **args)
                      (const char *)sqlite3_value_text(args[0]), -1, &stmt,
                      NULL);
   sqlite3_result_int(context, sqlite3_step(stmt));
+}
+
+static void abandon_query(void *db)
+{
+  sqlite3_stmt *stmt = NULL;
+  sqlite3_prepare_v2(db, "SELECT 1", -1, &stmt, NULL);
+  sqlite3_step(stmt);
+}
+
+static void relapse(sqlite3_context *context, int n, sqlite3_value **args)
+{
+  sqlite3_set_auxdata(context, 0, sqlite3_context_db_handle(context),
+                      abandon_query);
 }
 
 static int count_rows(sqlite3 *db, const char *sql)
@@ -280,6 +294,8 @@ int sqlite3_extension_init(sqlite3 *db, char **error,
                           NULL, twice, NULL, NULL);
   sqlite3_create_function(db, "run", -1, SQLITE_UTF8, NULL, run, NULL, NULL);
   sqlite3_create_function(db, "abandon", 1, SQLITE_UTF8, NULL, abandon, NULL,
+                          NULL);
+  sqlite3_create_function(db, "relapse", 1, SQLITE_UTF8, NULL, relapse, NULL,
                           NULL);
   sqlite3_create_function(db, "tally", 1, SQLITE_UTF8, NULL, tally, NULL,
                           NULL);

@@ -37,6 +37,20 @@ describe("the check of an SQLite file", function()
     return verdict, err
   end
 
+  it("uses a connection without harmful functions and tables", function()
+    local db = plain.open ":memory:"
+    finally(function() db:close() end)
+    for _ = 1, 2 do
+      for sql, message in pairs {
+        ["SELECT fts3_tokenizer('simple')"] = "no such function",
+        ["SELECT optimize(1)"] = "no such function",
+        ["SELECT * FROM sqlite_dbpage"] = "no such table",
+        ["SELECT * FROM pragma_optimize"] = "cannot be used",
+      } do assert.matches(message, tostring(select(2, db:run(sql)))) end
+      db.file:drop_modules()
+    end
+  end)
+
   for kind, cases in pairs {
     intact = { ["an unchanged file"] = { INDEX .. VIEW, tostring } },
     stale = {
