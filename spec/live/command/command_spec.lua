@@ -338,7 +338,8 @@ describe("luadqlite", function()
     assert.equal("Node 2 at N2 is now the leader.\n",
       run("luadqlite transfer " .. nodes.nodes[2].address))
     shows("luadqlite remove 2", "node 2 is the leader: transfer leadership", "status 1\n")
-    shows("luadqlite remove 3", "Node 3 at N3 is no longer a member.")
+    shows("luadqlite remove 3", "Node 3 at N3 is no longer a member.",
+      "--members, or the option with which its program joins")
     status_shows("luadqlite status", "it has fewer than three voters",
       "see `luadqlite node --help`")
     shows("luadqlite remove 3", "luadqlite: there is no node 3", "status 1\n")
