@@ -17,9 +17,10 @@ local VERSION = require "dqlite.node_core".version_number()
 local place, shell, nodes, admin
 
 -- Starts a leader with the database "shop", and a standby. Each is "guarded" or "unguarded".
-local function start(leader, standby)
-  shell, nodes = operator(place.path, { nodes = 1, guarded = leader == "guarded" })
-  nodes.guarded = standby == "guarded"
+local function start(leader, standby, memory_limit)
+  shell, nodes = operator(place.path,
+    { nodes = 1, guarded = leader == "guarded", memory_limit = memory_limit })
+  nodes.guarded, nodes.memory_limit = standby == "guarded", nil
   if standby then nodes:add_node "standby" end
   admin = assert(dqlite.cluster(nodes:addresses(), patient()))
   assert.equal("", shell "luadqlite sql shop 'CREATE TABLE t AS SELECT 7 AS a'")
@@ -107,14 +108,20 @@ describe("a restore in steps #quota", function()
     end)
   end
 
-  it("keeps a descending index compact without VACUUM", function()
-    start("guarded", "unguarded")
-    assert.equal("", shell "luadqlite sql shop 'UPDATE t SET a = zeroblob(2e5); DROP TABLE t'")
-    local path = new_file [[CREATE TABLE t AS WITH n (a) AS
-      (SELECT 1 UNION ALL SELECT a + 1 FROM n LIMIT 2000) SELECT a FROM n;
-      CREATE INDEX newest ON t (a DESC, zeroblob(200))]]
-    assert(admin:restore("shop", path))
-    assert.near(#scratch.read(path) / 4096, value_of "PRAGMA page_count", 5)
+  -- The quota is 49.5 MB.
+  it("is refused in advance if a row or an index may not fit beside the old pages", function()
+    start("guarded", "unguarded", "260000000")
+    local ROWS = "CREATE TABLE t AS WITH n (a) AS (SELECT 1 UNION ALL SELECT a + 1 FROM n LIMIT %d)"
+      .. " SELECT zeroblob(%d) AS a FROM n"
+    local large_rows = new_file(ROWS:format(4, 12e6))
+    assert(admin:restore("shop", large_rows, { replace = true }))
+    for what, path in pairs { ["a row"] = large_rows,
+      ["an index"] = new_file(ROWS:format(3e4, 1) .. "; CREATE INDEX i ON t (zeroblob(400))") } do
+      local _, err = admin:restore("shop", path, { replace = true })
+      assert.matches("^nothing was changed, because " .. what, err and err.message or "restored")
+      assert.equal(4, value_of "SELECT count(*) FROM t")
+    end
+    assert(admin:restore("shop", new_file(ROWS:format(2, 5e6)), { replace = true }))
   end)
 end)
 
