@@ -28,6 +28,7 @@ function admission.new_record()
     conflicts = {}, -- a leader's name -> its last refusal that named two clusters
     rivals = {}, -- an identity for each rejected side of a split; a refused leader's by its name
     recheck_at = -math.huge,
+    was_alone = false, -- the last accepted leader was an unguarded first node without other members
     cut_seconds = 0, -- the total of the consecutive polls that deadlines have cut short
   }
 end
@@ -305,6 +306,19 @@ local function refuse_side(cluster, theirs, known, deadline)
   return is_rushed and refuse_late(cluster, theirs) or nil, asked
 end
 
+-- An unguarded first node that is suddenly alone has either removed the other members, or started
+-- over after its own removal. In the latter case, they no longer list it.
+local function refuse_removed(cluster, theirs, known, deadline)
+  local asked = poll(cluster, cluster.known, theirs, deadline)
+  for _, each in ipairs(asked) do
+    if is_with(each, known) and identity.differ(each.identity, theirs) then
+      return refuse_conflict(cluster, theirs, {}, names_with(asked, known))
+    end
+  end
+  local is_rushed = asked.cut_at and not has_waited(cluster.polls, asked)
+  return is_rushed and refuse_late(cluster, theirs) or nil, asked
+end
+
 local function refuse_cluster(cluster, theirs, deadline)
   local own, known = cluster.own, cluster:known_identity()
   local is_fixed = own and own.cluster_id and theirs.cluster_id
@@ -314,6 +328,8 @@ local function refuse_cluster(cluster, theirs, deadline)
     return refuse_move(cluster, theirs, known, deadline)
   elseif not identity.is_known(known) and (identity.is_known(theirs) or not known) then
     return refuse_first(cluster, theirs, deadline)
+  elseif not (identity.is_known(theirs) or cluster.polls.was_alone) then
+    return refuse_removed(cluster, theirs, known, deadline)
   elseif may_be_split(cluster, theirs, known) then
     return refuse_side(cluster, theirs, known, deadline)
   end
@@ -360,6 +376,7 @@ function admission.refusal(cluster, theirs, deadline)
     polls.cut_seconds = not is_silent and asked.cut_at and polls.cut_seconds + asked.cut_at or 0
   end
   if err then return err end
+  polls.was_alone = not identity.is_known(theirs)
   if theirs.side then -- the client changes sides
     polls.rivals = { cluster.trusted }
     identity.set_side(theirs, nil)
