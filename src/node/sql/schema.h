@@ -16,6 +16,12 @@ bool dqn_begins_with(const char *sql, const char *word);
 /* True for a DELETE, which may have a WITH clause. */
 bool dqn_is_delete(const char *sql);
 
+/* Returns an error message if an ALTER TABLE calls a function that functions.c
+ * has removed, or else NULL. SQLite accepts any unknown function in a new
+ * column. An unguarded member, which has these, would find that they are not
+ * allowed there, and abort. */
+const char *dqn_column_refusal(const char *sql);
+
 /* Call these before and after a statement of a client is prepared, or begins
  * to run. dqn_schema_begin returns whether the statement may write to
  * sqlite_schema; only then call dqn_schema_end. */
