@@ -179,6 +179,7 @@ function options.split(count, ...)
   local n, first, second = select("#", ...), ...
   if type(first) ~= "table" or n == 1 and getmetatable(first) == CLASS then
     local opts = options.among(...)
+    if opts and count == 0 and n == 2 and first == nil then return {}, opts end -- omitted `params`
     -- With the wrong number of values the call fails, and must not configure a shared connection.
     return opts and list_of(n - 1, ...), n - 1 == count and opts or nil
   end

@@ -255,7 +255,7 @@ for _, name in ipairs(calls.NAMES) do
     if info.depends_on then check_independent { info } end
     local count = info.params
     if (opts ~= nil or count ~= 1 and (count > 1 or params)) -- spares most calls the next tests
-      and (type(params) == "table" or select(count + 1, ...)) then
+      and (type(params) == "table" or count == 0 or select(count + 1, ...)) then
       params, opts = split(count, ...)
       local is_cached = type(opts) == "table" and opts.max_age ~= nil
       if is_cached then return fetch_cached(self, name, text, params, opts) end

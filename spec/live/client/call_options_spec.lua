@@ -64,6 +64,14 @@ live.each("the options of a call", function(server)
       assert.is_nil(value(ONE, nil))
     end)
 
+    it("may follow a nil that stands for omitted parameters: " .. name, function()
+      assert.equal(1, value("SELECT 1 AS v", nil))
+      assert.equal(1, value("SELECT 1 AS v", nil, nil))
+      assert.equal("none", value("SELECT NULL AS v", nil, OPTIONS))
+      raises("1 value was given", value, "SELECT 1 AS v", false, OPTIONS)
+      raises("dqlite.options", value, "SELECT 1 AS v", nil, { null = "none" })
+    end)
+
     it("are never taken for parameters: " .. name, function()
       raises("no value for ':null'", value, "SELECT :null AS v", OPTIONS)
       raises("1 value was given", value, TWO, "a", OPTIONS)
@@ -91,6 +99,11 @@ live.each("the options of a call", function(server)
       assert.equal("abc", value(THREE, { "a", "b", "c" }, nil))
     end)
   end
+
+  it("reach the pool's cache after omitted parameters", function()
+    local cached = dqlite.options { max_age = 600 }
+    assert.equal(assert(pool:fetch("SELECT 1", cached)), pool:fetch("SELECT 1", nil, cached))
+  end)
 
   it("are validated and copied when they are created", function()
     raises("unknown option 'timeuot'", dqlite.options, { timeuot = 1 })

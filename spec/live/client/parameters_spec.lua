@@ -72,6 +72,19 @@ live.each("parameters", function(server)
       assert.same({ 1 }, row("SELECT 1", {}, { timeout = watchdog.SECONDS }))
     end)
 
+    it("may be nil if the statement has none", function()
+      assert(conn:execute "CREATE TABLE t (a)")
+      for _, path in ipairs(paths) do
+        local text = path.rows and "SELECT 1" or "INSERT INTO t VALUES (1)"
+        if path.params and not path.many then
+          assert(path.run(conn, text, nil))
+          assert(path.run(conn, text, nil, nil))
+        end
+      end
+      local entry = { "INSERT INTO t VALUES (2)", n = 1 }
+      assert.equal(1, assert(conn:atomic { entry, entry })[2].rows_affected)
+    end)
+
     it("may be used for names, too", function()
       assert.same({ 1, 2 }, row("SELECT :a, :b", 1, 2))
       assert.same({ 1, 2 }, row("SELECT :a, :b", { 1, 2 }))
@@ -84,7 +97,8 @@ live.each("parameters", function(server)
       refused("2 parameters", "SELECT ?, ?", { 1 })
       refused("2 parameters", "SELECT ?, ?", { 1, 2, 3 })
       refused("0 parameters", "SELECT 1", 1)
-      refused("0 parameters", "SELECT 1", nil)
+      refused("0 parameters", "SELECT 1", false)
+      refused("0 parameters", "SELECT 1", nil, 1)
       refused("parameter", "SELECT ?", {})
       refused("7 parameters", "SELECT ?7", 7)
     end)

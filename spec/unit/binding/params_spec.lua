@@ -55,7 +55,9 @@ describe("parameters one by one", function()
     refused("value", "the statement has 3 parameters, 2 values were given",
       "SELECT ?, ?, ?", 1, 2)
     refused("value", "the statement has 1 parameter, 0 values were given", "SELECT ?")
-    refused("value", "the statement has 0 parameters, 1 value was given", "SELECT 1", nil)
+    assert.same({ n = 0 }, params("SELECT 1", nil, nil))
+    refused("value", "the statement has 0 parameters, 1 value was given", "SELECT 1", false)
+    refused("value", "the statement has 1 parameter, 2 values were given", "SELECT ?", 1, nil)
     refused("value", "the statement has 2 parameters, 1 value was given", "SELECT :a, :b", 1)
   end)
 

@@ -134,6 +134,8 @@ static const char *from_arguments(lua_State *L, const struct source *from,
                                   int last, struct dql_params *params)
 {
   const char *text;
+  /* Without placeholders, nil can only stand for an omitted argument. */
+  while (from->count == 0 && last >= from->first && lua_isnil(L, last)) last--;
   params->count = last < from->first ? 0 : (size_t)(last - from->first + 1);
   const char *kind = check_count(L, from, (lua_Number)params->count, "");
   if (kind) {
