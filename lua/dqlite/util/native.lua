@@ -34,8 +34,10 @@ local HOW_TO_INSTALL = {
     .. how_to_install "lua-dqlite-tls",
 }
 
--- A C program that links the static library adds TLS with a call.
-if package and package.preload and package.preload["dqlite.util.native"] then
+--- True in a C program that links the static library. It adds the node and TLS with a call.
+native.is_static = package and package.preload and package.preload["dqlite.util.native"] ~= nil
+if native.is_static then
+  HOW_TO_INSTALL["dqlite.node_core"] = "the C program must call luadqlite_preload_node"
   HOW_TO_INSTALL["dqlite.tls_core"] = "the C program must call luadqlite_preload_tls"
 end
 
@@ -48,8 +50,12 @@ local ROCK_OF = {
 -- A searcher that finds nothing, and only adds a line to the error message of `require`.
 local function name_rock(module)
   local rock = ROCK_OF[module]
-  return rock and ("%sno rock or package '%s' (%s)"):format(LUA < "5.4" and "\n\t" or "", rock,
-    how_to_install(rock))
+  if not rock then return nil end
+  local indent = LUA < "5.4" and "\n\t" or ""
+  if native.is_static and rock == "lua-dqlite-node" then
+    return indent .. HOW_TO_INSTALL["dqlite.node_core"]
+  end
+  return ("%sno rock or package '%s' (%s)"):format(indent, rock, how_to_install(rock))
 end
 
 -- A host may have hidden `package` or its searchers.

@@ -262,6 +262,27 @@ describe("an app", function()
     end)
   end)
 
+  -- The script also drops the arguments, and its Lua does not replace the shell.
+  it("starts no chain of copies if the interpreter runs the program again", function()
+    machines:plan(1)
+    local program, copies = machines.place:fresh "host", machines.place:fresh "copies"
+    scratch.write(program, ([[#!/bin/sh
+      [ -e %s ] && echo failed a second copy && exec cat >/dev/null
+      touch %s
+      %s -e 'io.write "starting" require "dqlite.app".new { dir = "%s", address = "%s",
+        interpreter = "%s" }:ready() io.read "*a"']]):format(copies, copies,
+      subprocess.lua_command(), machines[1].dir, machines[1].address, program))
+    subprocess.output_of("chmod +x " .. program)
+    local app = assert(apps.new {
+      dir = machines[1].dir, address = machines[1].address, interpreter = program,
+    })
+    machines[1].app = app
+    local _, err = app:ready(watchdog.SECONDS)
+    assert.equal("connect", err.kind)
+    assert.matches("`interpreter`.* %-e", err.message)
+    assert.equal(0, app:status().restarts)
+  end)
+
   it("is not ready while its node ends again and again", function()
     machines:plan(1)
     local program, broken = machines.place:fresh "lua", machines.place:fresh "broken"

@@ -1,6 +1,7 @@
 -- Scripts in a C program that runs its own libuv loop (libuv_host.c), against a node with TLS.
 -- HOST_WRAPPER is a command to run the program with, such as valgrind.
 local nodes = require "dqlite.node"
+local ports = require "spec.support.ports"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 local tls = require "spec.support.tls"
@@ -91,6 +92,12 @@ local SURVIVOR = [[go(function()
   shutdown()
 end)]]
 
+-- Returns the code that starts an app.
+local function new_app(name)
+  return ("app = assert(require 'dqlite.app'.new { dir = DIR .. '/%s', address = '127.0.0.1:%d' })")
+    :format(name, ports.free "127.0.0.1")
+end
+
 describe("a C program with its own libuv loop", function()
   local made, place, node
 
@@ -159,9 +166,7 @@ describe("a C program with its own libuv loop", function()
   end)
 
   it("closes a state with a dqlite.app", function()
-    assert.equal("1\n0", host([[go(function()
-      app = assert(require "dqlite.app".new { dir = DIR .. "/app", address = "127.0.0.1:]]
-      .. require "spec.support.ports".free "127.0.0.1" .. [[" })
+    assert.equal("1\n0", host("go(function() " .. new_app "app" .. [[
       print(assert(app:ready() and app:pool "db"):fetchval "SELECT 1")
       shutdown()
     end)]]))
@@ -203,6 +208,40 @@ describe("a C program with its own libuv loop", function()
     assert.match("must call luadqlite_preload_tls", host [[
       package.cpath, package.preload["dqlite.tls_core"] = "", nil
       connect()]])
+  end)
+
+  it("is told how to add the node", function()
+    local said = host [[package.path, package.cpath = "", ""
+      package.preload["dqlite.app"], package.preload["dqlite.node_core"] = nil, nil
+      require "dqlite"
+      print(select(2, pcall(require, "dqlite.app")))
+      print(select(2, pcall(require "dqlite.util.native".load, "dqlite.node_core")))
+      shutdown()]]
+    assert.equal(2, select(2, said:gsub("must call luadqlite_preload_node", "")))
+    assert.not_match("luarocks", said)
+  end)
+
+  it("learns at once that the node's interpreter lacks the modules", function()
+    assert.match("^connect\t0\t[^\n]*'dqlite.app.process' not found[^\n]*`interpreter`[^\n]*\n0$",
+      host("package.path = '' " .. new_app "missing" .. [[local _, err = app:ready(600)
+        print(err.kind, app:status().restarts, err.message)
+        shutdown()]]))
+  end)
+
+  it("restarts its node until modules that have gone missing are back", function()
+    assert.match("not found.*\ntrue\n0$", host([[local uv, link = require "luv", DIR .. "/lua"
+      local modules = package.path:match "^(.-)/%?"
+      assert(uv.fs_symlink(modules, link))
+      package.path = link .. "/?.lua;" .. link .. "/?/init.lua" ]] .. new_app "upgraded" .. [[
+      assert(app:ready())
+      assert(os.remove(link) and uv.kill(app:status().pid, "sigkill"))
+      while app:status().restarts < 2 do
+        assert(app:status().state ~= "failed", "the node has given up")
+        uv.sleep(10)
+      end
+      assert(uv.fs_symlink(modules, link))
+      print(assert(app:pool("db", { timeout = 600 })):fetchval "SELECT 1" == 1)
+      shutdown()]]))
   end)
 
   it("closes a state only once", function()

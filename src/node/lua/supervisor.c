@@ -126,11 +126,16 @@ static int finish(struct child *child)
   return signal;
 }
 
-/* Starts the program. Returns 0 or an errno. */
+/* Starts the program. Returns 0 or an errno. lua/dqlite/app/launch.lua reads
+ * the variable. */
 static int start(struct child *child)
 {
   struct dqn_process process;
-  int error = dqn_spawn(&child->program, &process);
+  struct dqn_program program = child->program;
+  char variable[64];
+  sprintf(variable, "LUADQLITE_NODE_RESTARTS=%d", child->status.restarts);
+  program.variable = variable;
+  int error = dqn_spawn(&program, &process);
   if (error) return error;
   pthread_mutex_lock(&child->lock);
   child->process = process;

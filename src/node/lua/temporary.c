@@ -73,7 +73,9 @@ static int start_remover(void *data)
   struct directory *directory = data;
   char shell[] = SHELL, option[] = "-c", script[] = SCRIPT, ready;
   char *command[] = {shell, option, script, directory->path, NULL};
-  struct dqn_program program = {command, open("/", O_PATH | O_CLOEXEC), "", 0};
+  struct dqn_program program = {.command = command,
+                                .directory = open("/", O_PATH | O_CLOEXEC),
+                                .input = ""};
   if (program.directory < 0) return errno;
   int error = dqn_spawn(&program, &directory->remover);
   close(program.directory);

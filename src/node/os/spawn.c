@@ -1,6 +1,6 @@
 /* Starts and reaps child processes (spawn.h). Runs in the supervisor's
  * thread, or in the Lua thread. */
-#define _GNU_SOURCE /* clone, syscall */
+#define _GNU_SOURCE /* clone, execvpe, syscall */
 
 #include "node/os/spawn.h"
 
@@ -28,6 +28,7 @@
 
 struct start {
   const struct dqn_program *program;
+  char **environment;
   int socket;
   pid_t host;
   int error; /* errno, if it could not be run */
@@ -88,7 +89,7 @@ static int become(void *data)
   if ((directory < 0 || fchdir(directory) == 0 || errno == EACCES) &&
       end >= 0 && dup2(end, 0) == 0 && dup2(end, 1) == 1) {
     close_others();
-    execvp(command[0], command);
+    execvpe(command[0], command, start->environment);
   }
   start->error = errno;
   return 127;
@@ -124,11 +125,11 @@ static bool is_controllable(const struct dqn_process *process)
 
 /* As vfork does, this copies no page tables, which would take long in a large
  * host. */
-static int run(const struct dqn_program *program, int socket,
-               struct dqn_process *process)
+static int run(const struct dqn_program *program, char **environment,
+               int socket, struct dqn_process *process)
 {
   char stack[32768];
-  struct start start = {program, socket, getpid(), 0};
+  struct start start = {program, environment, socket, getpid(), 0};
   int flags = CLONE_VM | CLONE_VFORK | SIGCHLD;
   int handle = -1; /* Linux before 5.2 ignores CLONE_PIDFD */
   process->pid = clone(become, stack + sizeof stack, flags | CLONE_PIDFD,
@@ -144,14 +145,28 @@ static int run(const struct dqn_program *program, int socket,
   return start.error;
 }
 
+/* Returns a list from calloc: the host's environment, and then `variable`. */
+static char **environment_with(char *variable)
+{
+  char **host = environ;
+  size_t n = 0;
+  while (host && host[n]) n++;
+  char **list = calloc(n + 2, sizeof *list);
+  if (list && host) memcpy(list, host, n * sizeof *list);
+  if (list) list[n] = variable;
+  return list;
+}
+
 int dqn_spawn(const struct dqn_program *program, struct dqn_process *process)
 {
   int ends[2], error = EMSGSIZE;
   if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
     return errno;
+  char **environment = environment_with(program->variable);
   if (send(ends[0], program->input, program->input_length, MSG_DONTWAIT) ==
       (ssize_t)program->input_length)
-    error = run(program, ends[1], process);
+    error = environment ? run(program, environment, ends[1], process) : ENOMEM;
+  free(environment);
   process->socket = ends[0];
   close(ends[1]);
   if (error) close(ends[0]);

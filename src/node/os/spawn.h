@@ -25,6 +25,7 @@ struct dqn_program {
   int directory; /* its working directory, independent of the host's */
   const char *input; /* the first text on its standard input */
   size_t input_length;
+  char *variable; /* NAME=VALUE to add to the host's environment, or NULL */
 };
 
 struct dqn_process {
