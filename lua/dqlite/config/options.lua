@@ -106,6 +106,9 @@ options.TRANSACTION = {
   on_error = check.one_of("rollback", "commit"),
 }
 
+local ONLY_POOLS = "applies only to pool:transaction, not to a transaction on a connection"
+local NOT_IN_TRANSACTION = { timeout = ONLY_POOLS, retries = ONLY_POOLS, idempotent = ONLY_POOLS }
+
 local RESTORE = { timeout = check.seconds, progress = check.fn, replace = check.flag,
   save = check.fn, extensions = check.paths }
 
@@ -319,7 +322,7 @@ end
 -- @tparam[opt] table given `mode` and `on_error`
 -- @treturn table
 function options.transaction(given)
-  given = check.options(given, options.TRANSACTION)
+  given = check.options(given, options.TRANSACTION, NOT_IN_TRANSACTION)
   return { mode = given.mode or "immediate", on_error = given.on_error or "rollback" }
 end
 

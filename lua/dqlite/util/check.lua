@@ -19,6 +19,9 @@ local MISPLACED = {
   arrays = "applies only to rows, pipeline and atomic",
   reuse = "applies only to rows",
   stale = "applies only to a pool's fetch calls, together with max_age",
+  mode = 'applies only to transactions, in a plain table: transaction(fn, { mode = "read" })',
+  on_error = "applies only to transactions, in a plain table after the function",
+  retries = "applies only to create_pool, dqlite.retry and pool:transaction, in a plain table",
 }
 
 --- What `getmetatable` returns for the result of dqlite.options.
@@ -80,15 +83,17 @@ end
 -- @tparam table known maps option names to checks. The check of a nested option table may return a
 -- complete message as its second result
 -- @tparam[opt] string prefix put before option names in messages, such as "tls."
+-- @tparam[opt] table misplaced maps the names of options that similar calls accept to messages
 -- @treturn string|nil
-function check.problem(given, known, prefix)
+function check.problem(given, known, prefix, misplaced)
   if type(given) ~= "table" then
     return ("options must be a table, such as { timeout = 5 }, not a %s"):format(type(given))
   end
   for name, value in pairs(check.may_inherit(given) and check.copy(given, known) or given) do
     if not known[name] then
-      return (MISPLACED[name] and "option '%s%s' %s" or "unknown option '%s%s'")
-        :format(prefix or "", tostring(name), MISPLACED[name])
+      local advice = misplaced and misplaced[name] or not prefix and MISPLACED[name]
+      return (advice and "option '%s%s' %s" or "unknown option '%s%s'")
+        :format(prefix or "", tostring(name), advice)
     end
     local expected, nested_problem = known[name](value)
     if nested_problem then return nested_problem end
@@ -99,11 +104,12 @@ end
 --- Validates options, and raises an error at the caller's line if they are invalid.
 -- @param given the user's options; nil for none
 -- @tparam table known as for `problem`
+-- @tparam[opt] table misplaced as for `problem`
 -- @treturn table a plain copy of the options
-function check.options(given, known)
+function check.options(given, known, misplaced)
   if given == nil then return {} end
   if type(given) == "table" then given = check.copy(given, known) end
-  local problem = check.problem(given, known)
+  local problem = check.problem(given, known, nil, misplaced)
   if problem then errors.misuse(problem) end
   return given
 end

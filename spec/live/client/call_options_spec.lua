@@ -105,6 +105,21 @@ live.each("the options of a call", function(server)
     assert.equal(assert(pool:fetch("SELECT 1", cached)), pool:fetch("SELECT 1", nil, cached))
   end)
 
+  it("say where an option of a transaction belongs", function()
+    for name, value in pairs { mode = "read", on_error = "commit", retries = 1 } do
+      local opts = { [name] = value }
+      raises("in a plain table", dqlite.options, opts)
+      raises("in a plain table", pool.fetch, pool, ONE, { 1 }, opts)
+      assert.is_true(pool:transaction(function() return true end, opts))
+    end
+    for name, value in pairs { timeout = 600, retries = 1, idempotent = true } do
+      local opts = { [name] = value }
+      raises(name .. "' applies only to pool:transaction", conn.transaction, conn, error, opts)
+      assert.is_true(pool:transaction(function() return true end, opts))
+    end
+    raises("unknown option 'tls.mode'", dqlite.connect, server.address, { tls = { mode = "on" } })
+  end)
+
   it("are validated and copied when they are created", function()
     raises("unknown option 'timeuot'", dqlite.options, { timeuot = 1 })
     raises("option 'timeout' must be", dqlite.options, { timeout = -1 })
