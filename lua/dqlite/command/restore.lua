@@ -150,10 +150,24 @@ local function restore_set(context, dir)
   return nil, "some databases were not restored:\n" .. table.concat(failures, "\n")
 end
 
+-- Explains which file in a directory of backups holds a database.
+local function refuse_directory(database, dir)
+  local set = backup_set.choose(dir)
+  local advice = ("%s has no copy of '%s'"):format(set, errors.visible(database))
+  for _, entry in ipairs(backup_set.read(set)) do
+    if entry.database == database and entry.path then advice = "use " .. entry.path end
+  end
+  return errors.refuse("%s is a directory, but one database is restored from a file: %s",
+    dir, advice)
+end
+
 function restore.run(args, context)
   if args.all and args.file then context:misuse "--all accepts only a directory" end
   if (args.file or args.database) == "-" then
     context:misuse "a backup cannot be read from standard input: specify a path"
+  end
+  if args.file and backup_set.is_directory(args.file) then
+    return refuse_directory(args.database, args.file)
   end
   if args.file then return restore_file(context, args.database, args.file) end
   if not args.all and not backup_set.is_directory(args.database) then

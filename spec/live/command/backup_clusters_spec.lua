@@ -53,6 +53,18 @@ describe("among the backup sets of two clusters,", function()
     end
   end)
 
+  it("restore names the file to use if it is given a directory instead", function()
+    arrange("ours", "ours")
+    for given, file in pairs { sets = "sets/2002%S+/shop.db", ours = "ours/shop.db" } do
+      local said = ours("luadqlite restore --replace shop " .. given)
+      assert.matches("is a directory.*\nstatus 1\n$", said)
+      assert.matches("restored\n$", ours("luadqlite restore --replace shop " .. said:match(file)))
+    end
+    assert.matches("no copy of 'other'", ours "luadqlite restore other sets")
+    arrange("ours", "theirs")
+    assert.matches("several clusters.*\nstatus 1\n$", ours "luadqlite restore --replace shop sets")
+  end)
+
   for _, from in ipairs { "--all", "--all --dir $DIR" } do
     it("--keep counts only its own and those without an ID: " .. from, function()
       arrange("theirs", "unnamed", "ours", "ours", "theirs")
