@@ -42,7 +42,7 @@ bench-record: built $(addprefix $(BUILD)/bench/,c go delay reroute.so)
 	@$(lua54) bench/record.lua $(BUILD)
 	@$(MAKE) -s bench-charts
 
-## make bench-charts       redraw the charts in docs/ from the recorded results
+## make bench-charts       redraw the charts in docs/images/ from the recorded results
 bench-charts: built
 	@$(lua54) -e 'require "bench.charts".save()'
 

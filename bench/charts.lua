@@ -1,4 +1,4 @@
--- make bench-charts: draws the charts in docs/ from the page that make bench-record wrote.
+-- make bench-charts: draws the charts in docs/images/ from the page that make bench-record wrote.
 local markdown = require "bench.support.markdown"
 local pictures = require "bench.support.pictures"
 local scratch = require "spec.support.scratch"
@@ -123,7 +123,7 @@ local charts = {}
 --- Returns a table that maps the path of each chart to its SVG text.
 function charts.draw()
   local all = {}
-  for name, draw_chart in pairs(draw) do all[("docs/%s.svg"):format(name)] = draw_chart() end
+  for name, draw_chart in pairs(draw) do all[("docs/images/%s.svg"):format(name)] = draw_chart() end
   return all
 end
 

@@ -1,5 +1,5 @@
 -- make test-bench: runs `make bench` as briefly as possible, with every client except Go, and
--- checks that the table is complete. The numbers are ignored. Also checks that the charts in docs/
+-- checks that the table is complete. The numbers are ignored. Also checks that the charts
 -- match the recorded results.
 local charts = require "bench.charts"
 local machine = require "bench.support.machine"
