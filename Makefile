@@ -433,7 +433,7 @@ doc:
 	@$(SETUP) doc
 	@rm -rf $(BUILD)/doc build/reference
 	ldoc -q --fatalwarnings .
-	sphinx-build -qnW --keep-going -c docs . $(BUILD)/doc
+	sphinx-build -qnW --keep-going -c docs/site . $(BUILD)/doc
 	@cp $(BUILD)/doc/README.html $(BUILD)/doc/index.html
 
 ## make library            generate editor definitions from the doc comments in build/library

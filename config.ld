@@ -34,7 +34,7 @@ file = {
 }
 custom_tags = { { "extends" }, { "is" } }
 format = "plain"
-template = "docs"
+template = "docs/site"
 template_escape = ">"
 style = false
 dir = "build/reference"
