@@ -1,4 +1,4 @@
---- Turns the coroutine scheduler of a program or framework into a loop for dqlite:
+--- Turns the coroutine scheduler of a program or framework into a loop for dqlite.
 --
 --    local adapter = require "dqlite.adapter"
 --    local loop = adapter.new { name = "mine", park = ..., wake = ..., later = ..., start = ... }

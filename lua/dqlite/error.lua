@@ -1,4 +1,4 @@
---- Error values, which calls return after nil and which iterators raise. `tostring(err)` gives a
+--- The errors that calls return as `nil, err`, and that iterators raise. `tostring(err)` gives a
 -- single line, and concatenation (`"text: " .. err`) works.
 -- @classmod dqlite.error
 -- @tfield ErrorKind kind

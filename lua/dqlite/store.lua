@@ -55,7 +55,7 @@ function Memory:get()
 end
 
 --- Replaces the nodes. If the list is invalid, nothing changes.
--- @tparam {string|Member,...}|string list as in stores.memory
+-- @tparam {string|Member,...}|string list as in @{memory}
 -- @treturn true|nil
 -- @treturn dqlite.error|nil an error of kind "value"
 function Memory:set(list)
@@ -116,7 +116,7 @@ end
 
 --- Replaces the file atomically. The new file is readable only by its owner. On error, the old file
 -- is left unchanged.
--- @tparam {string|Member,...}|string list as in stores.memory; a missing id becomes 0
+-- @tparam {string|Member,...}|string list as in @{memory}; a missing id becomes 0
 -- @treturn true|nil
 -- @treturn dqlite.error|nil an error of kind "value"
 function Yaml:set(list)
