@@ -281,7 +281,7 @@ include spec/programs.mk bench/bench.mk
 
 # Installing ------------------------------------------------------------------
 
-.PHONY: install installable keep-libdqlite uninstall dist release deb manual check-install doc library clean help
+.PHONY: install installable keep-libdqlite uninstall dist release deb manual check-install reference doc library clean help
 $(if $(quiet),.SILENT: install uninstall)
 modules := $(client_lua) $(node_lua) $(command_lua)
 lua_dir := $(DESTDIR)$(LUA_LMOD)
@@ -428,11 +428,22 @@ check-install:
 	@$(foreach l,lua5.4 luajit,$(MAKE) LUA=$l all static &&) $(MAKE) dist
 	@BUILD='$(BUILD)' TARBALL='$(BUILD)/lua-dqlite-$(version).tar.gz' spec/packaging/install/run.sh
 
-## make doc                build the handbook and reference site: build/doc/index.html
-doc:
+## make reference          generate the API reference in docs/api from the doc comments
+reference: $(BUILD)/reference
+	@rm -rf docs/api && cp -R $< docs/api
+
+# Debian runs LDoc with whichever Lua it finds. Its pages are moved out of their two folders.
+$(BUILD)/reference: FORCE
+	@$(SETUP) reference
+	@rm -rf $@ && mkdir -p $@
+	$(quiet)lua5.4 "$$(command -v ldoc)" -q --fatalwarnings -d $@ .
+	@mv $@/*/*.md $@ && rmdir $@/*/
+
+## make doc                build a site from the handbook and the reference: build/doc/index.html
+doc: $(BUILD)/reference
+	@diff -ru docs/api $< || { echo 'docs/api is out of date: run `make reference`.' >&2; exit 1; }
 	@$(SETUP) doc
-	@rm -rf $(BUILD)/doc build/reference
-	ldoc -q --fatalwarnings .
+	@rm -rf $(BUILD)/doc
 	sphinx-build -qnW --keep-going -c docs/site . $(BUILD)/doc
 	@cp $(BUILD)/doc/README.html $(BUILD)/doc/index.html
 

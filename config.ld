@@ -1,4 +1,4 @@
--- LDoc configuration for `make doc`. library/ also reads its list of public modules.
+-- LDoc configuration for `make reference`. library/ also reads its list of public modules.
 project = "lua-dqlite"
 title = "lua-dqlite reference"
 description = "Replicated SQLite for Lua, nginx and C"
@@ -37,7 +37,8 @@ format = "plain"
 template = "docs/site"
 template_escape = ">"
 style = false
-dir = "build/reference"
+output = "README"
 ext = ".md"
 no_space_before_args = true
 sort_modules = true
+postprocess_html = function(page) return (page:gsub("\n\n+", "\n\n"):gsub("\n+$", "\n")) end

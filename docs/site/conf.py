@@ -1,5 +1,6 @@
 # The Sphinx configuration for the site with the handbook and the reference (`make doc`).
 import re
+from pathlib import Path
 
 from docutils import nodes
 
@@ -7,7 +8,7 @@ project = "lua-dqlite"
 extensions = ["myst_parser"]
 myst_heading_anchors = 4
 root_doc = "README"
-include_patterns = ["*.md", "docs/**", "examples/**", "build/reference/*/*"]
+include_patterns = ["*.md", "docs/**", "examples/**"]
 html_theme = "furo"
 html_static_path = ["site.css"]
 html_css_files = ["site.css"]
@@ -19,24 +20,16 @@ pygments_dark_style = "github-dark"
 html_title = "lua-dqlite"
 suppress_warnings = ["misc.highlighting_failure"]  # nginx.conf with Lua inside
 
-# The pages that every user needs come first. A pattern leaves out those that are already listed.
-API_PAGES = [
-    "modules/dqlite",
-    "classes/dqlite.connection",
-    "classes/dqlite.pool",
-    "classes/dqlite.error",
-    "classes/*",
-    "modules/*",
-]
 
-
-# The menu has the same groups and pages as the numbered list at the end of README.md.
+# The menu has the same groups and pages as the numbered list at the end of README.md, and then
+# the pages of the reference in the order of its index.
 def add_menu(app, name, source):
     if name == root_doc:
         groups = re.findall(r"^\d\. \*\*(.+?)\*\*:(.*(?:\n   .*)*)", source[0], re.MULTILINE)
+        api = re.findall(r"^\* \[(.+?)\]", Path(app.srcdir, "docs/api/README.md").read_text(), re.MULTILINE)
         for title, entries in {
             **{title: re.findall(r"\((docs/[\w-]+)\.md", links) for title, links in groups},
-            "API": [f"build/reference/{page}" for page in API_PAGES],
+            "API": [f"docs/api/{page}" for page in ["README", *api]],
             "Development": ["CHANGELOG", "DEVELOPMENT", "SECURITY", "docs/internals/*", "examples/**"],
         }.items():
             menu = "\n".join(entries)

@@ -10,7 +10,7 @@ local SITE = assert(uv.fs_realpath((os.getenv "BUILD" or "build") .. "/doc"))
 local PAGES = os.getenv "EVERYWHERE"
   and subprocess.output_of(("cd %s && find * -name '*.html'"):format(subprocess.quote(SITE)))
   or [[index.html docs/options.html docs/performance.html
-    build/reference/modules/dqlite.html build/reference/classes/dqlite.connection.html]]
+    docs/api/dqlite.html docs/api/dqlite.connection.html]]
 
 describe("the site on a phone", function()
   local page

@@ -50,3 +50,37 @@ describe("the handbook", function()
     assert.is_true(count > 50)
   end)
 end)
+
+-- `make doc` checks that the pages are current. This reads them as a code host does.
+describe("the API reference", function()
+  local anchors, repeated = {}, {}
+
+  setup(function()
+    for page in lines_of "ls docs/api" do
+      anchors[page] = { [""] = true }
+      for heading in read("docs/api/" .. page):gmatch "\n#+ ([^\n]*)" do
+        local anchor = "#" .. heading:lower():gsub("[^%w_ -]", ""):gsub(" ", "-")
+        if anchors[page][anchor] then repeated[#repeated + 1] = page .. anchor end
+        anchors[page][anchor] = true
+      end
+    end
+  end)
+
+  it("repeats no heading on a page", function()
+    assert.is_true(anchors["README.md"]["#other-modules"])
+    assert.same({}, repeated)
+  end)
+
+  it("links only to pages and headings that exist", function()
+    local broken, count = {}, 0
+    for page in pairs(anchors) do
+      for target, anchor in read("docs/api/" .. page):gmatch "%]%(([^#:)]*)([^:)]*)%)" do
+        count = count + 1
+        local is_there = (anchors[target == "" and page or target] or {})[anchor]
+        if not is_there then broken[#broken + 1] = page .. ": " .. target .. anchor end
+      end
+    end
+    assert.same({}, broken)
+    assert.is_true(count > 300)
+  end)
+end)
