@@ -90,16 +90,16 @@ function Statement:bind_blob(number, value)
 end
 
 --- Binds all parameters.
--- @tparam Parameter ... one value for each parameter
+-- @tparam Parameter ... one value for each parameter; nothing or nil if there are none
 -- @treturn int code
 function Statement:bind_values(...)
   check(self)
   local given, wanted = select("#", ...), self.info.params
-  if given ~= wanted then
+  if given ~= wanted and not (wanted == 0 and given == 1 and ... == nil) then
     errors.misuse(("incorrect number of parameters to bind (%d given, %d to bind)")
       :format(given, wanted))
   end
-  for i = 1, given do self:bind(i, (select(i, ...))) end
+  for i = 1, wanted do self:bind(i, (select(i, ...))) end
   return OK
 end
 

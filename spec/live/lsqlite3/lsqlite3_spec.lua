@@ -41,6 +41,12 @@ live.each("dqlite.lsqlite3", function(server)
       assert.same({ { b = "one" } }, all(db:nrows("SELECT b FROM t WHERE a = :a", { a = 1 })))
     end)
 
+    it("with nil for omitted parameters, which differs", function()
+      assert.equal(1, db:urows("SELECT 1", nil)())
+      assert.has_error(function() db:urows("SELECT 1", false) end)
+      assert.has_error(function() db:urows("SELECT ?, ?", nil) end)
+    end)
+
     it("and runs statements without rows", function()
       local before = db:total_changes()
       assert.same({}, all(db:nrows "INSERT INTO t (b) VALUES ('three')"))
