@@ -90,14 +90,23 @@ local function restore_file(context, database, path)
   return true
 end
 
+local function note_incomplete(newer)
+  for _, path in ipairs(newer) do output.write("Note: ", path, " is newer, but incomplete\n") end
+  output.flush()
+end
+
+local function note_age(entry)
+  if not entry.date then return end
+  output.write(("Note: the backup of %s failed, so its copy is older than the set (date: %s)\n")
+    :format(errors.visible(entry.database), entry.date))
+  output.flush()
+end
+
 local function restore_entry(context, entry)
   local fault = backup_set.find_fault(entry, function(...) context:progress(...) end)
   context:progress()
   if fault then return nil, fault end
-  if entry.date then
-    output.write(("Note: the backup of %s failed, so its copy is older than the set (date: %s)\n")
-      :format(errors.visible(entry.database), entry.date))
-  end
+  note_age(entry)
   return restore_file(context, entry.database, entry.path)
 end
 
@@ -135,8 +144,7 @@ end
 local function restore_set(context, dir)
   local failures, set, newer = {}, backup_set.choose(dir)
   if set ~= dir then output.write("Restoring the newest complete set, ", set, "\n") end
-  for _, path in ipairs(newer) do output.write("Note: ", path, " is newer, but incomplete\n") end
-  output.flush()
+  note_incomplete(newer)
   local entries, refused = prepare_set(context, backup_set.read(set))
   if not entries then return nil, refused end
   for _, entry in ipairs(entries) do
@@ -152,10 +160,14 @@ end
 
 -- Explains which file in a directory of backups holds a database.
 local function refuse_directory(database, dir)
-  local set = backup_set.choose(dir)
+  local set, newer = backup_set.choose(dir)
+  note_incomplete(newer)
   local advice = ("%s has no copy of '%s'"):format(set, errors.visible(database))
   for _, entry in ipairs(backup_set.read(set)) do
-    if entry.database == database and entry.path then advice = "use " .. entry.path end
+    if entry.database == database and entry.path then
+      note_age(entry)
+      advice = "use " .. entry.path
+    end
   end
   return errors.refuse("%s is a directory, but one database is restored from a file: %s",
     dir, advice)

@@ -53,6 +53,14 @@ describe("among the backup sets of two clusters,", function()
     end
   end)
 
+  it("restore says if the file that it names is not the latest attempt", function()
+    arrange "ours"
+    ours [[sed -i '$i older shop 2000-06-01T000000Z' sets/*/MANIFEST
+      mkdir sets/2002-01-01T000000Z]]
+    assert.matches("2002%S+ is newer.*older than the set %(date: 2000.*use sets/2001",
+      ours "luadqlite restore --replace shop sets")
+  end)
+
   it("restore names the file to use if it is given a directory instead", function()
     arrange("ours", "ours")
     for given, file in pairs { sets = "sets/2002%S+/shop.db", ours = "ours/shop.db" } do
