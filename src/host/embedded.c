@@ -74,17 +74,7 @@ int dqh_load(lua_State *L, const struct dqh_module *modules)
   return 1;
 }
 
-/* ---- package.preload ---- */
-
-#if LUA_VERSION_NUM >= 502
-
-static void push_preload(lua_State *L)
-{
-  luaL_checkversion(L);
-  luaL_getsubtable(L, LUA_REGISTRYINDEX, "_PRELOAD");
-}
-
-#else
+/* ---- the library `package` ---- */
 
 /* Replaces the table on the top of the stack with its field, or with nil. */
 static void get_field(lua_State *L, const char *name)
@@ -97,12 +87,28 @@ static void get_field(lua_State *L, const char *name)
   lua_remove(L, -2);
 }
 
-/* Does not use the global `package`, which the host may have hidden. */
-static void push_preload(lua_State *L)
+/* Pushes a field of `package`, or nil. Does not use the global, which the host
+ * may have hidden. */
+static void push_package_field(lua_State *L, const char *name)
 {
   lua_getfield(L, LUA_REGISTRYINDEX, "_LOADED");
   get_field(L, "package");
-  get_field(L, "preload");
+  get_field(L, name);
+}
+
+#if LUA_VERSION_NUM >= 502
+
+static void push_preload(lua_State *L)
+{
+  luaL_checkversion(L);
+  luaL_getsubtable(L, LUA_REGISTRYINDEX, "_PRELOAD");
+}
+
+#else
+
+static void push_preload(lua_State *L)
+{
+  push_package_field(L, "preload");
   if (!lua_istable(L, -1)) {
     luaL_error(L,
                "luadqlite: the library 'package' is not open in this state");
@@ -123,5 +129,15 @@ void dqh_preload(lua_State *L, const struct dqh_module *modules,
   }
   lua_pushcfunction(L, open);
   lua_setfield(L, -2, name);
+  lua_pop(L, 1);
+}
+
+void dqh_add_searcher(lua_State *L, lua_CFunction searcher)
+{
+  push_package_field(L, LUA_VERSION_NUM >= 502 ? "searchers" : "loaders");
+  if (lua_istable(L, -1)) {
+    lua_pushcfunction(L, searcher);
+    lua_rawseti(L, -2, (int)lua_rawlen(L, -2) + 1);
+  }
   lua_pop(L, 1);
 }

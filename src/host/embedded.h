@@ -35,6 +35,10 @@ extern const struct dqh_module dqh_node[];
 void dqh_preload(lua_State *L, const struct dqh_module *modules,
                  lua_CFunction load, const char *name, lua_CFunction open);
 
+/* Appends to package.searchers, if that exists. Call it after dqh_preload,
+ * which makes room on the stack. May raise an error. */
+void dqh_add_searcher(lua_State *L, lua_CFunction searcher);
+
 /* The body of `load`: loads its module from the list, runs it with the
  * arguments of `load`, and leaves one result, which `load` must return. */
 int dqh_load(lua_State *L, const struct dqh_module *modules);

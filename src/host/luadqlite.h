@@ -70,7 +70,8 @@ struct lua_State;
  * rock lua-dqlite, and their C core. A module is loaded only when it is required.
  * Existing entries are replaced, but modules that are already loaded stay. Error
  * messages and tracebacks show file names such as "dqlite/pool/init.lua".
- * "resty.dqlite" is not included: it is for nginx, which hosts Lua itself.
+ * "resty.dqlite" is not included: it is for nginx, which hosts Lua itself. It also
+ * appends a searcher, which only explains why the node's modules are missing.
  *
  * In Lua 5.1 and LuaJIT the library `package` must already be open
  * (luaL_openlibs), otherwise this raises an error. Later versions can open it

@@ -50,12 +50,9 @@ local ROCK_OF = {
 -- A searcher that finds nothing, and only adds a line to the error message of `require`.
 local function name_rock(module)
   local rock = ROCK_OF[module]
-  if not rock then return nil end
-  local indent = LUA < "5.4" and "\n\t" or ""
-  if native.is_static and rock == "lua-dqlite-node" then
-    return indent .. HOW_TO_INSTALL["dqlite.node_core"]
-  end
-  return ("%sno rock or package '%s' (%s)"):format(indent, rock, how_to_install(rock))
+  if native.is_static and rock == "lua-dqlite-node" then return nil end -- see src/host/client.c
+  return rock and ("%sno rock or package '%s' (%s)"):format(LUA < "5.4" and "\n\t" or "", rock,
+    how_to_install(rock))
 end
 
 -- A host may have hidden `package` or its searchers.

@@ -213,11 +213,12 @@ describe("a C program with its own libuv loop", function()
   it("is told how to add the node", function()
     local said = host [[package.path, package.cpath = "", ""
       package.preload["dqlite.app"], package.preload["dqlite.node_core"] = nil, nil
+      print(select(2, pcall(require, "dqlite.app")))
       require "dqlite"
       print(select(2, pcall(require, "dqlite.app")))
       print(select(2, pcall(require "dqlite.util.native".load, "dqlite.node_core")))
       shutdown()]]
-    assert.equal(2, select(2, said:gsub("must call luadqlite_preload_node", "")))
+    assert.equal(3, select(2, said:gsub("must call luadqlite_preload_node", "")))
     assert.not_match("luarocks", said)
   end)
 
