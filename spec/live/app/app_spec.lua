@@ -302,6 +302,23 @@ describe("an app", function()
     assert(app:ready(watchdog.SECONDS))
   end)
 
+  -- Only a program with the static library gives up (spec/packaging/host/libuv_spec.lua).
+  it("restarts its node if the modules are missing at the first start", function()
+    machines:plan(1)
+    local program, tried = machines.place:fresh "lua", machines.place:fresh "tried"
+    scratch.write(program, ([[#!/bin/sh
+      mkdir %s 2>/dev/null && exec 2>/dev/null &&
+        set -- -e 'package.preload["dqlite.app.process"] = error' "$@"
+      exec %s "$@"]]):format(tried, subprocess.lua_command()))
+    subprocess.output_of("chmod +x " .. program)
+    local app = assert(apps.new {
+      dir = machines[1].dir, address = machines[1].address, interpreter = program,
+    })
+    machines[1].app = app
+    assert(app:ready(watchdog.SECONDS))
+    assert.equal(1, app:status().restarts)
+  end)
+
   it("is for the process that has made it, until it is closed", function()
     machines:plan(1)
     start(machines[1])
