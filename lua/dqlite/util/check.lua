@@ -19,8 +19,8 @@ local MISPLACED = {
   arrays = "applies only to rows, pipeline and atomic",
   reuse = "applies only to rows",
   stale = "applies only to a pool's fetch calls, together with max_age",
-  mode = 'applies only to transactions, in a plain table: transaction(fn, { mode = "read" })',
-  on_error = "applies only to transactions, in a plain table after the function",
+  mode = 'applies only to transaction(), in a plain table: transaction(fn, { mode = "read" })',
+  on_error = "applies only to transaction(), in a plain table after the function",
   retries = "applies only to create_pool, dqlite.retry and pool:transaction, in a plain table",
 }
 
