@@ -210,12 +210,14 @@ function Database:errmsg()
 end
 
 --- Does nothing: the `busy_timeout` option controls how long a statement waits for a lock.
+-- @function Database:busy_timeout
 -- @treturn int code
 function Database.busy_timeout()
   return lsqlite3.OK
 end
 
 --- Does nothing: unlike in SQLite, open statements hold no resources that need to be freed.
+-- @function Database:close_vm
 function Database.close_vm() end
 
 --- Returns true until the database object is closed.

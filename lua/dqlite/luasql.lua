@@ -37,10 +37,10 @@ local luasql = {
 -- @treturn dqlite.luasql.environment
 luasql.dqlite = environments.new
 
---- The same as `dqlite`, under the name that SQLite programs use.
+--- The same as @{dqlite.luasql.dqlite}, under the name that SQLite programs use.
 -- @function sqlite3
--- @tparam[opt] Where where as for `dqlite`
--- @tparam[opt] ClusterOptions opts as for `dqlite`
+-- @tparam[opt] Where where as above
+-- @tparam[opt] ClusterOptions opts as above
 -- @treturn dqlite.luasql.environment
 luasql.sqlite3 = environments.new
 
