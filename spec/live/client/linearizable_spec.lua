@@ -23,10 +23,13 @@ local READS = is_concurrent and 1000 or 250
 local Trial = {}
 Trial.__index = Trial
 
+-- A leader may be frozen just after its election, while the writer is connecting to it.
+local POOL = patient { max_size = 4, connect_timeout = 2 }
+
 local function new_trial(three)
   local self = setmetatable({
     three = three,
-    pool = assert(dqlite.create_pool(three:addresses(), patient { max_size = 4 })),
+    pool = assert(dqlite.create_pool(three:addresses(), POOL)),
     admin = assert(dqlite.cluster(three:addresses(), patient())),
     directs = {}, -- connections to the former leader that bypass its proxy
     sent = 0, -- the last value that was sent
@@ -109,7 +112,7 @@ function Trial:proceed(writes)
   local target = self.acknowledged + writes
   eventually("writes go on", function()
     if not is_concurrent then self:write() end
-    return self.acknowledged >= target
+    return self.acknowledged >= target, ("%d of %d"):format(self.acknowledged, self.sent)
   end)
 end
 
