@@ -81,8 +81,8 @@ static int check_texts(const struct dqh_module *modules)
 
 /* ---- the modules ---- */
 
-/* Foreign modules that some of ours need are missing, and there are no
- * files. */
+/* nginx and the foreign modules that some of ours need are missing, and there
+ * are no files. */
 static const char require_all[] =
     NO_FILES "local failed = {} "
              "local function tolerated(err) "
@@ -90,6 +90,8 @@ static const char require_all[] =
              "    or err:find(\"module 'cqueues[.%a]*' not found\") "
              "    or err:find(\"module 'resty.core.base' not found\") "
              "    or err:find(\"module 'ngx.semaphore' not found\") "
+             "    or err:find(\"module 'ffi' not found\") "
+             "    or err:find(\"cancellation.lua:%d+: .* local 'ngx'\") "
              "    or err:find(\"previous error loading module\") "
              "end "
              "for name in pairs(package.preload) do "
