@@ -205,6 +205,15 @@ describe("a call", function()
     end)
   end
 
+  -- Debian has no Lua module for the stream block.
+  it("in the balancer of the stream block names a phase that exists there", function()
+    assert.matches("in the balancer phase: do it in preread_by_lua", inside [[
+      local platform = { subsystem = "stream",
+        ngx = { get_phase = function() return "balancer" end } }
+      local chunk = loadfile(package.searchpath("dqlite.nginx.phases", package.path))
+      return setfenv(chunk, { require = function() return platform end })().refusal()]])
+  end)
+
   it("blocks in init and init_worker if the option loop says so", function()
     assert.equal("blocking", seen "init blocking")
     assert.equal("blocking", seen "init_worker blocking")

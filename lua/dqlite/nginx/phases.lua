@@ -2,7 +2,9 @@
 -- others.
 -- @module dqlite.nginx.phases
 
-local ngx = require "dqlite.util.platform".ngx
+local platform = require "dqlite.util.platform"
+
+local ngx = platform.ngx
 
 local phases = {}
 
@@ -22,7 +24,8 @@ local REMEDIES = {
     .. " must be done before they start",
   exit_worker = "with loop = \"blocking\" a call blocks until it is done",
   set = "do it in rewrite_by_lua or access_by_lua",
-  balancer = "do it in access_by_lua, and pass the result on in ngx.ctx",
+  balancer = ("do it in %s_by_lua, and pass the result on in ngx.ctx")
+    :format(platform.subsystem == "stream" and "preread" or "access"),
 }
 
 --- Returns the current phase.
