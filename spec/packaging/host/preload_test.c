@@ -91,7 +91,6 @@ static const char require_all[] =
              "    or err:find(\"module 'resty.core.base' not found\") "
              "    or err:find(\"module 'ngx.semaphore' not found\") "
              "    or err:find(\"module 'ffi' not found\") "
-             "    or err:find(\"cancellation.lua:%d+: .* local 'ngx'\") "
              "    or err:find(\"previous error loading module\") "
              "end "
              "for name in pairs(package.preload) do "
