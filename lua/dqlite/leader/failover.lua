@@ -73,9 +73,7 @@ end
 
 -- True if a call is still waiting on this channel. Its coroutine may have been closed or abandoned.
 local function is_waiting(self, channel, call)
-  local user = channel:user()
-  return channel:is_open() and user and not loops.is_dead(user)
-    and self.loop.now() < call.deadline
+  return channel:is_open() and channel:has_caller() and self.loop.now() < call.deadline
 end
 
 local function may_be_answered(round, channel, call, now)

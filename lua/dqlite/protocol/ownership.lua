@@ -46,6 +46,12 @@ function ownership.user(self)
   return self.owner or coroutines.behind(self.core:waiting_coroutine())
 end
 
+--- Returns true if a call is in progress, and its coroutine can still finish it.
+function ownership.has_caller(self)
+  local owner = self:user()
+  return owner and not is_over(self, owner)
+end
+
 --- Claims the channel for the running coroutine. Call `check` first, and `leave` when the call
 -- ends.
 function ownership.enter(self)
