@@ -14,6 +14,7 @@
 -- `parked(thread, wait)`, `signalled(wait)`, `resumed(thread, wait)` and `stepped()`.
 local core = require "dqlite.core"
 local new_random = require "spec.support.random"
+local new_timers = require "dqlite.loop.timers"
 
 local virtual_loop = {}
 
@@ -46,26 +47,26 @@ local function draw(world)
   return entry
 end
 
+local function is_older(a, b)
+  return a.number < b.number
+end
+
 -- Moves what is due to what can run. Returns when the next is due.
 local function look_at_clock(world)
-  local timed, now, first, kept = world.timed, world.time, math.huge, 0
-  for i = 1, #timed do
-    local entry = timed[i]
-    timed[i] = nil
-    if entry.at <= now then
-      if not entry.over then push(world, entry) end -- otherwise it was woken
-    elseif not entry.over then
-      kept = kept + 1
-      timed[kept] = entry
-      if entry.at < first then first = entry.at end
-    end
+  local due, entry = {}, world.timers:expired(math.huge)
+  while entry and entry.at <= world.time do
+    due[#due + 1], entry = entry, world.timers:expired(math.huge)
   end
-  world.first = first
-  return first
+  table.sort(due, is_older)
+  for _, each in ipairs(due) do push(world, each) end
+  if entry then world.timers:watch(entry, entry.at) end
+  world.first = entry and entry.at or math.huge
+  return world.first
 end
 
 local function watch(world, entry)
-  world.timed[#world.timed + 1] = entry
+  entry.number, world.watched = world.watched, world.watched + 1
+  world.timers:watch(entry, entry.at)
   if entry.at < world.first then world.first = entry.at end
 end
 
@@ -78,7 +79,7 @@ end
 -- Nobody waits here any more.
 local function clear(wait)
   wait.thread = nil
-  if wait.entry then wait.entry.over = true end
+  if wait.entry then wait.entry.deadline = nil end
   wait.entry = nil
 end
 
@@ -366,8 +367,9 @@ function virtual_loop.new(seed, tracing)
     behind = 0, -- number of coroutines that do background work
     names = setmetatable({}, { __mode = "k" }), -- of them
     ready = {}, -- what can run now
-    timed = {}, -- what can run at a later time
+    timers = new_timers(), -- what can run at a later time
     first = math.huge, -- that time, or an earlier one
+    watched = 0, -- numbers the entries of `timers`
     stopped = false,
     tracing = tracing or false,
     trace = {},
