@@ -29,6 +29,7 @@ Queue.__index = Queue
 local RECLAIM_SECONDS = 0.05 -- between scans for abandoned slots, which the waiters take in turns
 local MAX_SCAN_SHARE = 0.1 -- of the time, for the further scans of new callers
 local OUTAGE_CHECK_SECONDS = 0.5 -- how often a waiter checks whether an outage ends its wait
+local CHECKS_PER_SECOND = 2000 -- in all, by the calls that have been in a long queue for a while
 local LOCK_WAIT_SECONDS = 0.01 -- a shorter wait is not worth opening an extra connection
 local SLOW_READ_SECONDS = 0.1 -- nor is a shorter read worth a second one
 local MIN_OUTAGE_SECONDS = 0.5 -- after this long, report the outage instead of a full backlog
@@ -40,11 +41,23 @@ local function new_ring()
   return head
 end
 
+local function link(head, node, is_first)
+  local following = is_first and head.next or head
+  node.previous, node.next = following.previous, following
+  following.previous.next, following.previous = node, node
+end
+
+local function unlink(node)
+  node.previous.next, node.next.previous = node.next, node.previous
+end
+
 --- Creates the queue of a pool.
 function queues.new(pool)
   return setmetatable({
     pool = pool,
     rings = { slot = new_ring(), read = new_ring(), write = new_ring() }, -- queued calls by kind
+    length = 0, -- how many there are
+    by_extra = {}, -- kind of extra connection -> a ring with a node for each call that may get it
     waiting = 0, -- how many of them wait for a connection to be released
     waiting_reads = 0, -- how many of those are reads
     reclaim_at = 0, -- the time of the next scan for abandoned slots
@@ -63,7 +76,9 @@ end
 
 local function set_state(self, entry, state)
   if entry.state == "queued" then
-    entry.previous.next, entry.next.previous = entry.next, entry.previous
+    unlink(entry)
+    if entry.node then unlink(entry.node) end
+    self.length, entry.node = self.length - 1, false
     if entry.waits_since then leave_backlog(self, entry) end
   end
   entry.state = state
@@ -87,6 +102,7 @@ local function new_entry(self, loop)
     in_backlog = false, -- "read" or "other" while it counts in `waiting`
     sender = false, -- the sender that needs the slot, on behalf of its oldest call
     extra = false, -- the kind of extra connection that it may get
+    node = false, -- its place in `by_extra`, while it is queued
     slot = false, value = false, err = false, -- the outcome
     -- A statement. Its `n` parameters are in the array part.
     name = false, text = false, settings = false, n = 0,
@@ -106,10 +122,10 @@ local function obtain(self)
   return entry
 end
 
-local function push(head, entry, call, now)
+local function push(self, kind, entry, call, now, is_first)
   entry.owner, entry.call, entry.began = loops.running(), call, now
-  entry.state, entry.previous, entry.next = "queued", head.previous, head
-  head.previous.next, head.previous = entry, entry
+  entry.state, self.length = "queued", self.length + 1
+  link(self.rings[kind], entry, is_first)
 end
 
 -- An entry that has left is not reused, since its sender may still refer to it.
@@ -122,6 +138,12 @@ local function recycle(self, entry)
   entry.exchange, entry.spare, self.spare = false, self.spare, entry
 end
 
+local function drop_if_gone(self, entry)
+  if not loops.is_waiter_gone(entry.loop, entry.owner, entry.cond) then return false end
+  set_state(self, entry, "left")
+  return true
+end
+
 --- Returns the oldest queued entry whose caller is still there, or nil.
 -- @tparam string kind "slot", "read" or "write"
 -- @tparam[opt] table after a queued entry after which to start
@@ -130,10 +152,7 @@ function Queue:oldest(kind, after)
   local entry = (after or head).next
   if entry == head then return nil end
   local is_harmless = kind == "read" and not entry.waits_since -- not worth the check
-  if is_harmless or not loops.is_waiter_gone(entry.loop, entry.owner, entry.cond) then
-    return entry
-  end
-  set_state(self, entry, "left")
+  if is_harmless or not drop_if_gone(self, entry) then return entry end
   return self:oldest(kind, after)
 end
 
@@ -225,9 +244,18 @@ local function may_borrow(self)
   return slot and self.pool.loop.now() - slot.extra_since >= SLOW_READ_SECONDS
 end
 
+-- Spares `oldest_for` a walk over all waiting writers. This allocates, so it precedes `push`.
+local function link_by_extra(self, entry, is_first)
+  local ring = self.by_extra[entry.extra] or new_ring()
+  self.by_extra[entry.extra] = ring
+  entry.node = { entry = entry, next = false, previous = false }
+  link(ring, entry.node, is_first)
+end
+
 local function oldest_for(self, extra)
-  local entry = self:oldest "slot"
-  while entry and entry.extra ~= extra do entry = self:oldest("slot", entry) end
+  local ring = self.by_extra[extra]
+  local entry = ring and ring.next.entry
+  if entry and drop_if_gone(self, entry) then return oldest_for(self, extra) end
   return entry
 end
 
@@ -325,6 +353,12 @@ local function wait(self, entry, check, sender)
   if entry.waits_since then report_wait(self, entry) end
 end
 
+-- Returns when a queued call checks next: after `seconds`, or later in a long queue, whose checks
+-- would otherwise take all of the CPU time. The pause is then at most half of the wait so far.
+local function check_time(self, entry, now, seconds)
+  return now + math.max(seconds, math.min(self.length / CHECKS_PER_SECOND, (now - entry.began) / 2))
+end
+
 -- ---- waiting for a slot ----
 
 -- The pool is not notified when a coroutine is closed, so waiters look for abandoned slots.
@@ -339,7 +373,8 @@ local function check_slot(self, entry, now, sender)
   end
   local pause = entry.extra and now == entry.began and 2 * LOCK_WAIT_SECONDS
     or math.min(RECLAIM_SECONDS * (sender and 1 or self.waiting), OUTAGE_CHECK_SECONDS)
-  return math.min(self.pool.outage:limit(entry.call), now + pause)
+  local check_at = sender and now + pause or check_time(self, entry, now, pause)
+  return math.min(self.pool.outage:limit(entry.call), check_at)
 end
 
 -- nginx discards coroutines all the time, so there every caller looks, as far as time allows.
@@ -383,9 +418,10 @@ function Queue:take(call, now, sender)
   elseif level >= slots.max_size then
     return nil, deadlock_error(slots)
   end
-  local entry, head = obtain(self), self.rings.slot
+  local entry, is_first = obtain(self), level < 0 -- the holder of the lock goes first
   entry.extra, entry.sender = extra, sender or false
-  push(level < 0 and head.next or head, entry, call, now) -- the holder of the lock goes first
+  if extra then link_by_extra(self, entry, is_first) end
+  push(self, "slot", entry, call, now, is_first)
   if not sender then admit(self, entry, now, call.is_read) end
   local ok, raised = pcall(wait, self, entry, check_slot, sender)
   if not ok then
@@ -419,7 +455,11 @@ local function check_statement(self, entry, now, sender)
   local exchange = entry.exchange or sender:ensure(now) or entry.exchange -- it may be sent at once
   if not exchange then return nil end
   local check_at = now + sender.CHECK_SECONDS
-  if entry.exchange then check_at = sender:next_check(entry, now) end
+  if entry.exchange then
+    check_at = sender:next_check(entry, now)
+  elseif now > entry.began then
+    check_at = check_time(self, entry, now, sender.CHECK_SECONDS)
+  end
   if not check_at then return nil end
   if exchange.conn then
     if pool.observer.hook and not entry.reported_at then
@@ -470,7 +510,7 @@ function Queue:submit(sender, call, name, text, ...)
   end
   entry[1] = params
   for i = 2, entry.n do entry[i] = (select(i, ...)) end
-  push(self.rings[sender.kind], entry, call, entry.loop.now())
+  push(self, sender.kind, entry, call, entry.loop.now())
   wait(self, entry, check_statement, sender)
   local state, value, err = entry.state, entry.value, entry.err or nil
   if state == "left" then state, err = outcome_of_left(self, entry) end
