@@ -10,7 +10,7 @@
 --   had better run again on a connection of its own.
 --
 -- An exchange is the state of one such coroutine. Only the current exchange takes calls from the
--- queue. If it stalls, a new one replaces it.
+-- queue. If it stalls, or is connecting while a connection is idle, a new one replaces it.
 -- @module dqlite.pool.sender
 
 local atomic = require "dqlite.client.atomic"
@@ -134,8 +134,11 @@ local function check_out_and_serve(self, exchange)
   if not entry then return pool.slots:pass_on(slot) end
   records.set_wait(call, entry.call.acquire_by, entry.call.cutoff)
   records.limit_wait(call, pool, pool.loop.now())
+  exchange.slot = slot
   local conn, err = checkout.lease(pool, slot, call)
+  exchange.slot = false
   if not conn then
+    if self.exchange ~= exchange then return false end -- `entry` may be another call's by now
     if pool.loop.is_ending() then return false end -- the callers may have a longer `wait_limit`
     if entry.state == "queued" then queue:finish(entry, "done", nil, err) end
     return pool.loop.now() >= call.acquire_by
@@ -185,6 +188,7 @@ function Sender:restart()
     has_started = false, -- a coroutine runs it
     conn = false, -- the pooled connection, while one is checked out
     is_waiting = false, -- for a connection to be released
+    slot = false, -- while its connection is being checked or opened
     is_idle = false, has_work = loops.cond(loop),
     since = loop.now(), -- the time of its last progress; infinite during a checkout
     entries = {}, sent = 0, finished = 0, -- those in flight, from `finished + 1` to `sent`
@@ -196,12 +200,19 @@ function Sender:restart()
   return self.exchange
 end
 
+-- This can begin during a checkout, if the idle connection turns out to be dead.
+local function is_connecting(exchange)
+  return exchange.slot and not exchange.slot.channel
+end
+
 --- Returns the exchange that will send the queued calls, or false if none can be started.
 function Sender:ensure(now)
   local exchange = self.exchange
   if exchange and exchange.is_idle then
     exchange.has_work:signal()
     exchange.is_idle, exchange.since = false, now
+  elseif exchange and is_connecting(exchange) and self.pool.slots.idle_count > 0 then
+    return self:restart()
   end
   return exchange and now - exchange.since <= STALL_SECONDS and exchange or self:restart()
 end

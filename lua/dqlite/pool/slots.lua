@@ -300,12 +300,20 @@ end
 
 -- ---- returning a slot ----
 
--- A busy pool keeps its extra connections for a while, or it would reopen them all the time.
+local function is_connecting(self)
+  for slot in pairs(self.all) do
+    if not slot.channel then return true end
+  end
+  return false
+end
+
+-- A busy pool keeps its extra connections for a while, or it would reopen them all the time. It
+-- never closes one that works in favor of one that is being opened, since that may not succeed.
 local function drop_surplus(self)
   if self.idle_count == 0 then return end
-  if self.idle_count == self.size or self.loop.now() >= self.extra_until and self:has_free() then
-    self:drop(remove_idle(self, 1, running()))
-  end
+  local is_due = self.idle_count == self.size
+    or self.loop.now() >= self.extra_until and self:has_free()
+  if is_due and not is_connecting(self) then self:drop(remove_idle(self, 1, running())) end
 end
 
 --- Returns a slot whose connection can be reused.
