@@ -7,7 +7,8 @@
 
 -- A lock is a row in dqlite_dict. Its `mark` is a random number that identifies the holder. Its
 -- `value` is the number of the attempt that took it, so that a delayed earlier attempt cannot
--- revive a lock that has since been lost.
+-- revive a lock that has since been lost. Nor can it take the lock after the release: a caller with
+-- an unanswered attempt first withdraws it, with a row whose key is its mark.
 --
 -- A holder that unlocks and immediately locks again would starve the waiters. So the longest waiter
 -- reserves the lock, with an entry in a second dictionary, 'dqlite.turns'.
@@ -53,7 +54,8 @@ local ABANDONED_SECONDS = 1 -- a waiter that is inactive for longer is removed f
 local TAKE = limits.with_reserve(dict_table.sql [[
 INSERT INTO dqlite_dict SELECT 'dqlite.locks', ?1, ?3, 'number', 0, NOW + ?4, ?2
   WHERE NOT EXISTS (SELECT 1 FROM dqlite_dict
-      WHERE dict = 'dqlite.turns' AND key = ?1 AND mark <> ?2 AND LIVE)
+      WHERE dict = 'dqlite.turns' AND key = ?1 AND mark <> ?2 AND LIVE
+      UNION ALL SELECT 1 FROM dqlite_dict WHERE dict = 'dqlite.turns' AND key = CAST(?2 AS BLOB))
     OR EXISTS (SELECT 1 FROM dqlite_dict WHERE dict = 'dqlite.locks' AND key = ?1 AND mark = ?2)
 ON CONFLICT DO UPDATE SET (value, expires, mark) = (?3, excluded.expires, ?2)
   WHERE NOT LIVE OR mark = ?2 AND value < ?3]])
@@ -64,6 +66,10 @@ local RESERVE = limits.with_reserve(dict_table.sql [[
 INSERT INTO dqlite_dict VALUES ('dqlite.turns', ?1, NOW - ?3, 'number', 0, NOW + 1, ?2)
 ON CONFLICT DO UPDATE SET (value, expires, mark) = (excluded.value, excluded.expires, ?2)
   WHERE NOT LIVE OR mark = ?2 OR value > excluded.value]])
+-- Makes this caller's attempts fail for at least a minute. No lock has such a key, since a name is
+-- a blob only if it contains NUL.
+local WITHDRAW = limits.with_reserve(dict_table.sql [[
+REPLACE INTO dqlite_dict VALUES ('dqlite.turns', CAST(?1 AS BLOB), 0, 'number', 0, NOW + 60, ?1)]])
 local RENEW = dict_table.sql [[UPDATE dqlite_dict SET expires = NOW + ?4
   WHERE dict = 'dqlite.locks' AND key = ?1 AND mark = ?2 AND value = ?3]]
 local DELETE = "DELETE FROM dqlite_dict WHERE dict = ?3 AND key = ?1 AND mark = ?2"
@@ -75,8 +81,9 @@ end
 
 local function try(self, began, deadline)
   local opts = options.new { timeout = math.max(deadline - self.loop.now(), MIN_TRY_SECONDS) }
-  self.tries = self.tries + 1
+  self.tries, self.unanswered = self.tries + 1, self.unanswered + 1
   local count, err = dict_table.write(self.pool, TAKE, params_of(self), opts)
+  if not retry.doubt_of(err) then self.unanswered = self.unanswered - 1 end
   local now = self.loop.now()
   if count == 0 and now > self.reserve_at and now < deadline then
     local reserved =
@@ -178,6 +185,7 @@ local function new_lock(pool, name, opts)
     timeout = opts.timeout or 5,
     mark = core.random(),
     tries = 0,
+    unanswered = 0, -- how many of those may still be on their way
     has_reservation = false, -- this caller may have reserved the next turn at the lock
     is_behind = false, -- another caller has reserved the next turn
     reserve_at = pool.loop.now() + RESERVE_AFTER_SECONDS,
@@ -195,8 +203,12 @@ local function acquire(self)
     pool:execute(DELETE, { self.key, self.mark, "dqlite.turns" }, SHORT_TIMEOUT)
   end
   if self.waiter then leave_queue(listener.lock_queues, self.name, self.waiter) end
-  if not is_taken then return nil, err end
-  return self
+  if is_taken then return self end
+  if self.unanswered > 0 and not retry.doubt_of(err) then -- the caller is told that it has no lock
+    pool:execute(WITHDRAW, { self.mark }, SHORT_TIMEOUT)
+    pool:execute(DELETE, { self.key, self.mark, "dqlite.locks" }, SHORT_TIMEOUT)
+  end
+  return nil, err
 end
 
 local function pack(...)
@@ -211,6 +223,7 @@ local function release(self)
   local is_first, deadline = self.state == "held", self.loop.now() + pool.settings.timeout
   self.state = "unlocking"
   pool.lock_holders:add_user(self)
+  if self.unanswered > 0 then pool:execute(WITHDRAW, { self.mark }, dict_table.IDEMPOTENT) end
   local done, err = pool:execute(DELETE, params)
   local left = deadline - self.loop.now()
   if retry.is_in_doubt(err) and left > 0 then

@@ -1,6 +1,7 @@
 -- Dictionaries, locks and watches of a pool. spec/nginx/shared_spec.lua compares a dictionary with
 -- ngx.shared.DICT, and spec/faults/locks.lua runs them while leaders fail.
 -- Tags: #quick
+local dict_table = require "dqlite.shared.dict_table"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"
@@ -385,6 +386,69 @@ live.each("pool:lock", function(server)
     assert(assert(other:lock "a"):unlock())
     assert(other:execute("INSERT INTO dqlite_dict VALUES (?, ?, ?, ?, ?, ?, ?)", first_try))
     assert.same({ nil, "lost" }, { lock:transaction(insert) })
+  end)
+
+  -- Returns a function that sends the next attempt at a lock once more, as if it had been delayed.
+  local function record_attempt()
+    local write, text, params = dict_table.write, nil, nil
+    finally(function() dict_table.write = write end)
+    function dict_table.write(through, ...)
+      dict_table.write, text, params = write, ...
+      return write(through, ...)
+    end
+    return function() return assert(other:execute(text, params)).rows_affected end
+  end
+
+  for name, use in pairs {
+    ["its function has ended"] = function(lossy) assert(lossy:lock("a", function() end)) end,
+    ["an unlock"] = function(lossy) assert(assert(lossy:lock "a"):unlock()) end,
+    ["its caller has given up"] = function(lossy, held)
+      assert.same({ nil, "timeout" }, { lossy:lock("held", NOW) })
+      assert(held:unlock())
+    end,
+  } do
+    it("is not taken by an unanswered attempt that arrives after " .. name, function()
+      local lossy, lose = open_lossy(server)
+      local held = assert(pool:lock "held")
+      local arrive = record_attempt()
+      lose "^INSERT"
+      use(lossy, held)
+      assert.equal(0, arrive())
+      assert(other:lock("a", NOW))
+    end)
+  end
+
+  it("is not kept by an unanswered attempt that arrives as its caller gives up", function()
+    local held, arrive = assert(pool:lock "a"), record_attempt()
+    local lossy, lose = open_lossy(server)
+    local taken
+    rawset(lossy, "execute", function(self, sql, ...)
+      if sql:find "^REPLACE" then taken = held:unlock() and arrive() end
+      return pool.execute(self, sql, ...)
+    end)
+    lose "^INSERT"
+    assert.same({ nil, "timeout" }, { lossy:lock("a", NOW) })
+    assert.equal(1, taken)
+    assert(other:lock("a", NOW))
+  end)
+
+  if rawget(coroutine, "close") and os.getenv "DQLITE_LOOP" == "luv" then
+    it("is not taken by the attempt of a coroutine that was closed meanwhile", function()
+      assert(pool:lock "creates the table")
+      local arrive, thread = record_attempt(), coroutine.create(pool.lock)
+      assert(coroutine.resume(thread, pool, "a", error))
+      assert(rawget(coroutine, "close")(thread))
+      eventually("it is released", function() return pool.lock_holders:is_empty() end)
+      assert.equal(0, arrive())
+      assert(other:lock("a", NOW))
+    end)
+  end
+
+  it("is taken and released with one statement each", function()
+    assert(pool:lock "creates the table")
+    local before = pool:stats().queries
+    assert(pool:lock("a", function() end))
+    assert.equal(2, pool:stats().queries - before)
   end)
 
   it("says what is wrong with its arguments", function()
