@@ -281,7 +281,8 @@ end
 -- @tparam[opt=true] bool opts.create false: refuse a database without tables
 -- @tparam[opt=false] bool opts.direct connect to exactly the given node
 -- @tparam[opt=false] bool opts.compact_arrays return rows by position
--- @tparam[opt=30] int|string opts.pool_size how many idle connections a worker keeps
+-- @tparam[opt=30] int|string opts.pool_size how many idle connections a worker keeps. Once that
+-- many are in use, single writes share connections
 -- @tparam[opt] int|string opts.backlog limits a worker to `pool_size` connections in total, and
 -- lets at most this many calls wait for one
 -- @tparam[opt] string opts.pool a name; only objects with the same name share connections

@@ -520,6 +520,27 @@ describe("resty.dqlite, on one node,", function()
           select(2, db:set_timeout "nan"), (select(2, db:set_keepalive("1", "many")))]])
     end)
 
+    -- Each option table has a pool of its own, which does not know the node at first.
+    for name, before in pairs { new = "", ["in use"] = "write()" } do
+      it("shares connections among a burst of writes if the pool is " .. name, function()
+        local got = run(([[
+          local opts, threads, ids, count = { pool = %q, pool_size = 5 }, {}, {}, 0
+          db = support.open(opts)
+          local function write()
+            return assert(support.open(opts):query "INSERT INTO left VALUES ('burst')").insert_id
+          end
+          %s
+          for i = 1, 600 do threads[i] = ngx.thread.spawn(write) end
+          for i = 1, 600 do ids[select(2, assert(ngx.thread.wait(threads[i])))] = true end
+          for _ in pairs(ids) do count = count + 1 end
+          local connects = db.pool:stats().connects
+          assert(db:query "DELETE FROM left WHERE n = 'burst'")
+          return count, connects]]):format(name, before))
+        assert.equal("600", got[1])
+        assert.is_true(tonumber(got[2]) <= 15, got[2] .. " connections")
+      end)
+    end
+
     it("limits the number of connections with pool_size and backlog", function()
       local got = run [[
         db = support.open { pool_size = 1, backlog = 0 }

@@ -40,7 +40,7 @@ function slots.new(max_size, queue)
     sweep_at = 0, -- the earliest time at which an idle connection may expire
     changes = 0, -- the cluster's leader-change count at the last sweep
     acquires = 0, -- how often a connection was checked out
-    has_group_commit = false, -- whether the leader supported group commit at the last connect
+    has_group_commit = nil, -- whether the leader had it at the last connect; nil before the first
     all_confirm = true, -- every leader so far has confirmed writes that change nothing
     has_temporary = false, -- true once `init` or `setup` has created a temporary table or view
     used_count = 0,
