@@ -255,16 +255,22 @@ int64_t dqn_reader_ms(const struct dqn_activity *activity)
   return is_reading ? dqn_coarse_now() - activity->changed_at : -1;
 }
 
-const struct dqn_activity *
-dqn_oldest_reader(const struct dqn_node *node,
-                  const struct dqn_database *database)
+void dqn_mark_oldest_readers(const struct dqn_node *node)
 {
-  const struct dqn_activity *oldest = NULL;
   for (const struct dqn_activity *each = node->activities; each;
        each = each->next) {
-    if (each->client->database == database &&
-        dqn_reader_ms(each) >= (oldest ? dqn_reader_ms(oldest) : 0))
-      oldest = each;
+    struct dqn_database *database = each->client->database;
+    if (!database) continue;
+    const struct dqn_activity *oldest = database->oldest_reader;
+    if (dqn_reader_ms(each) >= (oldest ? dqn_reader_ms(oldest) : 0))
+      database->oldest_reader = each;
   }
-  return oldest;
+}
+
+void dqn_unmark_oldest_readers(const struct dqn_node *node)
+{
+  for (const struct dqn_activity *each = node->activities; each;
+       each = each->next) {
+    if (each->client->database) each->client->database->oldest_reader = NULL;
+  }
 }

@@ -19,11 +19,11 @@ void dqn_reader_close(struct dqn_activity *activity);
 /* Returns how long the client has held its snapshot, or -1 if it has none. */
 int64_t dqn_reader_ms(const struct dqn_activity *activity);
 
-/* Returns the client that has held a snapshot of the database the longest, or
- * NULL if none holds one. */
-const struct dqn_activity *
-dqn_oldest_reader(const struct dqn_node *node,
-                  const struct dqn_database *database);
+/* Sets `oldest_reader` of each database to the client that has held a snapshot
+ * of it the longest, in one pass over the clients. Unmark them before any
+ * client can leave. */
+void dqn_mark_oldest_readers(const struct dqn_node *node);
+void dqn_unmark_oldest_readers(const struct dqn_node *node);
 
 #pragma GCC visibility pop
 

@@ -23,6 +23,7 @@ struct dqn_database {
   /* These belong to the loop thread (server/reader.c). */
   int64_t wal_bytes; /* as of the latest statement on this node */
   int64_t reader_stalled_at; /* of dqn_coarse_now */
+  const struct dqn_activity *oldest_reader; /* only during SHOW DATABASES */
   /* These belong to the loop thread (compat/unload_1_18_7.c). */
   bool has_content, is_in_snapshot;
   uint8_t header[DQN_FILE_HEADER_BYTES]; /* from when it last became blank */
