@@ -145,6 +145,7 @@ local TOOLS = {
   namespaces = "spec/support/with_network.sh true",
   prometheus = "promtool --version",
   strace = "strace -o /dev/null true",
+  valgrind = "valgrind --tool=none true",
 }
 
 local function missing_tool(tag)

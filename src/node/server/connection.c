@@ -6,6 +6,7 @@
 #include "node/server/connection.h"
 
 #include "node/sql/authorizer.h"
+#include "node/sql/open.h"
 
 static const char ROLLBACK[4 * DQC_WORD] = DQN_EXEC_SQL "ROLLBACK";
 
@@ -76,14 +77,12 @@ void dqn_finish_injected(struct dqn_connection *connection)
  * connection is ended as well. */
 void dqn_interrupt_client(const sqlite3 *db)
 {
-  const struct dqn_node *node = dqn_loop_node;
-  for (struct dqn_stream *stream = node ? dqn_next_stream(node, NULL) : NULL;
-       stream; stream = dqn_next_stream(node, stream)) {
-    const struct dqn_connection *connection = (struct dqn_connection *)stream;
-    if (connection->client->db != db) continue;
-    dqn_set_flag(&connection->client->is_interrupted, true);
-    if (connection->has_more_rows && (dqn_is_set(&node->is_stopping) ||
-                                      dqn_lock_ms(&connection->writer) >= 0))
-      dqn_stream_shut_down(stream);
-  }
+  struct dqn_node *node = dqn_loop_node;
+  struct dqn_client *client = node ? dqn_find_client(node, db) : NULL;
+  if (!client || !client->stream) return;
+  const struct dqn_connection *connection = (void *)client->stream;
+  dqn_set_flag(&client->is_interrupted, true);
+  if (connection->has_more_rows && (dqn_is_set(&node->is_stopping) ||
+                                    dqn_lock_ms(&connection->writer) >= 0))
+    dqn_stream_shut_down(client->stream);
 }

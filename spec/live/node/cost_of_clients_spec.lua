@@ -1,0 +1,64 @@
+-- What each client costs the node's loop, in instructions that callgrind counts.
+local scratch = require "spec.support.scratch"
+local subprocess = require "spec.support.subprocess"
+
+local SHOW, INTERRUPT = "show_databases", "dqn_interrupt_client"
+
+local DATABASES, CLIENTS = 80, 30
+
+-- Runs SHOW DATABASES without the clients and with them, and then closes their connections.
+local PROGRAM = ([[
+  local dqlite, nodes = require "dqlite", require "spec.support.nodes"
+  local patient, probe = require "spec.support.patient", require "dqlite.cluster.probe"
+  local databases, clients = %d, %d
+  nodes.open()
+  local node, kept = nodes.start {}, {}
+  local function connect(i)
+    return assert(dqlite.connect(node.address, patient { database = "tenant" .. i }))
+  end
+  local function count(what) return #assert(probe.show(node.address, patient(), what)) end
+  for i = 1, databases do
+    local conn = connect(i)
+    assert(conn:execute "CREATE TABLE t (a)")
+    conn:close()
+  end
+  assert(count "DATABASES" >= databases)
+  for i = 1, clients do kept[i] = connect(i) end
+  assert(count "DATABASES" >= databases)
+  for i = 1, clients do kept[i]:close() end
+  require "spec.support.eventually"("they have left", function() return count "CLIENTS" <= 1 end)
+  nodes.stop_all()
+  nodes.close()]]):format(DATABASES, CLIENTS)
+
+-- The limits allow for a build without optimization. A visit takes at least five instructions.
+describe("a node #valgrind", function()
+  local counts = { [SHOW] = {}, [INTERRUPT] = {} } -- of each call
+
+  setup(function()
+    local place = scratch.new()
+    local options = "-q --tool=callgrind --collect-atstart=no --callgrind-out-file=" .. place.path
+      .. "/out"
+    for name in pairs(counts) do
+      options = options .. (" --toggle-collect=%s --dump-after=%s"):format(name, name)
+    end
+    subprocess.output_of(("valgrind %s %s -e %s"):format(options, subprocess.interpreter(),
+      subprocess.quote(PROGRAM)))
+    for i = 1, #scratch.names(place.path) - 1 do
+      local dump = scratch.read(place.path .. "/out." .. i)
+      table.insert(counts[dump:match "dump%-after=(%S+)"], tonumber(dump:match "\ntotals: (%d+)"))
+    end
+    place:close()
+  end)
+
+  it("does not visit each client for each database in SHOW DATABASES", function()
+    local without, with = counts[SHOW][1], counts[SHOW][2]
+    assert.is_true(with - without < 3 * DATABASES * CLIENTS,
+      ("%d instructions, and %d without clients"):format(with, without))
+  end)
+
+  it("does not visit the other clients when one leaves", function()
+    if not counts[INTERRUPT][1] then return pending "this libdqlite interrupts no statements" end
+    local most = math.max(table.unpack(counts[INTERRUPT]))
+    assert.is_true(most < 1000, most .. " instructions")
+  end)
+end)
