@@ -3,9 +3,9 @@
 
 local cancel = require "dqlite.command.cancel"
 local completion = require "dqlite.command.completion"
-local core = require "dqlite.core"
 local dot_commands = require "dqlite.command.dot_commands"
 local editor = require "dqlite.command.editor"
+local new_splitter = require "dqlite.command.splitter"
 local output = require "dqlite.command.output"
 local prompt_session = require "dqlite.command.prompt_session"
 local shell_statement = require "dqlite.command.statement"
@@ -16,22 +16,23 @@ local MARKS = { open = "*", failed = "!" } -- the transaction state in the promp
 
 local function prompt_text(self)
   local first = self.session.database .. (MARKS[self.session.transaction] or "") .. "> "
-  return self.pending == "" and first or (" "):rep(output.width(first) - 3) .. "-> "
+  return self.splitter:is_blank() and first or (" "):rep(output.width(first) - 3) .. "-> "
 end
 
 local function complete(self, word, line)
   local before = line:sub(1, #line - #word)
-  if self.pending == "" and line:find "^%s*%." then
+  if self.splitter:is_blank() and line:find "^%s*%." then
     return dot_commands.complete(self.session, word, before)
   end
-  return completion.sql(word, self.pending .. before, function()
+  return completion.sql(word, self.splitter:pending() .. before, function()
     local ok, names = pcall(dot_commands.list_tables, self.session)
     return ok and names or {}
   end)
 end
 
 local function drop_input(self)
-  self.pending, self.lines = "", {}
+  self.lines = {}
+  self.splitter:clear()
 end
 
 local function end_input(self)
@@ -39,19 +40,11 @@ local function end_input(self)
   drop_input(self)
 end
 
--- True if `text` has only white space and complete SQL comments. Tested by appending "x" and
--- checking that the scanner finds a statement consisting of just that.
-local function is_blank(text)
-  return core.scan(text .. "x", 1).text == "x"
-end
-
 local function handle_sql(self, line)
   local ended = {}
   self.lines[#self.lines + 1] = line
-  self.pending = shell_statement.each_ended(self.pending .. line .. "\n", function(text)
-    ended[#ended + 1] = text
-  end)
-  if is_blank(self.pending) then end_input(self) end
+  self.splitter:add(line, function(text) ended[#ended + 1] = text end)
+  if self.splitter:is_blank() then end_input(self) end
   for _, text in ipairs(ended) do
     if not cancel.is_requested() then self.session:run(text) end
   end
@@ -66,17 +59,16 @@ end
 local function handle_lines(self, text)
   for line in (text .. "\n"):gmatch "(.-)\n" do
     if self.is_done or cancel.is_requested() then return end
-    local is_command = self.pending == "" and dot_commands.is_command(line)
+    local is_command = self.splitter:is_blank() and dot_commands.is_command(line)
     if is_command then handle_command(self, line) else handle_sql(self, line) end
   end
 end
 
 -- Ends the prompt, and runs any pending statement: the last one needs no semicolon.
 local function handle_eof(self)
-  local text = self.pending
   self.is_done = true
-  end_input(self)
-  if core.scan(text, 1).kind ~= "empty" then self.session:run(text) end
+  self.editor:remember(table.concat(self.lines, "\n"))
+  self.splitter:finish(function(text) self.session:run(text) end)
 end
 
 local function read_and_run(self)
@@ -101,7 +93,7 @@ return function(context, args, format)
   local self = {
     session = prompt_session.new(context, args, format),
     editor = editor.new(),
-    pending = "", -- the incomplete statement typed so far
+    splitter = new_splitter(), -- has the incomplete statement typed so far
     lines = {}, -- the lines of the next history entry
     is_done = false,
   }

@@ -4,6 +4,7 @@
 local core = require "dqlite.core"
 local dot_commands = require "dqlite.command.dot_commands"
 local errors = require "dqlite.error"
+local new_splitter = require "dqlite.command.splitter"
 local output = require "dqlite.command.output"
 local prompt_session = require "dqlite.command.prompt_session"
 local shell_statement = require "dqlite.command.statement"
@@ -86,12 +87,9 @@ end
 
 -- Collects lines from the iterator `read`, and calls run(text) for each statement.
 local function run_lines(read, run)
-  local pending = ""
-  for line in read do
-    pending = pending .. line .. "\n"
-    if line:find(";", 1, true) then pending = shell_statement.each_ended(pending, run) end
-  end
-  if core.scan(pending, 1).kind ~= "empty" then run(pending) end
+  local splitter = new_splitter()
+  for line in read do splitter:add(line, run) end
+  splitter:finish(run)
 end
 
 local function run_text(self, text)

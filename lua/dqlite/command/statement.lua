@@ -1,5 +1,5 @@
---- Helpers shared by the batch mode and the prompt of `luadqlite sql`: connecting, splitting text
--- into statements, and running one. Failures are raised.
+--- Helpers shared by the batch mode and the prompt of `luadqlite sql`: connecting, and running a
+-- statement. Failures are raised.
 -- @module dqlite.command.statement
 
 local classes = require "dqlite.util.class"
@@ -42,20 +42,6 @@ function statement.disconnect(context, conn, ok)
   end
   if not ok then context:progress "waiting for the server to finish the statement" end
   conn:close()
-end
-
---- Calls run(text) for each complete statement in `pending`. A dummy "x" is appended before
--- scanning, so that a statement is complete exactly if more text follows it.
--- @treturn string the incomplete rest
-function statement.each_ended(pending, run)
-  local text, at = pending .. "x", 1
-  local found = core.scan(text, at)
-  while found.more do
-    run(found.text)
-    at = found.next
-    found = core.scan(text, at)
-  end
-  return pending:sub(at)
 end
 
 local function read_params(given, info)
