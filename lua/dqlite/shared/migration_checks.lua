@@ -68,8 +68,9 @@ end
 -- The prefix "temp." keeps a table of the same name from hiding a function.
 local KEYS = [[main.sqlite_schema AS child, temp.pragma_foreign_key_list(child.name, 'main') AS k
   WHERE child.type = 'table']]
-local HAS_PARENT = [[EXISTS (SELECT 1 FROM main.sqlite_schema
-  WHERE type = 'table' AND name = k."table" COLLATE NOCASE)]]
+-- The schema has no index, so a correlated subquery would scan it once for each key.
+local HAS_PARENT = [[(k."table" COLLATE NOCASE
+  IN (SELECT name FROM main.sqlite_schema WHERE type = 'table'))]]
 local IS_REFERENCED = ([[SELECT count(*) FROM %s AND k."table" = ? COLLATE NOCASE AND %s]])
   :format(KEYS, HAS_PARENT)
 local DANGLING = ([[SELECT lower(k."table") AS id, count(DISTINCT child.name) AS count,

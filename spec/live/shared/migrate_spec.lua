@@ -137,6 +137,26 @@ describe("dqlite.migrate", function()
   local RENAME_FIRST = { "ALTER TABLE rooms RENAME TO old",
     "CREATE TABLE rooms (id INTEGER PRIMARY KEY)", "DROP TABLE OLD" }
 
+  it("does not scan the schema once for each foreign key", function()
+    local texts = {}
+    local watched = assert(dqlite.create_pool(three:addresses(), patient {
+      database = pool.settings.database,
+      on_event = function(event)
+        if event.name == "query_start" and event.sql:find "pragma_foreign_key_list" then
+          texts[event.sql:gsub("\\x0a", " ")] = true
+        end
+      end,
+    }))
+    finally(function() watched:close(0) end)
+    assert.equal(2, dqlite.migrate(watched,
+      { "CREATE TABLE A (n PRIMARY KEY); CREATE TABLE b (n REFERENCES a)", "DROP TABLE b" }))
+    assert.is_string(next(texts))
+    for text in pairs(texts) do
+      local plan = assert(pool:fetch("EXPLAIN QUERY PLAN " .. text, { text:match "%?" }))
+      for _, step in ipairs(plan) do assert.not_matches("CORRELATED", step.detail) end
+    end
+  end)
+
   it("does not end with a new reference to a missing table", function()
     local first = BOOKINGS:format "ON DELETE CASCADE"
     try_each_way(first .. "; DELETE FROM bookings", RENAME_FIRST, function(err, name)
