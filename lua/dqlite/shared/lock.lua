@@ -204,8 +204,7 @@ local function acquire(self)
   end
   if self.waiter then leave_queue(listener.lock_queues, self.name, self.waiter) end
   if is_taken then return self end
-  if self.unanswered > 0 and not retry.doubt_of(err) then -- the caller is told that it has no lock
-    pool:execute(WITHDRAW, { self.mark }, SHORT_TIMEOUT)
+  if self.unanswered > 0 and pool:execute(WITHDRAW, { self.mark }, SHORT_TIMEOUT) then
     pool:execute(DELETE, { self.key, self.mark, "dqlite.locks" }, SHORT_TIMEOUT)
   end
   return nil, err

@@ -418,6 +418,16 @@ live.each("pool:lock", function(server)
     end)
   end
 
+  it("is not kept if its caller gives up because no attempt was answered", function()
+    assert(pool:lock "creates the table")
+    local lossy, lose = open_lossy(server)
+    local arrive = record_attempt()
+    lose("^INSERT", function() lose "^INSERT" end)
+    assert.is_true(select(2, lossy:lock("a", NOW)).ambiguous)
+    assert.equal(0, arrive())
+    assert(other:lock("a", NOW))
+  end)
+
   it("is not kept by an unanswered attempt that arrives as its caller gives up", function()
     local held, arrive = assert(pool:lock "a"), record_attempt()
     local lossy, lose = open_lossy(server)
