@@ -17,8 +17,8 @@ Splitter.__index = Splitter
 function Splitter:clear()
   self.lines = {}
   self.opener = "" -- the quote or "/*" that is open at the end of the lines
-  self.last_token = false -- apart from comments
-  self.in_trigger = false -- only END precedes the semicolon that ends it
+  self.last_token = false -- apart from comments; "; end" counts as one
+  self.in_trigger = false -- only "; END ;" can end it
 end
 
 --- Returns the incomplete statement.
@@ -36,8 +36,10 @@ local function follow(self, more)
   local text, may_end = self.opener .. more, false
   self.opener = ""
   for kind, token, first, last in core.tokens(text, true) do
-    may_end = may_end or kind == ";" and (self.last_token == "end" or not self.in_trigger)
-    if kind ~= "comment" then self.last_token = token end
+    may_end = may_end or kind == ";" and (self.last_token == "; end" or not self.in_trigger)
+    if kind ~= "comment" then
+      self.last_token = self.last_token == ";" and token == "end" and "; end" or token
+    end
     if last == #text then self.opener = text:match("^/%*", first) or text:sub(first, first) end
   end
   return may_end

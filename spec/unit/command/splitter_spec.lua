@@ -68,7 +68,8 @@ describe("the splitter", function()
     comments = { "", "-- a; b;", "SELECT 1;" },
     ["blank lines"] = { "", "", "SELECT 1;" },
     ["empty statements"] = { "", ";", "SELECT 1;" },
-    ["statements of a trigger"] = { "CREATE TRIGGER t BEGIN", "DELETE FROM t;", "END;" },
+    ["statements of a trigger"] = { "CREATE TRIGGER t BEGIN", "SELECT CASE 1 WHEN 1 THEN 1 END;",
+      "END;" },
   } do
     it("reads a thousand " .. name .. " only a few times", function()
       local lines, scan, tokens, bytes = { parts[1] }, core.scan, core.tokens, 0
