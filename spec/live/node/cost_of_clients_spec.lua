@@ -57,7 +57,9 @@ describe("a node #valgrind", function()
   end)
 
   it("does not visit the other clients when one leaves", function()
-    if not counts[INTERRUPT][1] then return pending "this libdqlite interrupts no statements" end
+    if not require "dqlite.node".features.busy_timeout then
+      return pending "libdqlite interrupts statements only since 1.18.2"
+    end
     local most = math.max(table.unpack(counts[INTERRUPT]))
     assert.is_true(most < 1000, most .. " instructions")
   end)
