@@ -1,5 +1,6 @@
 -- Tells damage from the effects of another version of SQLite, which an edited schema imitates.
 -- Tags: #node
+local file_check = require "dqlite.cluster.file_check"
 local plain = require "spec.support.round_trip.plain"
 local scratch = require "spec.support.scratch"
 local source = require "dqlite.cluster.restore_source"
@@ -111,6 +112,24 @@ describe("the check of an SQLite file", function()
     it("finds the surplus entries of the index " .. index, function()
       assert.equal("intact", classify("CREATE INDEX " .. index).kind)
       assert.equal("stale", classify("CREATE INDEX " .. index, STALE).kind)
+    end)
+  end
+
+  for _, index in ipairs {
+    "i ON t (b) /* where %s -- */", "i ON t (b) -- WHERE %s\n", "i ON t (b || ' where %s')",
+    '"where %s" ON t (b)', "[where %s] ON t (b)", "nowhere ON t (b) /* %s */",
+  } do
+    it(("runs only the condition of the index %q"):format(index), function()
+      classify("CREATE INDEX " .. index:format "a > 0 AND 777" .. " Where a > 0")
+      local file, conditions = assert(source.open(path)), {}
+      finally(function() file:close() end)
+      local query = file.query
+      function file.query(_, sql)
+        conditions[#conditions + 1] = sql:match 'INDEXED BY ".-" (.*)' or sql:match "INDEXED (.*)"
+        return query(file, sql)
+      end
+      assert.equal("intact", file_check.classify(file).kind)
+      assert.same({ "Where a > 0", "Where a > 0" }, conditions)
     end)
   end
 
