@@ -21,6 +21,7 @@ exec unshare ${as_root:-} --net --mount --pid --fork --kill-child --mount-proc b
     cp -r spec/support/stand_ins/resty /run/installed/usr/local/share/lua/5.1
   fi
   mount --bind /run/installed/usr/local /usr/local
+  mount --bind spec/support/stand_ins/runuser /usr/sbin/runuser
   ln -s "$(command -v lua5.4)" /usr/local/bin/lua
   mkfifo /run/status
   mkdir /run/page
