@@ -51,6 +51,14 @@ describe("dqlite.node", function()
       end)
     end)
 
+    it("refuses root in another user's directory", function()
+      if require "luv".getuid() ~= 0 then return pending "needs root" end
+      first:stop()
+      scratch.run(first.dir, "chown -R 54321 .")
+      assert.matches("belongs to another user", select(2, recover { member "1" }).message)
+      assert.equal("", scratch.run(first.dir, "find . ! -uid 54321"))
+    end)
+
     it("takes members of every role", function()
       first:stop()
       assert.is_true(recover {
