@@ -93,6 +93,19 @@ describe("a new warning", function()
   end)
 end)
 
+describe("a Lua with 32-bit numbers", function()
+  it("stops the build", function()
+    local output = run [[
+      cp -rL /usr/include/lua5.4 $dir/include
+      for edit in 's/LUA_32BITS.0/LUA_32BITS 1/' '/INT_DEFAULT/s/_LONGLONG/_INT/' \
+        '/FLOAT_DEFAULT/s/_DOUBLE/_FLOAT/' ''; do
+        sed "$edit" /usr/include/lua5.4/luaconf.h >$dir/include/luaconf.h
+        cc -fsyntax-only -Isrc -I$dir/include src/lua/compat.h 2>&1 | grep -c 'error: .*LUA_32BITS'
+      done]]
+    assert.equal("1\n1\n1\n0\n", output)
+  end)
+end)
+
 describe("without apt", function()
   local function listed(target)
     local output, names = run([[hide 'apt*' 'dpkg*' openssl
