@@ -77,10 +77,28 @@ describe("the API reference", function()
       for target, anchor in read("docs/api/" .. page):gmatch "%]%(([^#:)]*)([^:)]*)%)" do
         count = count + 1
         local is_there = (anchors[target == "" and page or target] or {})[anchor]
+          or target:find "^%.%./" and read("docs/api/" .. target) -- a page of the handbook
         if not is_there then broken[#broken + 1] = page .. ": " .. target .. anchor end
       end
     end
     assert.same({}, broken)
     assert.is_true(count > 300)
+  end)
+
+  -- The name of one of our own types has a capital letter.
+  it("links each of our own types", function()
+    local unlinked, count = {}, 0
+    for page in pairs(anchors) do
+      local text = read("docs/api/" .. page):gsub("%b[]%b()", "link"):gsub('"%w+"', "string")
+      for _, pattern in ipairs { "\n *%* `[^`]*` (%b())", "\nReturns: ([^:\n]*)", "\nType: ([^\n]*)",
+        "\nIt also has the fields of ([^\n]*)", "\n%d%. ([^:\n]*)" } do
+        for types in text:gmatch(pattern) do
+          count = count + 1
+          if types:find "%u%l" then unlinked[#unlinked + 1] = page .. ": " .. types end
+        end
+      end
+    end
+    assert.same({}, unlinked)
+    assert.is_true(count > 500)
   end)
 end)
