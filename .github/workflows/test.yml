@@ -1,5 +1,5 @@
-# The two commands of DEVELOPMENT.md. `make test-container` runs them locally in a similar setting: as
-# root, without Git, with a small /dev/shm, and under a process 1 that does not reap orphans.
+# The commands of DEVELOPMENT.md. `make test-container` runs the first job locally in a similar setting:
+# as root, without Git, with a small /dev/shm, and under a process 1 that does not reap orphans.
 name: Test
 
 on:
@@ -26,3 +26,15 @@ jobs:
       - run: apt-get update && apt-get install -y make
       - run: make demo
       - run: make test
+
+  # Only on Debian 12, like the merge gate, since the findings of these tools vary with their versions.
+  lint:
+    runs-on: ubuntu-latest
+    container: debian:12
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - run: apt-get update && apt-get install -y make
+      # This also checks that docs/api is up to date.
+      - run: make lint
+      - run: make layers
