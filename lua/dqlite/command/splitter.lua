@@ -15,7 +15,7 @@ Splitter.__index = Splitter
 
 --- Discards the incomplete statement.
 function Splitter:clear()
-  self.lines = {}
+  self.lines = { "\n" } -- to SQLite, a vertical tab is white space only after other white space
   self.opener = "" -- the quote or "/*" that is open at the end of the lines
   self.last_token = false -- apart from comments; "; end" counts as one
   self.in_trigger = false -- only "; END ;" can end it

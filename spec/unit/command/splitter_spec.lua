@@ -52,6 +52,10 @@ describe("the splitter", function()
     end
   end)
 
+  it("keeps the line feed that makes a vertical tab white space", function()
+    assert.same({ { "SELECT 1", 1 } }, split { "SELECT 1;", "\v" })
+  end)
+
   it("is blank unless a statement, a quote or a comment has begun", function()
     local splitter, states = new_splitter(), {}
     for i, line in ipairs { "-- a", "/* b", "*/", "SELECT", "1; ;", "'", "'; -- c" } do
