@@ -90,8 +90,8 @@ describe("the API reference", function()
     local unlinked, count = {}, 0
     for page in pairs(anchors) do
       local text = read("docs/api/" .. page):gsub("%b[]%b()", "link"):gsub('"%w+"', "string")
-      for _, pattern in ipairs { "\n *%* `[^`]*` (%b())", "\nReturns: ([^:\n]*)", "\nType: ([^\n]*)",
-        "\nIt also has the fields of ([^\n]*)", "\n%d%. ([^:\n]*)" } do
+      for _, pattern in ipairs { "\n *%* `[^`]*` (%b())", "\nReturns: ([^:\n]*)",
+        "\n%d%. ([^:\n]*)", "\nType: ([^\n]*)", "\nIt also has the fields of ([^\n]*)" } do
         for types in text:gmatch(pattern) do
           count = count + 1
           if types:find "%u%l" then unlinked[#unlinked + 1] = page .. ": " .. types end
