@@ -18,6 +18,7 @@ function Splitter:clear()
   self.lines = { "\n" } -- to SQLite, a vertical tab is white space only after other white space
   self.opener = "" -- the quote or "/*" that is open at the end of the lines
   self.last_token = false -- apart from comments; "; end" counts as one
+  self.is_tracked = false -- every token is read, since text has followed a semicolon
   self.in_trigger = false -- only "; END ;" can end it
 end
 
@@ -56,7 +57,7 @@ local function split(self, run)
   self:clear()
   if found.text == DUMMY then return end
   local rest = text:sub(at, -#DUMMY - 1)
-  self.lines[1] = rest
+  self.lines[1], self.is_tracked = rest, true
   self.in_trigger = not core.scan(rest .. ";x", 1).more and core.scan(rest .. ";END;x", 1).more
   follow(self, rest)
 end
@@ -65,8 +66,9 @@ end
 function Splitter:add(line, run)
   line = line .. "\n"
   self.lines[#self.lines + 1] = line
-  -- Most statements have a single line, which need not be read twice.
-  if self:is_blank() and line:find(";", 1, true) or follow(self, line) then split(self, run) end
+  -- Most statements end at their first semicolon. Of those, only the first token matters here.
+  if not self.is_tracked and line:find(";", 1, true) then return split(self, run) end
+  if (self.is_tracked or not self.last_token) and follow(self, line) then split(self, run) end
 end
 
 --- Ends the input, whose last statement needs no semicolon.

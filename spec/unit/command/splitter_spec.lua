@@ -65,6 +65,13 @@ describe("the splitter", function()
     assert.same({ true, false, true, false, true, false, true }, states)
   end)
 
+  it("leaves a statement to the scanner if its first semicolon ends it", function()
+    local tokens = spy.on(core, "tokens")
+    finally(function() tokens:revert() end)
+    assert.equal(4, split({ "INSERT INTO t VALUES", "(1),", "(2),", "(3);" })[1][2])
+    assert.spy(tokens).was_called(1)
+  end)
+
   for name, parts in pairs {
     rows = { "INSERT INTO t VALUES", "(1, 'salt &amp; pepper'),", "(2, '');" },
     ["lines of a string"] = { "SELECT '", "a; b;", "';" },
