@@ -213,7 +213,7 @@ describe("a node with room for one copy #quota", function()
   it("neither serves nor stores databases that it has failed to replace", function()
     local node = add_outdated()
     local file = dump(node)
-    file = file:sub(1, 4096) .. ("x"):rep(4096) .. file:sub(2 * 4096 + 1)
+    file = file:sub(1, 100) .. "x" .. file:sub(102) -- the type of the schema's page
     local data = raft_wire.words(files.FORMAT, 1, "default\0", #file, 0, file)
     node:set_fault("plan", "hang 0 0 create *snapshot*")
     send_snapshot(node, data, #data)
