@@ -13,6 +13,12 @@
 
 static locale_t utf8;
 
+/* Closing a Lua state unloads this module. */
+__attribute__((destructor)) static void free_locale(void)
+{
+  if (utf8) freelocale(utf8);
+}
+
 /* The command prints UTF-8 whatever LANG says. */
 const char *dql_utf8_locale(void)
 {
