@@ -119,7 +119,7 @@ describe("the check of an SQLite file", function()
     "i ON t (b) /* where %s -- */", "i ON t (b) -- WHERE %s\n", "i ON t (b || ' where %s')",
     '"where %s" ON t (b)', "[where %s] ON t (b)", "nowhere ON t (b) /* %s */",
   } do
-    it(("runs only the condition of the index %q"):format(index), function()
+    it("runs only the condition of the index " .. index:gsub("\n", ""), function()
       classify("CREATE INDEX " .. index:format "a > 0 AND 777" .. " Where a > 0")
       local file, conditions = assert(source.open(path)), {}
       finally(function() file:close() end)
