@@ -14,17 +14,17 @@ end
 
 --- Switches a fault on or off.
 -- @tparam string dir
--- @tparam string what "disk", "vote", "clock", "plan" or "victims"
+-- @tparam string what "disk", "vote", "clock", "hold", "plan" or "victims"
 -- @tparam[opt] number|string value nil ends the fault
 function fault_control.set(dir, what, value)
   local path = ("%s.%s"):format(dir, what)
   if not value then return os.remove(path) end
-  if what == "plan" then os.remove(dir .. ".done") end
+  if what == "plan" or what == "hold" then os.remove(dir .. ".done") end
   scratch.write(path .. ".new", type(value) == "number" and ("%d"):format(value) or value)
   assert(os.rename(path .. ".new", path))
 end
 
---- Returns the first call that the last plan has affected, or nil.
+--- Returns the first call that the last plan has affected, or the point of a hold, or nil.
 -- @tparam string dir
 -- @tparam[opt] string action of that plan, to ignore a late call under the plan that it replaced
 function fault_control.first_hit(dir, action)
