@@ -72,12 +72,17 @@ end
 
 -- ---- roles ----
 
+--- Returns true if the node responds, and names itself as the leader.
+function Cluster.claims_to_lead(_, node)
+  local response = ask(node.address, "LEADER", nil, TIMEOUT_SECONDS)
+  return response ~= nil and response.address == node.address
+end
+
 --- Waits for a node that claims to lead. `except` is not asked.
 function Cluster:leader(except)
   return eventually("there is a leader", function()
     for _, node in ipairs(self.nodes) do
-      local response = node ~= except and ask(node.address, "LEADER", nil, TIMEOUT_SECONDS)
-      if response and response.address == node.address then return node end
+      if node ~= except and self:claims_to_lead(node) then return node end
     end
   end)
 end
