@@ -1,4 +1,4 @@
--- A function that holds a lock, while that lock is lost or its pool is closed.
+-- A function that holds a lock, while that lock is lost, or its pool is overloaded or closed.
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local live = require "spec.support.live"
@@ -94,7 +94,77 @@ live.each("the function of a lock", function(server)
     assert(other:lock("a", NOW))
   end)
 
+  it("fails to unlock at once if its caller has the pool's only connection", function()
+    local own = assert(dqlite.create_pool(server.address,
+      server:options { max_size = 1, backlog = 0, timeout = live.FOREVER }))
+    finally(function() own:close(0) end)
+    local lock = assert(own:lock "a")
+    own:with(function() live.fails("pool", lock:unlock()) end)
+  end)
+
   if not live.is_concurrent then return end
+
+  local function reopen(opts)
+    pool:close(0)
+    opts.max_size = 1
+    pool = assert(dqlite.create_pool(server.address, server:options(opts)))
+  end
+
+  -- Another caller keeps the pool's connection, and two more wait for it, until `is_over` is true.
+  -- Returns their tasks. Each of the two returns whether the lock was free by its turn.
+  local function overload(is_over)
+    local function keep() eventually("the overload is over", is_over) end
+    local tasks = { dqlite.spawn(pool.with, pool, keep) }
+    eventually("the connection is in use", function() return pool:stats().in_use == 1 end)
+    for i = 2, 3 do
+      tasks[i] = dqlite.spawn(pool.with, pool, function(conn)
+        return conn:fetchval "SELECT count(*) FROM dqlite_dict WHERE key = 'a'" == 0
+      end)
+    end
+    eventually("two calls wait", function() return pool:stats().waiting == 2 end)
+    return tasks
+  end
+
+  local function release_waits() return pool:stats().waiting == 3 end
+
+  it("has its lock released ahead of a full backlog", function()
+    reopen { backlog = 2 }
+    local tasks = assert(pool:lock("a", function() return overload(release_waits) end, LONG))
+    assert.same({ true, true }, { tasks[2]:wait(), tasks[3]:wait() })
+  end)
+
+  it("is reported to have lost its lock although the backlog is full", function()
+    reopen { backlog = 2 }
+    local tasks
+    live.fails("lost", pool:lock("a", function()
+      take_over()
+      tasks = overload(release_waits)
+    end, LONG))
+    tasks[3]:wait()
+  end)
+
+  it("has its lock released after more than acquire_timeout", function()
+    reopen { acquire_timeout = 0.05 }
+    local lock = eventually("the lock is taken", function() return pool:lock("a", LONG) end)
+    local conn = eventually("a connection is free", function() return pool:acquire() end)
+    local unlock = dqlite.spawn(lock.unlock, lock)
+    dqlite.sleep(0.2)
+    conn:release()
+    assert(unlock:wait())
+    assert(other:lock("a", NOW))
+  end)
+
+  it("has its lock released after more than busy_timeout", function()
+    reopen { busy_timeout = 0.05 }
+    local lock = assert(pool:lock("a", LONG))
+    local unlock = assert(other:transaction(function(conn)
+      local task = insert(conn) and dqlite.spawn(lock.unlock, lock)
+      dqlite.sleep(0.2)
+      return task
+    end))
+    assert(unlock:wait())
+    assert(other:lock("a", NOW))
+  end)
 
   -- Starts a function that goes on with `fn` once the pool is being closed.
   local function start(name, fn)
