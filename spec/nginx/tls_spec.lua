@@ -333,6 +333,7 @@ describe("TLS under nginx", function()
     local address = members:leader().address
     local answer = run(("return h.ask(%q, { verify = false })"):format(address))
     assert.matches("^connect: the TLS handshake failed: does the server speak TLS", answer)
+    assert.matches("hundreds of connections", answer)
   end)
 
   it("gives up on a silent server when the time is over", function()

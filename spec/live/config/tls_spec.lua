@@ -128,6 +128,27 @@ live.each("TLS", function(server)
       { cert = made:path "client", key = made:key_path "node" })
   end)
 
+  it("does not quote a key that is given in the wrong form", function()
+    local lines = scratch.run(made.dir, "base64 client.key")
+    local joined, body = lines:gsub("\n", ""), scratch.run(made.dir, "sed /-----/d client.key")
+    local hex = scratch.run(made.dir, "od -An -tx1 client.key"):gsub("%s", "")
+    for _, key in ipairs { joined, "'" .. joined .. "'", joined .. "\r", (lines:gsub("\n", " ")),
+      (body:gsub("\n", "")), (body:gsub("\n", "\\n")), hex } do
+      for _, name in ipairs { "key", "cert", "ca" } do
+        local given = as "client"
+        given[name] = key
+        local message = live.fails("value", ask("good", given)).message
+        assert.matches("tls." .. name .. ": the value", message, 1, true)
+        assert.not_matches(key:sub(20, 40), message, 1, true)
+      end
+    end
+  end)
+
+  it("names many simultaneous connections as a possible cause of a lost handshake", function()
+    local front = proxy.start(proxy.unused_address()) -- it accepts the connection, and drops it
+    refuses("connect", "handshake failed.*hundreds of connections", front.address)
+  end)
+
   it("uses certificates that are renewed on disk for new connections", function()
     made:issue("own", "other_ca")
     local own = as "own"
