@@ -31,7 +31,7 @@ describe("memory_limit", function()
   end)
 end)
 
-if not library.has_quota then return end
+if not library.has_quota then return pending "the quota: it needs libdqlite 1.18.7" end
 
 local ALERT_TEST = [[
 rule_files: [alerts.yml]

@@ -102,7 +102,7 @@ live.each("the function of a lock", function(server)
     own:with(function() live.fails("pool", lock:unlock()) end)
   end)
 
-  if not live.is_concurrent then return end
+  if not live.is_concurrent then return pending "other callers: the loop runs none" end
 
   local function reopen(opts)
     pool:close(0)

@@ -302,7 +302,7 @@ describe("a transaction whose connection is lost", function()
   end)
 
   -- `<close>` is new in Lua 5.4: other versions must not parse it.
-  if _VERSION < "Lua 5.4" then return end
+  if _VERSION < "Lua 5.4" then return pending "<close>: it needs Lua 5.4" end
 
   it("or closed sends nothing when its handle goes out of scope", function()
     for ending, last in pairs { ["conn:close()"] = "BEGIN IMMEDIATE",

@@ -200,7 +200,7 @@ describe("a condition", function()
     assert.is_false(cond:is_awaited())
   end)
 
-  if not close then return end
+  if not close then return pending "closed coroutines: they need Lua 5.4" end
 
   it("reports that a waiting coroutine was closed, and forgets it", function()
     local a, b = begin "a", begin "b"
