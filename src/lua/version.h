@@ -3,6 +3,6 @@
 #ifndef DQL_VERSION_H
 #define DQL_VERSION_H
 
-#define DQL_VERSION "3.6.0"
+#define DQL_VERSION "3.6.1"
 
 #endif
