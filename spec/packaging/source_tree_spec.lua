@@ -25,6 +25,21 @@ local function with_lua(name)
   return ("ln -s $(command -v %s) $dir/lua; "):format(name)
 end
 
+describe("make", function()
+  -- This shell writes to a pipe only after a reader that needs no input has closed it.
+  it("reports no broken pipe if SIGPIPE is ignored, as under `luarocks test`", function()
+    assert.equal("status 0\n", run [[
+      cat >$dir/slow-sh <<'END'
+#!/bin/sh
+exec /bin/sh -c 'printf() { sleep 0.1; command printf "$@"; }
+echo() { sleep 0.1; command echo "$@"; }
+'"$2"
+END
+      chmod +x $dir/slow-sh; trap '' PIPE
+      make -s SHELL=$dir/slow-sh BUILD=$dir/build LUA=lua5.4 $dir/build/lua5.4/compile]])
+  end)
+end)
+
 describe("busted", function()
   for _, name in ipairs { "lua5.1", "lua5.2", "lua5.3", "lua5.4", "luajit" } do
     it("runs one example with Lua 5.4 if it starts with " .. name, function()
