@@ -117,6 +117,7 @@ live.each("TLS", function(server)
 
   it("names the file that cannot be used", function()
     refuses("value", "tls%.ca: .*/none%.pem: No such file", "good", { ca = made:path "none" })
+    refuses("value", "tls%.ca: x+%.pem: No such file", "good", { ca = ("x"):rep(70) .. ".pem" })
     refuses("value", "tls%.cert: .*/client%.key: there is no certificate in PEM format", "good",
       { cert = made:key_path "client", key = made:path "ca" })
     refuses("value", "tls%.key: .*/client%.pem: there is no private key", "good",
