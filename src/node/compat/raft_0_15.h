@@ -5,16 +5,7 @@
 
 #include "node/compat/raft_io.h"
 
-#define RAFT_CHANGE 3 /* the type of an entry with a configuration */
 #define RAFT_NOTLEADER 7
-
-struct entry {
-  uint64_t term;
-  unsigned short type;
-  void *data;
-  size_t size;
-  void *batch;
-};
 
 struct message {
   unsigned short type;
