@@ -106,7 +106,14 @@ local QUERIES = {
   ["USING rtree"] = { "SELECT * FROM @ WHERE a < 20 AND b > 3" },
 }
 
+-- A view of a dropped table named pragma_page_count reads SQLite's own, which a restore changes.
+local function counts_pages(self, view)
+  return format_result(self, "EXPLAIN QUERY PLAN SELECT * FROM " .. plain.quote(view))
+    :find "pragma_page_count VIRTUAL TABLE"
+end
+
 local function describe_table(self, results, name, definition)
+  if definition:find "^CREATE VIEW" and counts_pages(self, name) then return end
   for pattern, queries in pairs(QUERIES) do
     for _, query in ipairs(definition:find(pattern) and queries or {}) do
       local sql = query:gsub("@", { ["@"] = plain.quote(name) })
