@@ -429,7 +429,8 @@ local function check_rest(self)
   local watch = self.watch
   check_ended(self)
   self.actors = {}
-  if self.has_garbage then
+  for round = 1, self.has_garbage and 2 or 0 do -- a connection can survive the first round
+    if round == 2 and self.pool.slots.used_count == 0 then break end
     collect()
     settle(self, "what the collector has begun")
   end
