@@ -140,6 +140,24 @@ describe("a transaction in nginx", function()
     end
   end
 
+  -- Without a timer, the next call of any request finds that lock, and starts its release.
+  for name, ending in pairs {
+    ["is killed"] = "ngx.thread.kill(thread)", ["ends with its request"] = "ngx.exit(204)",
+  } do
+    it(("releases a function's lock even if the next call %s at once"):format(name), function()
+      start()
+      inside "pool:ping() while ngx.timer.at(HOUR, function() end) do end"
+      for _, code in ipairs {
+        "pool:lock('c', function() ngx.exit(204) end, { ttl = HOUR })",
+        "thread = ngx.thread.spawn(pool.ping, pool) " .. ending,
+      } do
+        assert(nginx_cluster.send_inside(server, code).request:read())
+      end
+      assert.is_true(inside "return pool:lock('c', function() end, { timeout = WATCHDOG / 2 })")
+      assert.same({}, final_errors())
+    end)
+  end
+
   it("keeps a function's lock while that function waits, even after the response", function()
     start()
     local sent = nginx_cluster.send_inside(server, [[pool:lock("b", function(lock)
