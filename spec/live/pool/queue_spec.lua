@@ -146,7 +146,9 @@ describe("the queue of a pool", function()
     end)
   end
 
-  if os.getenv "DQLITE_LOOP" ~= "luv" then return end -- in which any coroutine can wait
+  if os.getenv "DQLITE_LOOP" ~= "luv" then
+    return pending "coroutines that start at once: only luv lets any coroutine wait"
+  end
 
   it("returns the result of a batched write if the loop starts coroutines at once", function()
     saturate():release()
