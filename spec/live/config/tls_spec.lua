@@ -146,8 +146,8 @@ live.each("TLS", function(server)
   end)
 
   it("names many simultaneous connections as a possible cause of a lost handshake", function()
-    local front = proxy.start(proxy.unused_address()) -- it accepts the connection, and drops it
-    refuses("connect", "handshake failed.*hundreds of connections", front.address)
+    -- A node without TLS closes the connection once it has read the client's first message.
+    refuses("connect", "handshake failed.*hundreds of connections", server.address)
   end)
 
   it("uses certificates that are renewed on disk for new connections", function()
