@@ -213,6 +213,15 @@ local function faulty_loop(case)
   return loop
 end
 
+-- The second attempt to release a lock ignores `busy_timeout`. After the fault "busy", it would
+-- wait for the pool's whole timeout.
+local function shorten_releases(pool)
+  local execute_urgent = pool.execute_urgent
+  function pool.execute_urgent(_, seconds, ...)
+    return execute_urgent(pool, math.min(seconds, 0.1), ...)
+  end
+end
+
 -- ---- a case ----
 
 -- Returns what is wrong with the outcome of a call that has applied so many writes.
@@ -251,6 +260,7 @@ live.each("after two faults, the error tells what was applied", function(server)
     local case, key = { observer = observer, faults = {}, trips = 0, refusals = 0 }, "k" .. last_key
     case.pool = assert(dqlite.create_pool({ server.address },
       server:options { loop = faulty_loop(case), busy_timeout = 0 }))
+    shorten_releases(case.pool)
     local state = call.before and assert(dqlite.retry(function()
       return call.before(case.pool, key)
     end))
