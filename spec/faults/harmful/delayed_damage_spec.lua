@@ -102,7 +102,9 @@ describe("unguarded nodes keep working after", function()
       local shell, nodes = operator(place.path, { nodes = 1, latency = 0.02,
         guarded = group.has_guarded_leader or false, snapshot_entries = SNAPSHOT_ENTRIES })
       nodes.guarded = false
-      nodes:add_node "standby"
+      local standby = nodes:add_node "standby"
+      -- No commit waits for a standby, and `backup --dir` reads this one's files.
+      eventually("the standby has an entry", function() return standby:last_index() > 0 end)
       local address = nodes.nodes[1].address
       local admin = assert(dqlite.cluster(address, patient { database = "app" }))
       local user = { admin = admin, address = address, shell = shell, dir = place.path }
