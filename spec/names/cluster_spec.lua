@@ -393,7 +393,7 @@ describe("machines whose name server", function()
     for name, machine in pairs(names or machines:names()) do
       lines[#lines + 1] = ("%s 10.9.0.%d"):format(name, machine.host)
     end
-    scratch.write(place.path .. "/names", table.concat(lines, "\n"))
+    scratch.replace(place.path .. "/names", table.concat(lines, "\n"))
   end
 
   setup(function()

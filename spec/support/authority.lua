@@ -40,8 +40,7 @@ end
 
 --- Replaces a file atomically.
 function Authority:write(file, text)
-  scratch.write(self.dir .. "/next", text)
-  assert(os.rename(self.dir .. "/next", self.dir .. "/" .. file))
+  scratch.replace(self.dir .. "/" .. file, text)
 end
 
 --- Returns the serial number of a certificate, in hexadecimal.

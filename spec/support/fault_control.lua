@@ -20,8 +20,7 @@ function fault_control.set(dir, what, value)
   local path = ("%s.%s"):format(dir, what)
   if not value then return os.remove(path) end
   if what == "plan" or what == "hold" then os.remove(dir .. ".done") end
-  scratch.write(path .. ".new", type(value) == "number" and ("%d"):format(value) or value)
-  assert(os.rename(path .. ".new", path))
+  scratch.replace(path, type(value) == "number" and ("%d"):format(value) or value)
 end
 
 --- Returns the first call that the last plan has affected, or the point of a hold, or nil.

@@ -57,8 +57,7 @@ describe("the quota of a cluster #quota", function()
     assert.equal("", subprocess.output_of(("mkdir -p %s/memory"):format(root)))
     scratch.write(script, ENTER:format(root))
     return "sh " .. script, function(name, text)
-      scratch.write(root .. "/new", text .. "\n")
-      assert(os.rename(root .. "/new", root .. "/" .. name))
+      scratch.replace(root .. "/" .. name, text .. "\n")
     end
   end
 
