@@ -47,10 +47,14 @@ function Machine:drop_packets_from(senders)
     self.id, "type filter hook input priority 0;", table.concat(rules, " "))
 end
 
---- Is a machine connected to the node of another one?
+--- Is the node of one machine connected to that of another? The connections of its supervisor do
+-- not count.
 function network.is_connected(machine, other)
-  return subprocess.output_of(("ip netns exec %s ss -tnH dst 10.9.0.%d:9001"):format(machine.id,
-    other.host)):find "ESTAB" ~= nil
+  local child = subprocess.output_of("LD_PRELOAD= pgrep -P " .. machine.node.pid):match "%d+"
+  local sockets = subprocess.output_of(
+    ("ip netns exec %s ss -tnpH state established dst 10.9.0.%d:9001"):format(machine.id,
+      other.host))
+  return child ~= nil and sockets:find("pid=" .. child .. ",", 1, true) ~= nil
 end
 
 --- Returns the lines of /etc/hosts for some machines.
