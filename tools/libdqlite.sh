@@ -17,8 +17,7 @@ readonly source_dir=libdqlite/source exports=tools/libdqlite_exports.h
 readonly tarball=$source_dir/$file apt_helper=/usr/lib/apt/apt-helper
 # A container may share this tree, and cannot use a library that was built for the host.
 system=$({ . /etc/os-release && echo "${VERSION_CODENAME:-${ID:-}${VERSION_ID:-}}"; } 2>/dev/null | tr -cd a-z0-9.)
-# 3.0.0 used this name, with the "-1", so its copy stays in use until it is rebuilt.
-readonly copy=libdqlite/$version-1-$system-$HOSTTYPE
+readonly copy=libdqlite/$version-$system-$HOSTTYPE
 
 # The URL of a mirror may contain a password.
 fail() {

@@ -17,8 +17,7 @@
  * identifies itself:
  *
  *   bits 8-15  the marker DQC_GUARDED
- *   bits 4-7   DQC_PROTECTIONS, which clients of 2.1.0 expect, plus
- *              DQC_GROUP_COMMIT if the node has that
+ *   bits 4-7   DQC_GROUP_COMMIT if the node has that; ignore the other bits
  *   bits 0-3   libdqlite version: 0 before 1.15, 1 before 1.17, 2 before
  *              1.18.2, or DQC_SINCE_1_18_2
  *
@@ -27,7 +26,6 @@
  * DQC_CONFIRM_READ. */
 #define DQC_GUARDED 0xD900
 #define DQC_FEATURES_SHIFT 4
-#define DQC_PROTECTIONS 7u
 #define DQC_GROUP_COMMIT 8u
 #define DQC_SINCE_1_18_2 3
 
@@ -64,8 +62,7 @@
 
 /* Error codes for such statements */
 #define DQC_LIST_REFUSED 1100 /* the list needs BEGIN and COMMIT */
-/* So do all lists on this connection. Nodes that are older than lists send the
- * same code, DQLITE_PARSE. */
+/* So do all lists on this connection. */
 #define DQC_ALL_LISTS_REFUSED 1005
 #define DQC_CONSTRAINT_REQUIRED (19 | 128 << 8) /* extends SQLITE_CONSTRAINT */
 

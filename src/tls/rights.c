@@ -1,8 +1,8 @@
 /* Reads the rights in a certificate (docs/security.md).
  *
  * The rights are stored in a Netscape comment extension that is marked
- * critical. Software that does not enforce them, such as older nodes, Go nodes
- * and all clients, therefore rejects the certificate. */
+ * critical. Software that does not enforce them, such as unguarded nodes and
+ * all clients, therefore rejects the certificate. */
 #include <string.h>
 #include <time.h>
 

@@ -1,6 +1,6 @@
 --- Verifies that an INSERT's `last_insert_id` belongs to that INSERT. Servers return the
 -- connection's most recent rowid, which is stale if the target is a view or a WITHOUT ROWID table,
--- or if ON CONFLICT updated an existing row. Our nodes say so themselves since 2.1.
+-- or if ON CONFLICT updated an existing row. A guarded node says so itself.
 -- @module dqlite.client.last_insert_id
 
 local core = require "dqlite.core"

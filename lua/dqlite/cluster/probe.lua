@@ -91,7 +91,7 @@ local function run_command(conn, text, timeout)
   if response then return name_rows(response.rows) end
   if not err.code or err.name == "SQLITE_PERM" then return nil, err end
   return nil, errors.new { kind = "unsupported", address = conn.address,
-    message = "the node does not support this: it is not guarded, or its lua-dqlite is too old" }
+    message = "the node does not support this: it is not guarded" }
 end
 
 --- Runs SHOW commands.

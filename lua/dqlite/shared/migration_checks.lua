@@ -128,8 +128,7 @@ end
 
 -- ---- references to missing tables in an unfinished run ----
 
--- The table exists only while an unfinished run has changed the number of such references. It is
--- separate from `dqlite_migrations`, in which 3.0.0 tolerates no other column or row.
+-- The table exists only while an unfinished run has changed the number of such references.
 local CREATE_RUN = [[
 CREATE TABLE main.dqlite_migration_run (
   missing_table TEXT NOT NULL,

@@ -114,8 +114,8 @@ end
 
 local IS_MAIN_FILE = { ["migration.sql"] = true, ["up.sql"] = true } -- Prisma and Drizzle; Diesel
 
--- Sorts one entry of a directory into `found`, which has the lists `files`, `nested` (the main
--- files of subdirectories), `unsupported` and `ignored`.
+-- Sorts one entry of a directory into `found`, which has the lists `files`, `unsupported` and
+-- `ignored`.
 local function classify(found, dir, name)
   local function add(list, path) found[list][#found[list] + 1] = path end
   local is_numbered = migration_list.split_name(name)
@@ -132,7 +132,7 @@ local function classify(found, dir, name)
   for _, each in ipairs(inner) do
     local kind, path = kind_of(each), name .. "/" .. each
     if is_numbered and IS_MAIN_FILE[each:lower()] then
-      add("nested", path)
+      add("files", path)
     elseif is_numbered and not has_main and kind ~= "data" then
       add("unsupported", path)
     elseif kind == "sql" or is_numbered and kind == "other" then
@@ -162,15 +162,6 @@ local function read_files(dir, found)
     local done, err = add_file(list, taken, dir, name)
     if not done then return nil, err end
   end
-  for _, name in ipairs(found.nested) do
-    local other = taken[migration_list.split_name(name)]
-    if other and not other.name:find "/" then -- 2.1.0 may have applied the file, and not this one
-      found.unsupported[#found.unsupported + 1] = name
-    else
-      local done, err = add_file(list, taken, dir, name)
-      if not done then return nil, err end
-    end
-  end
   for _, name in ipairs(found.unsupported) do
     local version = migration_list.split_name(name)
     if not (taken[version] and taken[version].checksum == migration_list.EMPTY) then
@@ -189,7 +180,7 @@ end
 function migration_list.read(dir, warn)
   local names, err = list_files(dir)
   if not names then return nil, err end
-  local found = { files = {}, nested = {}, unsupported = {}, ignored = {} }
+  local found = { files = {}, unsupported = {}, ignored = {} }
   for _, name in ipairs(names) do classify(found, dir, name) end
   local list, failed = read_files(dir, found)
   if not list then return nil, failed end

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# run.sh RELEASE: builds version 3.5.0 and this tree on that release of Debian, and runs rolling.lua.
-# Then 3.5.0 gets the private copy too, and shares a cluster whose tenants come and go.
+# run.sh RELEASE: builds the last release and this tree on that release of Debian, and runs rolling.lua.
+# Then the last release gets the private copy too, and shares a cluster whose tenants come and go.
 # `make libdqlite` runs in a copy of the tree, so other suites keep their library.
 set -eu
 cd "$(dirname "$0")/../../.."
@@ -8,7 +8,8 @@ dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 trap 'exit 143' HUP INT TERM
 
-git archive --prefix=earlier/ dbb5e7f3 | tar -xC "$dir"
+readonly last_release=515a6f02
+git archive --prefix=earlier/ $last_release | tar -xC "$dir"
 for name in private system; do tar -xC "$dir" -f "$(tools/dist.sh "$dir/$name.tar.gz")"; done
 DEBIAN_BUILD=$dir CFLAGS=-O0 LUA=lua5.4 LIBDQLITE='' spec/support/in_debian.sh "$1" bash -ec '
   cd build/private && make libdqlite

@@ -59,9 +59,8 @@ describe("C modules", function()
   end)
 
   it("without a version lead to an error", function()
-    assert.match("dqlite%.core is too old to report its version",
-      refusal("dqlite", "dqlite.core", "{}"))
-    assert.match("dqlite%.core is too old", refusal("dqlite", "dqlite.core", "true"))
+    assert.match("dqlite%.core is version unknown", refusal("dqlite", "dqlite.core", "{}"))
+    assert.match("dqlite%.core is version unknown", refusal("dqlite", "dqlite.core", "true"))
   end)
 
   it("of the node are checked, too", function()

@@ -19,7 +19,7 @@
  * the previous id (docs/internals/protocol.md 2.4). So a changed id is always
  * reported. One that may be a repeat is reported if the table is known to
  * assign rowids, omitted if it is known not to, and otherwise flagged with
- * id_in_doubt for Lua to resolve. Nodes since 2.1 say whether it is new. */
+ * id_in_doubt for Lua to resolve. A guarded node says whether it is new. */
 static bool record_insert_id(struct dql_session *s, uint32_t flags, int64_t id)
 {
   bool may_be_old =

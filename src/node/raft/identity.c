@@ -36,7 +36,7 @@ uint64_t dqn_identity_get(const struct dqn_identity *identity)
 }
 
 /* The file has the identity twice, so that damage does not pass for another
- * cluster. 2.1.0 wrote it once, and reads only the first. */
+ * cluster. */
 #define FILE_BYTES (2 * DQC_WORD)
 
 static void format_path(char path[DQN_IDENTITY_PATH_SIZE], const char *dir)
@@ -60,25 +60,23 @@ static int store(const char *path, uint64_t value)
   return error;
 }
 
-static uint64_t load(const char *path, ssize_t *size)
+static uint64_t load(const char *path)
 {
   uint8_t bytes[FILE_BYTES];
   int fd = open(path, O_RDONLY | O_CLOEXEC);
-  *size = fd < 0 ? 0 : read(fd, bytes, sizeof bytes);
-  if (fd >= 0) close(fd);
-  bool is_intact =
-      *size == DQC_WORD || (*size == FILE_BYTES &&
-                            dqc_load64(bytes) == dqc_load64(bytes + DQC_WORD));
-  return is_intact && dqn_is_identity(dqc_load64(bytes)) ? dqc_load64(bytes)
-                                                         : 0;
+  if (fd < 0) return 0;
+  ssize_t size = read(fd, bytes, sizeof bytes);
+  close(fd);
+  if (size != FILE_BYTES) return 0;
+  uint64_t value = dqc_load64(bytes), copy = dqc_load64(bytes + DQC_WORD);
+  return value == copy && dqn_is_identity(value) ? value : 0;
 }
 
 uint64_t dqn_identity_read(const char *dir)
 {
   char path[DQN_IDENTITY_PATH_SIZE];
-  ssize_t size;
   format_path(path, dir);
-  return load(path, &size);
+  return load(path);
 }
 
 int dqn_identity_write(const char *dir, uint64_t value)
@@ -101,9 +99,6 @@ void dqn_identity_adopt(struct dqn_identity *identity, uint64_t value)
 
 void dqn_identity_load(struct dqn_identity *identity, const char *dir)
 {
-  ssize_t size;
   format_path(identity->path, dir);
-  identity->value = load(identity->path, &size);
-  if (identity->value && size != FILE_BYTES)
-    store(identity->path, identity->value);
+  identity->value = load(identity->path);
 }
