@@ -4,8 +4,8 @@ local pictures = require "bench.support.pictures"
 local scratch = require "spec.support.scratch"
 
 local RESULTS = scratch.read "docs/internals/benchmark-results.md" .. "\n## "
-local SOURCE = ("%s, %s, commit %s."):format(RESULTS:match "Machine: ([^,]+, %d+ cores)",
-  RESULTS:match "Date: (%S+)", RESULTS:match "Commit: (%x+)")
+local SOURCE = ("%s, %s."):format(RESULTS:match "Machine: ([^,]+, %d+ cores)",
+  RESULTS:match "Date: (%S+)")
 local OURS = "lua-dqlite"
 
 local WORKLOADS = {

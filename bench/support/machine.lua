@@ -35,13 +35,12 @@ function machine.file_system(dir)
       name:find "^loop" and ", on a loop device" or "") }
 end
 
---- Returns a Markdown list with the date, the commit, the hardware and the software versions.
+--- Returns a Markdown list with the date, the hardware and the software versions.
 function machine.describe()
   local output_of = machine.output_of
   local packages = output_of("dpkg-query -W -f '${Package} ${Version}, ' " .. PACKAGES)
   return table.concat({
     "* Date: " .. os.date "!%Y-%m-%d",
-    "* Commit: " .. output_of "git rev-parse --short HEAD",
     "* libdqlite: " .. require "dqlite.node.library".release,
     ("* Machine: %s, %s cores, %s GB of memory, Linux %s"):format(
       output_of "sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -n 1", output_of "nproc",
