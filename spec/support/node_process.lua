@@ -15,7 +15,6 @@ end
 
 local dir, address, id, bind = arg[1], arg[2], arg[3], arg[6]
 local latency, entries = tonumber(arg[4] or ""), tonumber(arg[5] or "")
-local extension = os.getenv "DQLITE_EXTENSIONS"
 if not address then fail "usage: node_process.lua DIR ADDRESS [ID [LATENCY [ENTRIES [BIND]]]]" end
 
 local server, err = node.new {
@@ -25,7 +24,7 @@ local server, err = node.new {
   latency = latency,
   bind_address = bind,
   memory_limit = tonumber(os.getenv "DQLITE_MEMORY_LIMIT" or ""),
-  extensions = extension and { extension },
+  extensions = { os.getenv "DQLITE_EXTENSIONS" },
   snapshot = entries and { threshold = entries, trailing = entries },
 }
 if not server then fail(err) end
