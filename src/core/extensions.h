@@ -17,7 +17,7 @@
  * identifies itself:
  *
  *   bits 8-15  the marker DQC_GUARDED
- *   bits 4-7   DQC_GROUP_COMMIT if the node has that; ignore the other bits
+ *   bits 4-7   DQC_GROUP_COMMIT if the node has that; 3.6.1 also sets bits 4-6
  *   bits 0-3   libdqlite version: 0 before 1.15, 1 before 1.17, 2 before
  *              1.18.2, or DQC_SINCE_1_18_2
  *
