@@ -9,9 +9,10 @@ description = {
   detailed = [[
 The modules `dqlite.app` and `dqlite.node`, which run a dqlite node (SQLite
 replicated by Raft) in a Lua program or for the `luadqlite node` command.
-Requires Linux, libdqlite 1.11.1 or newer, SQLite and libuv (Debian:
-libdqlite-dev, libsqlite3-dev, libuv1-dev). For production, run `make libdqlite`
-first: the rock then includes a private copy of libdqlite 1.18.7 (LGPL).]],
+Requires Linux, libdqlite 1.11.1 or newer, SQLite, libuv and LZ4 (Debian:
+libdqlite-dev, libsqlite3-dev, libuv1-dev, liblz4-dev). For production, run
+`make libdqlite` first: the rock then includes a private copy of libdqlite
+1.18.7 (LGPL).]],
   homepage = "https://github.com/lua-dqlite/lua-dqlite",
   license = "MIT",
   maintainer = "lua-dqlite authors",
@@ -40,12 +41,12 @@ build = {
     PACKAGE = "node",
     MODULE = "node_core",
     LIBRARY = "dqlite",
-    OTHERS = "-lsqlite3 -luv -ldl",
+    OTHERS = "-lsqlite3 -luv -llz4 -ldl",
     NEEDED_DIR = "$(DQLITE_DIR)",
     NEEDED_INCDIR = "$(DQLITE_INCDIR)",
     NEEDED_LIBDIR = "$(DQLITE_LIBDIR)",
-    NEEDS = "lua-dqlite-node needs libdqlite 1.11.1 or newer, SQLite and libuv: install them"
-      .. " (Debian: libdqlite-dev libsqlite3-dev libuv1-dev), or say where they are"
+    NEEDS = "lua-dqlite-node needs libdqlite 1.11.1 or newer, SQLite, libuv and LZ4: install them"
+      .. " (Debian: libdqlite-dev libsqlite3-dev libuv1-dev liblz4-dev), or say where they are"
       .. " (DQLITE_DIR=/prefix)",
   },
 }

@@ -11,10 +11,10 @@ echo "$2"
 case $1 in
   cc) packages 'gcc libc6-dev' build-base gcc gcc 'gcc   # or: xcode-select --install' ;;
   dqlite)
-    packages 'libdqlite-dev libsqlite3-dev libuv1-dev' \
-      'dqlite-dev sqlite-dev libuv-dev linux-headers' \
-      'sqlite-devel libuv-devel   # and build libdqlite from source' \
-      'dqlite sqlite libuv' '' | sed '$s/.*/  brew: not available; nodes run only on Linux/'
+    packages 'libdqlite-dev libsqlite3-dev libuv1-dev liblz4-dev' \
+      'dqlite-dev sqlite-dev libuv-dev lz4-dev linux-headers' \
+      'sqlite-devel libuv-devel lz4-devel   # and build libdqlite from source' \
+      'dqlite sqlite libuv lz4' '' | sed '$s/.*/  brew: not available; nodes run only on Linux/'
     ;;
   openssl) packages libssl-dev openssl-dev openssl-devel openssl openssl@3 ;;
   argparse)

@@ -62,6 +62,7 @@ for_any_build() {
   need_compiler
   need 'SQLite 3.37 or newer, with its headers' has_header sqlite3.h 'SQLITE_VERSION_NUMBER >= 3037000'
   need 'libuv 1.34 or newer, with its headers' has_header uv.h 'UV_VERSION_HEX >= 0x012200'
+  need 'LZ4 1.7.1 or newer, with its headers' has_header lz4frame.h
   need pkg-config type "${PKG_CONFIG:-pkg-config}"
 }
 
@@ -70,13 +71,12 @@ for_libdqlite() {
   local name
   for name in sqlite3 libuv liblz4; do COMPILE+=" $(${PKG_CONFIG:-pkg-config} --cflags $name 2>/dev/null)"; done
   for_any_build
-  need 'LZ4 1.7.1 or newer, with its headers' has_header lz4frame.h
 }
 
 for_demo() {
   for_any_build
   need_lua
-  need 'libdqlite 1.11.1 or newer, with its headers; `make libdqlite` builds it, given LZ4 1.7.1 or newer' \
+  need 'libdqlite 1.11.1 or newer, with its headers; `make libdqlite` builds it' \
     has_header dqlite.h 'DQLITE_VERSION_NUMBER >= 11000'
 }
 
@@ -93,7 +93,6 @@ for_test() {
 for_optional() {
   need 'sanitizers the ASan and UBSan libraries of the compiler' can_link -fsanitize=address,undefined
   need 'abi_test the headers of libmicrohttpd' has_header microhttpd.h
-  need 'abi_test the headers of LZ4' has_header lz4frame.h
   need 'luv_abi_test the headers of luv' has_header luv/lhandle.h
   need_nginx | sed 's/^/nginx /'
 }

@@ -17,7 +17,7 @@ uv_host_needs := $(LUA)-luv libuv openssl
 script_host_needs := $(LUA)-luv libuv
 # The Debian package for each name that pkg-config must know.
 debian_packages := $(LUA):lib$(LUA)-dev $(LUA)-luv:lua-luv-dev libuv:libuv1-dev \
-  openssl:libssl-dev dqlite:libdqlite-dev sqlite3:libsqlite3-dev
+  openssl:libssl-dev dqlite:libdqlite-dev sqlite3:libsqlite3-dev liblz4:liblz4-dev
 # The arguments of each program.
 scripts = $(addprefix scripts/,$(1:=.lua))
 uv_host_arguments := $(call scripts,reloads) $(STATES)
@@ -59,7 +59,7 @@ $(library): library
 
 # The programs load the copy of libdqlite from `make libdqlite`, if there is one.
 $(programs:%=$(out)/%): $(out)/%: $(out)/%.o $(parts:%=$(out)/%.o) $(library)
-	$(CC) $(CFLAGS) $(LDFLAGS) -o $@ $^ -ldqlite -lsqlite3 -luv $(call libs_of,$($*_needs)) \
+	$(CC) $(CFLAGS) $(LDFLAGS) -o $@ $^ -ldqlite -lsqlite3 -luv -llz4 $(call libs_of,$($*_needs)) \
 	  -lpthread -ldl -lm -Wl,-rpath,'$$ORIGIN/../dqlite/libdqlite'
 
 $(out)/%.o: %.c $(wildcard *.h) Makefile | library

@@ -1,15 +1,11 @@
-/* The node declares the parts of libmicrohttpd and liblz4 that it looks up at
- * run time. These declarations must agree with the libraries' own headers. */
+/* The node declares the part of libmicrohttpd that it looks up at run time.
+ * These declarations must agree with the library's own header. */
 #define _GNU_SOURCE
-#define LZ4F_STATIC_LINKING_ONLY /* the error codes */
 
 #include <dlfcn.h>
-#include <lz4frame.h>
 #include <microhttpd.h>
-#include <string.h>
 
 #include "node/lua/microhttpd.h"
-#include "node/storage/lz4.h"
 #include "support/check.h"
 
 #define CHECK_TYPE(ours, theirs)                                              \
@@ -56,31 +52,10 @@ static void microhttpd_soname_is_that_of_the_header(void)
   CHECK(dlopen(LIBRARY, RTLD_NOW | RTLD_NOLOAD));
 }
 
-static void lz4_constants_agree(void)
-{
-  size_t no_memory = -(size_t)LZ4F_ERROR_allocation_failed;
-  CHECK_EQ(DQN_LZ4_VERSION, LZ4F_VERSION);
-  CHECK_EQ(DQN_LZ4_GENERIC_ERROR, -(size_t)LZ4F_ERROR_GENERIC);
-  CHECK(LZ4F_isError(DQN_LZ4_GENERIC_ERROR));
-  CHECK(strstr(LZ4F_getErrorName(no_memory), DQN_LZ4_NO_MEMORY));
-}
-
-static void lz4_types_agree(void)
-{
-  struct dqn_lz4 lz4;
-  CHECK_TYPE(lz4.create, &LZ4F_createDecompressionContext);
-  CHECK_TYPE(lz4.free, &LZ4F_freeDecompressionContext);
-  CHECK_TYPE(lz4.decompress, &LZ4F_decompress);
-  CHECK_TYPE(lz4.is_error, &LZ4F_isError);
-  CHECK_TYPE(lz4.error_name, &LZ4F_getErrorName);
-}
-
 int main(void)
 {
   TEST(microhttpd_constants_agree());
   TEST(microhttpd_types_agree());
   TEST(microhttpd_soname_is_that_of_the_header());
-  TEST(lz4_constants_agree());
-  TEST(lz4_types_agree());
   return check_done();
 }

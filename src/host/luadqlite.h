@@ -13,8 +13,8 @@
  * directory, link libluadqlite.a before the libraries that it uses:
  *
  *     cc app.c -lluadqlite -llua5.4 -lm
- *     cc app.c -lluadqlite -lssl -lcrypto -llua5.4 -lm                 (with TLS)
- *     cc app.c -lluadqlite -ldqlite -lsqlite3 -luv -ldl -llua5.4 -lm   (with a node)
+ *     cc app.c -lluadqlite -lssl -lcrypto -llua5.4 -lm                       (with TLS)
+ *     cc app.c -lluadqlite -ldqlite -lsqlite3 -luv -llz4 -ldl -llua5.4 -lm   (with a node)
  *
  * The archive is built for one version of Lua (`make static LUA=lua5.4`) and
  * works with no other, except that LuaJIT and Lua 5.1 can share one. It is

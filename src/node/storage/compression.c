@@ -4,34 +4,13 @@
 
 #include <errno.h>
 #include <limits.h>
-#include <pthread.h>
+#include <lz4frame.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
-#include "node/storage/lz4.h"
-
 #define CHUNK_BYTES ((size_t)1 << 16)
-
-static struct dqn_lz4 lz4;
-
-/* This module depends on liblz4 through libdqlite. */
-static void find_lz4(void)
-{
-  static const char module[1];
-  lz4.create = dqn_resolve(module, "LZ4F_createDecompressionContext");
-  lz4.free = dqn_resolve(module, "LZ4F_freeDecompressionContext");
-  lz4.decompress = dqn_resolve(module, "LZ4F_decompress");
-  lz4.is_error = dqn_resolve(module, "LZ4F_isError");
-  lz4.error_name = dqn_resolve(module, "LZ4F_getErrorName");
-}
-
-static bool load_lz4(void)
-{
-  static pthread_once_t once = PTHREAD_ONCE_INIT;
-  pthread_once(&once, find_lz4);
-  return lz4.decompress != NULL;
-}
+#define GENERIC_ERROR ((size_t)-1) /* LZ4F_ERROR_GENERIC, as a result */
 
 /* ---- reading a whole file ---- */
 
@@ -45,7 +24,7 @@ struct reader {
 
 static bool has_ended(const struct reader *reader)
 {
-  return reader->rc == 0 || lz4.is_error(reader->rc);
+  return reader->rc == 0 || LZ4F_isError(reader->rc);
 }
 
 /* Returns 0 or an errno. */
@@ -53,10 +32,10 @@ static int feed(struct reader *reader, size_t size)
 {
   for (size_t at = 0; at < size && !has_ended(reader);) {
     size_t used = size - at, n = CHUNK_BYTES;
-    reader->rc = lz4.decompress(reader->context, reader->output, &n,
-                                reader->input + at, &used, NULL);
+    reader->rc = LZ4F_decompress(reader->context, reader->output, &n,
+                                 reader->input + at, &used, NULL);
     at += used;
-    if (reader->on_data && !lz4.is_error(reader->rc) &&
+    if (reader->on_data && !LZ4F_isError(reader->rc) &&
         !reader->on_data(reader->data, reader->output, n))
       return ECANCELED;
   }
@@ -70,23 +49,23 @@ static int read_all(struct reader *reader, int fd)
     int error = n < 0 ? errno : feed(reader, (size_t)n);
     if (error || n == 0) return error;
   }
-  return strstr(lz4.error_name(reader->rc), DQN_LZ4_NO_MEMORY) ? ENOMEM : 0;
+  return strstr(LZ4F_getErrorName(reader->rc), "allocation") ? ENOMEM : 0;
 }
 
 int dqn_read_frame(int fd, dqn_data_cb *on_data, void *data, bool *is_intact)
 {
-  if (!load_lz4()) return ENOTSUP;
   struct reader *reader = malloc(sizeof *reader);
   if (!reader) return ENOMEM;
   reader->context = NULL;
   reader->rc = 1;
   reader->on_data = on_data;
   reader->data = data;
-  int error = lz4.is_error(lz4.create(&reader->context, DQN_LZ4_VERSION))
+  int error = LZ4F_isError(LZ4F_createDecompressionContext(&reader->context,
+                                                           LZ4F_VERSION))
                   ? ENOMEM
                   : read_all(reader, fd);
   *is_intact = reader->rc == 0;
-  lz4.free(reader->context);
+  LZ4F_freeDecompressionContext(reader->context);
   free(reader);
   return error;
 }
@@ -101,19 +80,15 @@ static size_t decompress(LZ4F_dctx *context, void *output, size_t *output_size,
                          const LZ4F_decompressOptions_t *options)
 {
   size_t capacity = *output_size, available = *input_size;
-  load_lz4();
-  size_t rc =
-      lz4.decompress(context, output, output_size, input, input_size, options);
-  if (rc == 0 || lz4.is_error(rc)) return rc;
+  size_t rc = LZ4F_decompress(context, output, output_size, input, input_size,
+                              options);
+  if (rc == 0 || LZ4F_isError(rc)) return rc;
   /* INT_MAX is not the end of the buffer, but the most that one call gets. */
   bool is_too_long = *output_size == capacity && capacity != INT_MAX &&
                      *input_size < available;
   bool is_too_short = available == 0 && *output_size == 0;
-  return is_too_long || is_too_short ? DQN_LZ4_GENERIC_ERROR : rc;
+  return is_too_long || is_too_short ? GENERIC_ERROR : rc;
 }
-
-/* Only for DQN_HOOK: the node is not linked to liblz4. */
-extern __typeof__(*lz4.decompress) LZ4F_decompress;
 
 const struct dqn_hook dqn_compression_hooks[] = {
     DQN_HOOK(LZ4F_decompress, decompress),

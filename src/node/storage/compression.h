@@ -1,6 +1,5 @@
-/* Detects damage in compressed snapshots, with the liblz4 that libdqlite has
- * loaded. Each is one LZ4 frame, whose checksum is the only protection of the
- * data. Any thread may call these functions. */
+/* Detects damage in compressed snapshots. Each is one LZ4 frame, whose checksum
+ * is the only protection of the data. Any thread may call these functions. */
 #ifndef DQN_COMPRESSION_H
 #define DQN_COMPRESSION_H
 
