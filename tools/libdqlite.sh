@@ -17,7 +17,8 @@ readonly source_dir=libdqlite/source exports=tools/libdqlite_exports.h
 readonly tarball=$source_dir/$file apt_helper=/usr/lib/apt/apt-helper
 # A container may share this tree, and cannot use a library that was built for the host.
 system=$({ . /etc/os-release && echo "${VERSION_CODENAME:-${ID:-}${VERSION_ID:-}}"; } 2>/dev/null | tr -cd a-z0-9.)
-readonly copy=libdqlite/$version-$system-$HOSTTYPE
+# With another name, a tree that has built the copy would silently return to the system's library.
+readonly copy=libdqlite/$version-1-$system-$HOSTTYPE
 
 # The URL of a mirror may contain a password.
 fail() {

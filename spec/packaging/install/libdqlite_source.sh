@@ -94,7 +94,7 @@ step 'nor another file of that name' advises 'wrong checksum' fetch "$server/mir
 pin 1.0 && mv "$scratch"/{mirror,'a mirror'}
 step 'a local mirror' without_debian fetch "file://$scratch/a mirror"
 
-old=libdqlite/1.0-$(. /etc/os-release && echo "$VERSION_CODENAME")-$HOSTTYPE
+old=libdqlite/1.0-1-$(. /etc/os-release && echo "$VERSION_CODENAME")-$HOSTTYPE
 mkdir "$old" && cp tools/libdqlite_exports.h "$old" && touch "$old/libdqlite.so.0"
 step 'an outdated copy stays in use' test "$(tools/libdqlite.sh path)" = "$old"
 step 'a failed build' fails_with 'build failed' env CC=false tools/libdqlite.sh build
