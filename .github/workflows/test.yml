@@ -34,7 +34,11 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
-      - run: apt-get update && apt-get install -y make
+      - run: apt-get update && apt-get install -y make ca-certificates
+      # `make lint` installs lua-language-server with it.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       # This also checks that docs/api is up to date.
       - run: make lint
       - run: make layers
