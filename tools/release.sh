@@ -14,8 +14,8 @@ fail() {
 
 [ -n "$version" ] || fail 'specify the version: make release VERSION=1.2.3'
 grep -qF "VERSION \"$version\"" src/lua/version.h || fail 'src/lua/version.h has a different version'
-grep -qE "^## \[?${version//./\\.}\]?( |$)" CHANGELOG.md ||
-  fail "CHANGELOG.md has no heading for $version"
+grep -qE "^## ${version//./\\.} - [0-9]" CHANGELOG.md ||
+  fail "CHANGELOG.md has no heading for $version with a date"
 [[ $(head -n 1 debian/changelog) == *"($version)"* ]] ||
   fail 'debian/changelog has a different version'
 git rev-parse HEAD >/dev/null || fail 'a release must be built in a git clone'

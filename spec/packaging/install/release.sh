@@ -7,7 +7,6 @@ readonly tarball=$1 dir=$2
 
 commit() {
   cd "$scratch"/lua-dqlite-* && rm -f MANIFEST && pin 1.0 &&
-    sed -i "s/^## \[\?Unreleased.*/## $version/" CHANGELOG.md &&
     git init -q && git add . && git -c user.name=x -c user.email=x commit -q -m x
 }
 

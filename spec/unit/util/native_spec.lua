@@ -204,7 +204,6 @@ describe("the version", function()
   end)
 
   it("is the last released one in the changelog", function()
-    local title = read "CHANGELOG.md":match "\n## ([^\n]+)"
-    assert.is_true(title == "Unreleased" or title:find(native.VERSION, 1, true) == 1, title)
+    assert.equal(native.VERSION, read "CHANGELOG.md":match "\n## (%S+) %- %d")
   end)
 end)
