@@ -8,30 +8,33 @@ local Authority = {}
 Authority.__index = Authority
 
 --- Creates a certificate authority and the nodes' certificate in a new directory.
-function authority.new(dir)
-  local self = setmetatable({ dir = dir }, Authority)
+-- @tparam string dir
+-- @tparam[opt] string checkout another version, whose command is used until that field is cleared
+function authority.new(dir, checkout)
+  local self = setmetatable({ dir = dir, checkout = checkout }, Authority)
   self:run()
   return self
 end
 
 --- Returns the command line of `luadqlite certificates` with these arguments.
 function Authority:command(...)
-  return subprocess.lua_command("bin/luadqlite", "certificates", self.dir, ...)
-end
-
-local function succeed(command)
-  local output = subprocess.output_of(("(%s) 2>&1; echo status $?"):format(command))
-  return (assert(output:match "^(.*)status 0\n$", output))
+  return subprocess.luadqlite(self.checkout, "certificates", self.dir, ...)
 end
 
 --- Runs that command, which must succeed. Returns its output and warnings.
 function Authority:run(...)
-  return succeed(self:command(...))
+  return subprocess.succeed(self:command(...))
 end
 
 --- Runs a shell script in the directory. It must succeed.
 function Authority:shell(script)
-  return succeed(("set -e; cd %s; %s"):format(self.dir, script))
+  return subprocess.succeed(("set -e; cd %s; %s"):format(self.dir, script))
+end
+
+--- Copies the directory, and returns an authority for the copy that uses this tree's command.
+function Authority:copy(dir)
+  self:shell("cp -a . " .. subprocess.quote(dir))
+  return setmetatable({ dir = dir }, Authority)
 end
 
 function Authority:read(file)
@@ -64,7 +67,7 @@ end
 function Authority:run_as(name, addresses, ...)
   return subprocess.output_of(("DQLITE_CLUSTER=%s %s %s 2>&1; echo status $?"):format(
     table.concat(addresses, ","), self:variables(name),
-    subprocess.lua_command("bin/luadqlite", ...)))
+    subprocess.luadqlite(self.checkout, ...)))
 end
 
 local SETTINGS = [[

@@ -27,6 +27,13 @@ function subprocess.output_of(command)
   return text
 end
 
+--- Runs a shell command, and raises its output if it fails.
+-- @treturn string its output, including standard error
+function subprocess.succeed(command)
+  local output = subprocess.output_of(("(%s) 2>&1; echo status $?"):format(command))
+  return (assert(output:match "^(.*)status 0\n$", output))
+end
+
 --- Returns the command line that runs a Lua program with this library.
 -- @tparam string ... the program's file and its arguments
 function subprocess.lua_command(...)
@@ -40,9 +47,12 @@ end
 
 --- Returns the command line of `luadqlite`.
 -- @tparam[opt] string checkout the path of another version, built for Lua 5.4
-function subprocess.luadqlite(checkout)
-  if not checkout then return subprocess.lua_command "bin/luadqlite" end
-  return ("%s %s/bin/luadqlite"):format(subprocess.lua_of(checkout), checkout)
+-- @tparam string ... its arguments
+function subprocess.luadqlite(checkout, ...)
+  if not checkout then return subprocess.lua_command("bin/luadqlite", ...) end
+  local words = { checkout .. "/bin/luadqlite", ... }
+  for i, word in ipairs(words) do words[i] = subprocess.quote(word) end
+  return subprocess.lua_of(checkout) .. " " .. table.concat(words, " ")
 end
 
 --- Returns the command for a Lua that uses the modules of another built version.
