@@ -1,20 +1,39 @@
 #!/usr/bin/env bash
-# run.sh RELEASE: builds the last release and this tree on that release of Debian, and runs rolling.lua.
-# Then the last release gets the private copy too, and shares a cluster whose tenants come and go.
-# `make libdqlite` runs in a copy of the tree, so other suites keep their library.
+# run.sh RELEASE: builds the last release and this tree on that release of Debian, each with the system's
+# libdqlite and with the private copy. Then this tree replaces the last release
+# in a running cluster, and shares with it a cluster whose tenants come and go.
+# `make libdqlite` runs in copies of the tree, so other suites keep their library.
 set -eu
 cd "$(dirname "$0")/../../.."
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 trap 'exit 143' HUP INT TERM
 
-readonly last_release=515a6f02
-git archive --prefix=earlier/ $last_release | tar -xC "$dir"
-for name in private system; do tar -xC "$dir" -f "$(tools/dist.sh "$dir/$name.tar.gz")"; done
-DEBIAN_BUILD=$dir CFLAGS=-O0 LUA=lua5.4 LIBDQLITE='' spec/support/in_debian.sh "$1" bash -ec '
-  cd build/private && make libdqlite
-  for name in earlier private system; do make -C ../$name -j "$(nproc)" all spec-modules >/dev/null; done
-  eval "$(make -s env)"
-  lua5.4 spec/faults/upgrade/rolling.lua /src/build/{earlier,system,private}
-  cp -a libdqlite ../earlier && make -C ../earlier -j "$(nproc)" all >/dev/null
-  MIXED=/src/build/earlier SCALE=6 lua5.4 spec/support/run_specs.lua spec/live/node/tenants_spec.lua'
+readonly release=$1 last_release=515a6f02 run_specs='lua5.4 spec/support/run_specs.lua'
+export DEBIAN_BUILD=$dir CFLAGS=-O0 LUA=lua5.4 LIBDQLITE=''
+for name in system private; do
+  git archive --prefix=earlier-$name/ $last_release | tar -xC "$dir"
+  tar -xC "$dir" -f "$(tools/dist.sh "$dir/$name.tar.gz")"
+done
+
+# Each version builds its own private copy, since they may differ in its name and in its version.
+spec/support/in_debian.sh "$release" bash -ec '
+  cd build
+  make -C private libdqlite
+  mkdir earlier-private/libdqlite && cp -a private/libdqlite/source earlier-private/libdqlite
+  make -C earlier-private libdqlite
+  for name in {earlier-,}{system,private}; do make -C $name -j "$(nproc)" all spec-modules >/dev/null; done
+  touch built'
+[ -e "$dir/built" ] || exit 0 # in_debian.sh has reported a skip
+
+suites=()
+suite() { # TITLE TREE COMMAND
+  local script="cd build/$2 && eval \"\$(make -s env)\" && $3"
+  suites+=("alone:$1=spec/support/in_debian.sh $release bash -c ${script@Q}")
+}
+
+suite 'rolling upgrade' private \
+  'lua5.4 spec/faults/upgrade/rolling.lua /src/build/{earlier-system,system,private}'
+suite 'tenants in a mixed cluster' private \
+  "MIXED=/src/build/earlier-private SCALE=6 $run_specs spec/live/node/tenants_spec.lua"
+spec/support/run_suites.sh ${V:+-v} "${suites[@]}"
