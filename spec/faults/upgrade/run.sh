@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # run.sh RELEASE: builds the last release and this tree on that release of Debian, each with the system's
-# libdqlite and with the private copy. Then this tree replaces the last release
-# in a running cluster, and shares with it a cluster whose tenants come and go.
+# libdqlite and with the private copy. Then this tree opens what the last release has stored, replaces
+# it in a running cluster, and shares with it a cluster whose tenants come and go.
 # `make libdqlite` runs in copies of the tree, so other suites keep their library.
 set -eu
 cd "$(dirname "$0")/../../.."
@@ -32,6 +32,12 @@ suite() { # TITLE TREE COMMAND
   suites+=("alone:$1=spec/support/in_debian.sh $release bash -c ${script@Q}")
 }
 
+for from in system private; do
+  for to in system private; do
+    suite "stored data, from $from to $to" $to "EARLIER=/src/build/earlier-$from \
+      EARLIER_LIBDQLITE=$from OWN_LIBDQLITE=$to $run_specs spec/faults/upgrade/stored_data.lua"
+  done
+done
 suite 'rolling upgrade' private \
   'lua5.4 spec/faults/upgrade/rolling.lua /src/build/{earlier-system,system,private}'
 suite 'tenants in a mixed cluster' private \
