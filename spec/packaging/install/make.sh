@@ -52,6 +52,11 @@ of_both() {
   run_make install "$other" PREFIX="$prefix" && run_make uninstall "$other" PREFIX="$prefix"
 }
 
+install_without() { # HEADER
+  rm -rf "$scratch/headers" && install -D /dev/stdin "$scratch/headers/$1" <<<'#error' &&
+    run_make install "$lua" PREFIX="$prefix" BUILD="$scratch/partial" CFLAGS=-O0 CPPFLAGS="-I$scratch/headers"
+}
+
 # mix: makes an installation with the C module for the other Lua
 mix() {
   cp -r "$prefix" "$mixed"
@@ -135,6 +140,9 @@ step 'a program in C with both' compile "$lua-dqlite-node $lua-dqlite-tls" -DNOD
 step 'the same with CMake' with_cmake "$lua-dqlite-node $lua-dqlite-tls" '-DNODE -DTLS'
 step 'the quick start in it' hosted_with_node cmade
 step "installing and uninstalling for $other changes nothing" leaves_alone of_both
+for header in lz4frame.h openssl/ssl.h; do
+  step "without $header, an upgrade is refused" leaves_alone fails_with 'cannot be built' install_without $header
+done
 step 'Lua files of another version are told' fails_with 'are version 99.0, but the C module dqlite.core' \
   installed "$lua" "$prefix" "$lua" -e 'require "dqlite.util.native".VERSION = "99.0"; require "dqlite"'
 step 'a C module for another Lua' mix
