@@ -74,6 +74,7 @@ end
 
 local function read_items(module, source)
   local comment
+  source = source:gsub("\n%-%-%-@[^\n]*", "") -- the annotations for the type checker
   for line in (source .. "\n"):gmatch "(.-)\n" do
     if line:find(comment and "^%-%-" or "^%-%-%- ") then
       comment = (comment or "") .. "\n" .. line

@@ -13,7 +13,8 @@ status=0
 
 # new_files PATTERN: prints the files with such a name that are not older ones
 new_files() {
-  comm -23 <(find bench examples library lua spec src tools -type f -name "$1" | sort) \
+  comm -23 <(find . -regex '\./\(\..*\|build\|libdqlite\|lua_modules\)' -prune -o \
+    -type f -name "$1" -printf '%P\n' | sort) \
     <(awk '!/^#/ { print $1 }' tools/older_files.txt | sort)
 }
 
@@ -21,14 +22,15 @@ new_files() {
 
 readonly module_paths='"runtime.path": ["lua/?.lua", "lua/?/init.lua", "?.lua"], "runtime.pathStrict": true'
 # luacheck knows the globals of each Lua, and those of nginx and busted.
-readonly globals='"undefined-global", "lowercase-global", "deprecated"'
-readonly source_settings='"workspace.library": ["../modules", "../definitions"],
-  "diagnostics.disable": ['$globals']'
+# No annotation says that a function returns either a value or an error, so checks for nil are false alarms.
+readonly disabled='"undefined-global", "lowercase-global", "deprecated", "need-check-nil"'
+readonly source_settings='"workspace.library": ["../modules", "../definitions", "${3rd}/luv/library"],
+  "diagnostics.disable": ['$disabled']'
 # Specs reach past the public API, and break its contracts on purpose. They also have another `assert`.
 readonly spec_settings='"workspace.library": ["../modules"], "runtime.builtin": { "basic": "disable" },
-  "diagnostics.disable": ['$globals', "assign-type-mismatch", "cast-local-type", "discard-returns",
-    "duplicate-set-field", "inject-field", "missing-fields", "missing-parameter", "need-check-nil",
-    "param-type-mismatch", "redundant-parameter"]'
+  "diagnostics.disable": ['$disabled', "assign-type-mismatch", "cast-local-type", "discard-returns",
+    "duplicate-set-field", "inject-field", "missing-fields", "missing-parameter", "param-type-mismatch",
+    "redundant-parameter"]'
 
 # diagnose SETTINGS FILE...: the checker takes no list of files, so it gets a workspace with copies of
 # these. The other modules are its library, which it reads for their types but does not report on.
@@ -48,10 +50,11 @@ diagnose() {
   fi
 }
 
-require_annotations() { # FILE...
+# require_annotations FILE...: examples are exempt, since they show programs as users write them
+require_annotations() {
   local file
   for file; do
-    if grep -qE '^(local )?function ' "$file" && ! grep -q -e '---@' "$file"; then
+    if [[ $file != examples/* ]] && grep -qw function "$file" && ! grep -q -e '---@' "$file"; then
       echo "$file has no type annotations, such as ---@param (DEVELOPMENT.md, Checks for new code)."
       status=1
     fi

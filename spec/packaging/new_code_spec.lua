@@ -35,7 +35,7 @@ describe("the check of new code", function()
   before_each(function()
     tree = scratch.new()
     assert.equal("", shell(([[
-      cp -R Makefile .clang-tidy compile_flags.txt config.ld bench examples library lua spec src \
+      cp -R Makefile .clang-tidy compile_flags.txt config.ld bench docs library lua spec src \
         tools %s && cd %s && find * -type f >list && mv list tools/older_files.txt]])
       :format(tree.path, tree.path)))
   end)
@@ -72,22 +72,54 @@ describe("the check of new code", function()
     assert.matches("\nstatus 1\n$", output)
   end)
 
-  it("fails for a misspelled field alone", function()
+  it("accepts the usual `nil, err`, private fields and luv's types", function()
+    assert.equal("status 0\n", check("lua", { ["lua/dqlite/pool/usual.lua"] = [[
+      ---@class dqlite.Error
+      ---@field planted? string
+
+      ---@param timer uv.uv_timer_t
+      ---@param err dqlite.Error
+      ---@return integer? ms
+      ---@return dqlite.Error? err
+      local function due_in(timer, err)
+        if err.planted then return nil, err end
+        return timer:get_due_in()
+      end
+
+      return function(timer, cause)
+        local ms, err = due_in(timer, cause)
+        return ms or err.message
+      end]] }))
+  end)
+
+  it("fails for a misspelled field alone, in any folder", function()
     assert.matches("`is_urgant`.*\nstatus 1\n$", check("lua", {
       ["lua/dqlite/pool/record.lua"] = RECORD,
-      ["lua/dqlite/pool/user.lua"] = 'return require "dqlite.pool.record"().is_urgant',
+      ["user.lua"] = 'return require "dqlite.pool.record"().is_urgant',
     }))
   end)
 
   it("fails for missing annotations alone", function()
     assert.matches("no type annotations[^\n]*\nstatus 1\n$", check("lua",
-      { ["tools/untyped.lua"] = "local function same(x) return x end return same" },
+      { ["tools/untyped.lua"] = "return function(x) return x end" },
       "echo 'exit 0' >tools/language_server.sh"))
   end)
 
   it("fails if lua-language-server has an internal error", function()
     assert.equal("stack traceback:\nstatus 1\n", check("lua", { ["lua/record.lua"] = RECORD },
       "echo 'echo stack traceback:' >tools/language_server.sh"))
+  end)
+
+  it("leaves the reference and the definitions of an annotated module unchanged", function()
+    assert.equal("", shell(([[set -e; export BUILD=$(realpath "${BUILD:-build}"); cd %s
+      eval "$(make -s env LUA=lua5.4)"
+      lua5.4 library/generate.lua before
+      sed -i 's/^function /---@param x integer\n&/; s/^local policy =/---@class x\n&/' %s
+      grep -q -e ---@param %s || echo nothing was annotated
+      lua5.4 library/generate.lua after
+      make SETUP=true BUILD=build build/reference >log 2>&1 || cat log
+      diff <(sort before/*) <(sort after/*); diff -r docs/api build/reference]])
+      :format(tree.path, "lua/dqlite/policy.lua", "lua/dqlite/policy.lua")))
   end)
 
   local FAULTS_IN_C = {
