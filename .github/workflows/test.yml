@@ -33,8 +33,12 @@ jobs:
     container: debian:12
     timeout-minutes: 30
     steps:
+      - run: apt-get update && apt-get install -y make ca-certificates git
+      # The list of older files is compared with the history.
       - uses: actions/checkout@v5
-      - run: apt-get update && apt-get install -y make ca-certificates
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$PWD"
       # `make lint` installs lua-language-server with it.
       - uses: mamba-org/setup-micromamba@v2
         with:
