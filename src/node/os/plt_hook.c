@@ -121,8 +121,9 @@ void *dqn_find_export(const void *library, const char *name)
   return symbol;
 }
 
-/* With musl, RTLD_DEFAULT does not cover the dependencies of a Lua module. */
-void *dqn_resolve(const void *library, const char *name)
+/* Prefers a global definition, as the dynamic linker does. With musl,
+ * RTLD_DEFAULT does not cover the dependencies of a Lua module. */
+static void *resolve(const void *library, const char *name)
 {
   void *symbol = dlsym(RTLD_DEFAULT, name);
   return symbol ? symbol : dqn_find_export(library, name);
@@ -174,7 +175,7 @@ void *dqn_find_import(const void *address, const char *wanted)
      * code that looks the function up. */
     uintptr_t value = (uintptr_t)*entry;
     return value >= library.start && value < library.end
-               ? dqn_resolve(address, name)
+               ? resolve(address, name)
                : *entry;
   }
   return NULL;

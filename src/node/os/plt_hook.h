@@ -36,9 +36,6 @@ struct dqn_hook {
  * state that loaded this module. */
 void *dqn_find_export(const void *library, const char *name);
 
-/* The same, but prefers a global definition, as the dynamic linker does. */
-void *dqn_resolve(const void *library, const char *name);
-
 /* Returns the function that the library calls under this name, or NULL if it
  * imports none. `library` is any address inside the library. */
 void *dqn_find_import(const void *library, const char *name);
