@@ -1,4 +1,5 @@
---- Machines with names: network namespaces, beside the one of with_network.sh. Each runs one node.
+--- Machines with names: network namespaces, beside the one of with_network.sh. Each runs one node,
+-- which may do without TLS.
 local leashed = require "spec.support.leashed"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
@@ -82,12 +83,13 @@ end
 -- @string variables of its environment, as for the program env
 -- @string ... its arguments
 function Machine:start(log, variables, ...)
-  self.node = leashed.start(command_at(self, variables, "node", ...), log)
+  self.node = leashed.start(command_at(self, "DQLITE_INSECURE=1 " .. variables, "node", ...), log)
 end
 
 --- Starts the node with any command line.
 function Machine:spawn(command, log)
-  self.node = leashed.start(("ip netns exec %s %s"):format(self.id, command), log)
+  self.node = leashed.start(("ip netns exec %s env DQLITE_INSECURE=1 %s"):format(self.id, command),
+    log)
 end
 
 --- Sends a signal, such as "STOP", to all processes of a machine.

@@ -130,7 +130,8 @@ local function run()
   local i = 1
   while i <= #lines do i = add(i) + 1 end
 
-  _G.page, _G.node = page, assert(node.new { dir = "/run/node", address = "10.0.0.1:9001" })
+  _G.page = page
+  _G.node = assert(node.new { dir = "/run/node", address = "10.0.0.1:9001", insecure = true })
   assert(_G.node:start())
   local source = table.concat(code, "\n")
   assert(load(source, "@" .. path))()

@@ -6,8 +6,8 @@ local errors = require "dqlite.error"
 local output = require "dqlite.command.output"
 local watchdog = require "dqlite.command.watchdog"
 
-local math, os, table, ipairs, pcall, require, select, tonumber =
-  math, os, table, ipairs, pcall, require, select, tonumber
+local math, os, table, error, ipairs, pcall, require, select, tonumber =
+  math, os, table, error, ipairs, pcall, require, select, tonumber
 
 local POLL_SECONDS = 0.1
 
@@ -53,7 +53,8 @@ local OPTIONS = {
 local EXAMPLES = [[
 Each option has an environment variable, such as DQLITE_BIND_ADDRESS for --bind-address.
 
-Example for the first of three machines (on the others, change only --address):
+A node that other machines can reach needs TLS: `luadqlite certificates` creates the files, and
+shows the variables to set. Then, on the first of three machines (on the others, change --address):
    luadqlite node --dir /var/lib/dqlite --address 10.0.0.1:9001 \
       --members 10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001
 
@@ -68,6 +69,8 @@ function node.define(command)
     local option = command:option("--" .. each[1], each[3]):argname(each[2])
     if each[4] then option:convert(each[4]) end
   end
+  command:flag("--insecure", "Serve other machines without TLS. Anyone who can reach the port can"
+    .. " then read and change everything. The variable is DQLITE_INSECURE=1.")
   command:epilog(EXAMPLES)
 end
 
@@ -82,7 +85,7 @@ local function read_variable(context, variable, convert)
 end
 
 local function read_options(args, context)
-  local settings = {}
+  local settings = { insecure = args.insecure }
   for _, each in ipairs(OPTIONS) do
     local name = each[1]:gsub("-", "_")
     local variable = "DQLITE_" .. name:upper()
@@ -232,6 +235,9 @@ function node.run(args, context)
   if reason then return nil, reason end
   local done, err = run_app(settings, server, service, node_core)
   if server then server:stop() end
+  if errors.is_error(err) and err.kind == "value" then -- a wrong setting, which no restart fixes
+    error({ usage = false, message = err.message }, 0)
+  end
   return done, err
 end
 

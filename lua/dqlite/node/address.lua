@@ -3,10 +3,11 @@
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local ip = require "dqlite.util.ip"
 local library = require "dqlite.node.library"
 local addresses = require "dqlite.util.address"
 
-local string, tonumber = string, tonumber
+local os, string, tonumber = os, string, tonumber
 
 local address = {}
 
@@ -124,6 +125,27 @@ function address.resolve(text, bind)
     port = free
   end
   return join(host, port), join(own, port)
+end
+
+local EXPOSED = "without TLS, anyone who can reach %s could read and change everything. Set up TLS"
+  .. " on all nodes (see `luadqlite certificates --help`) or, if you trust the whole network, set"
+  .. " DQLITE_INSECURE=1 (or pass --insecure, or `insecure = true` in Lua). A node on 127.0.0.1"
+  .. " needs neither"
+
+local function is_loopback(host)
+  if is_ipv4(host) then return host:find "^127%." end
+  local _, text = ip.parse(host:match "^[^%%]*") -- without a zone
+  return text and (text == "::1" or text:find "^::ffff:127%.")
+end
+
+--- Refuses to listen without TLS where other machines can connect, unless the user has allowed it.
+-- @tparam string bind from `resolve`
+-- @tparam table opts the user's options, of which `tls` and `insecure` matter
+function address.check_exposure(bind, opts)
+  if opts.tls or opts.insecure or os.getenv "DQLITE_INSECURE" == "1" then return true end
+  local kind, host = core.parse_address(bind)
+  if bind == "@" or kind == "abstract" or is_loopback(host) then return true end
+  return refused(EXPOSED:format(bind))
 end
 
 --- Returns a numeric address at which this machine reaches its own node: `bind`, with a wildcard

@@ -204,6 +204,7 @@ local NEW = {
   memory_limit = memory_limit,
   extensions = paths,
   tls = tls,
+  insecure = boolean,
 }
 
 local RECOVER = { id = id, address = text, dir = text, members = members }

@@ -675,7 +675,7 @@ END
       ["luadqlite sql 'SELECT(1)'"] = "luadqlite: missing database name: it must come first",
       ["luadqlite status 'SELECT 1'"] = "luadqlite: missing database name: it must come first",
       ["luadqlite node --dir $HOME/x"] = "luadqlite: missing option '--address' (or the",
-      ["luadqlite node --dir $HOME/x --address db:1 --members 127.0.0.1:2,127.0.0.1:2"] =
+      ["luadqlite node --dir $HOME/x --address localhost:1 --members 127.0.0.1:2,127.0.0.1:2"] =
         "luadqlite: members lists 127.0.0.1:2 twice\n",
     } do
       shows(command, message, "status 2\n")

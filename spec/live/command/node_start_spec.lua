@@ -137,7 +137,7 @@ describe("luadqlite node", function()
 
   it("waits for an address that the machine does not have yet", function()
     create_data()
-    local process = start("", "--bind-address", "192.0.2.1:9001")
+    local process = start("", "--insecure", "--bind-address", "192.0.2.1:9001")
     await(process, "assign requested address")
     core.sleep(1)
     assert.not_matches("restarted", (process:output()))
@@ -149,7 +149,7 @@ describe("luadqlite node", function()
 
     it("ends if the machine does not get its address #slow", function()
       create_data()
-      fails(SYSTEMD, "\nluadqlite: cannot listen", "--bind-address", "192.0.2.1:9001")
+      fails(SYSTEMD, "\nluadqlite: cannot listen", "--insecure", "--bind-address", "192.0.2.1:9001")
     end)
 
     it("survives a brief obstacle that is followed by a slow start #slow #strace", function()

@@ -88,7 +88,7 @@ describe("dqlite.node", function()
 
     it("has one spelling for a host name, and listens on all addresses for it", function()
       local port = assert(core.unused_port "127.0.0.1")
-      local made = make { address = ("DB-1.Example.:%d"):format(port) }
+      local made = make { address = ("DB-1.Example.:%d"):format(port), insecure = true }
       assert.equal(("db-1.example:%d"):format(port), made.address)
       assert(made:start())
       assert.matches("^%[::%]:" .. port, made.bind_address:gsub("^0%.0%.0%.0", "[::]"))

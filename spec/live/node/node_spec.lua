@@ -211,7 +211,7 @@ describe("dqlite.node", function()
   end)
 
   it("is not held up by an address of another machine", function()
-    local ok, err = make({ address = "192.0.2.1:9001" }):start() -- RFC 5737
+    local ok, err = make({ address = "192.0.2.1:9001", insecure = true }):start() -- RFC 5737
     assert.is_nil(ok)
     assert.equal("connect", err.kind)
     assert.is_false(err.retryable)

@@ -77,8 +77,11 @@ END
 }
 
 start_node() {
-  start node --read-only --read-only-tmpfs=false --cap-drop=all --volume data:/var/lib/dqlite \
-    --env DQLITE_CLUSTER=localhost:9001 dqlite node --dir /var/lib/dqlite --address localhost:9001 &&
+  podman run --rm --cgroup-parent "$cgroup" --volume keys:/etc/dqlite dqlite \
+    certificates /etc/dqlite --name db.example &&
+    start node --read-only --read-only-tmpfs=false --cap-drop=all --volume data:/var/lib/dqlite \
+      --volume keys:/etc/dqlite:ro --env-file examples/compose/tls.env --hostname db-1 \
+      --env DQLITE_CLUSTER=db-1:9001 dqlite node --dir /var/lib/dqlite --address db-1:9001 &&
     eventually podman exec node luadqlite status
 }
 
