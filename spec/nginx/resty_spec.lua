@@ -508,6 +508,18 @@ describe("resty.dqlite, on one node,", function()
         return one, again, kept, connected, other:last_error().kind, type(opts.port), text]])
     end)
 
+    it("the last of two columns with the same name wins, as in lua-resty-mysql", function()
+      assert.same({ "2", "2", "value" }, run [[
+        db = support.open()
+        local sql = "SELECT 1 AS a, 2 AS a"
+        local shared = assert(db:query(sql))[1].a
+        assert(db:send_query(sql))
+        local at = support.at()
+        local conn = assert(require "dqlite".connect(at.host .. ":" .. at.port,
+          { database = at.database }))
+        return shared, assert(db:read_result())[1].a, select(2, conn:fetch(sql)).kind]])
+    end)
+
     it("strings that hold no valid number are refused", function()
       assert.same({ "option 'port' must be a number", "option 'port' must be a whole number",
         "option 'pool_size' must be a positive whole number",

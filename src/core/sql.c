@@ -20,7 +20,6 @@ struct scan {
   size_t commas;
   uint8_t trigger; /* enum trigger */
   bool virtual_table;
-  bool returning;
   bool creates_table;
   bool fills_table; /* past the AS of CREATE TABLE ... AS SELECT */
   bool in_body; /* past the name of the object that is defined */
@@ -202,7 +201,7 @@ static void inspect_token(struct scan *scan)
     sql->temporary = true;
   }
   if (is(scan, "ROLLBACK")) sql->rollback = true;
-  if (is(scan, "RETURNING")) scan->returning = true;
+  if (is(scan, "RETURNING")) sql->returning_end = sql->end;
   if (is_fail_clause(scan)) sql->fails = true;
   check_pragma_table(scan);
   track_table_position(scan);
@@ -436,7 +435,7 @@ static int scan_statement(struct scan *scan)
   struct dqc_sql *sql = scan->sql;
   read_head(scan);
   while (scan->token.kind != DQC_TOKEN_END) advance(scan);
-  sql->returning = scan->returning && sql->kind == DQC_SQL_CHANGE;
+  sql->returning = sql->returning_end && sql->kind == DQC_SQL_CHANGE;
   if (scan->read_refusal && sql->kind == DQC_SQL_READ) {
     sql->refusal = scan->read_refusal;
   }

@@ -46,6 +46,7 @@ struct dqc_sql {
   bool explain; /* EXPLAIN or EXPLAIN QUERY PLAN precedes */
   bool with; /* WITH precedes the verb */
   bool returning; /* INSERT, UPDATE or DELETE with a RETURNING clause */
+  size_t returning_end; /* offset after that keyword */
   bool star; /* a column list has a bare * or t.* */
   /* Judging by its commas, the statement may return DQC_SQL_WIDE or more
    * columns. Such rows can overflow a buffer in the server. */

@@ -12,6 +12,7 @@ local extensions = require "dqlite.core".extensions
 local fallback = require "dqlite.client.atomic_fallback"
 local last_insert_id = require "dqlite.client.last_insert_id"
 local lifecycle = require "dqlite.client.lifecycle"
+local may_repeat_names = require "dqlite.client.column_names".may_repeat
 local options = require "dqlite.config.options"
 local request = require "dqlite.client.request"
 local server_features = require "dqlite.client.server_features"
@@ -36,14 +37,16 @@ local MAX_RESULT_ROWS = extensions.LIST_MAX_RESULT_BYTES / 16
 -- ---- validation ----
 
 -- A result above the call's limits must undo the list, which a group would have committed already.
-local function can_group(batch, settings)
+-- So must rows by name with two equal names.
+local function can_group(batch, settings, is_by_name)
   local infos = batch.infos
   local has_limit = settings.max_rows < MAX_RESULT_ROWS
     or settings.max_result_bytes < MAX_RESULT_BYTES
   local writes = false
   for i = 1, #infos do
     local info = infos[i]
-    if not info.can_group or has_limit and info.yields_rows then return false end
+    local may_be_refused = info.yields_rows and (has_limit or is_by_name and may_repeat_names[info])
+    if may_be_refused or not info.can_group then return false end
     writes = writes or info.writes
   end
   return writes and #infos <= MAX_STATEMENTS and batch.bytes < MAX_LIST_BYTES
@@ -62,7 +65,8 @@ function atomic.plan(list, opts, settings, conn)
   local batch, err = entries.read(list, WHAT, conn)
   if not batch then return nil, err end
   return { entries = batch.entries, texts = batch.texts, counts = batch.counts, infos = batch.infos,
-    bytes = batch.bytes, settings = settings, can_group = can_group(batch, settings) }
+    bytes = batch.bytes, settings = settings,
+    can_group = can_group(batch, settings, not settings.arrays) }
 end
 
 --- Returns a plan that runs one statement for each set of parameters, or false if no group could

@@ -5,6 +5,7 @@
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local lifecycle = require "dqlite.client.lifecycle"
+local may_repeat_names = require "dqlite.client.column_names".may_repeat
 local options = require "dqlite.config.options"
 local preflight = require "dqlite.client.preflight"
 local request = require "dqlite.client.request"
@@ -100,8 +101,14 @@ function calls.must_wrap(conn, info)
   return not can and not server_features.group_commit(conn) and "RETURNING on this server"
 end
 
-local WRAPPED = { begin = "BEGIN IMMEDIATE", inside = "join" }
-local WRAPPED_OR_FAIL = { begin = "BEGIN IMMEDIATE", inside = "join", keeps_partial = true }
+local BY_NAME = { fetch = true, fetchone = true }
+
+--- True if a write's rows may be refused for equal column names, so that it has to be undone.
+-- @tparam string name the method that runs it
+function calls.may_refuse_names(conn, name, info)
+  return BY_NAME[name] and info.returning and may_repeat_names[info]
+    and not conn.settings.allows_equal_names
+end
 
 local function run_wrapped(conn, _, ...)
   return request.run(conn, ...)
@@ -116,7 +123,8 @@ end
 function calls.run(conn, name, info, ...)
   local wrap, err = calls.must_wrap(conn, info)
   if wrap == nil then return nil, err end
-  if not wrap then
+  local may_undo = info.returning and calls.may_refuse_names(conn, name, info)
+  if not (wrap or may_undo) then
     local answer, failed = request.run(conn, name, ...)
     if info.begins then write_lock.track(conn) end
     -- The server does not report whether a RELEASE has ended the transaction.
@@ -125,7 +133,9 @@ function calls.run(conn, name, info, ...)
       and server_features.needs_transaction(conn, info, failed)
     if not needs_transaction then return answer, failed end
   end
-  return savepoints.run(conn, info.fails and WRAPPED_OR_FAIL or WRAPPED, run_wrapped, name, ...)
+  local mode = { begin = "BEGIN IMMEDIATE", inside = may_undo and "savepoint" or "join",
+    keeps_partial = info.fails }
+  return savepoints.run(conn, mode, run_wrapped, name, ...)
 end
 
 --- Updates the handle from `conn:begin` if the statement was a COMMIT or ROLLBACK. `err` is the

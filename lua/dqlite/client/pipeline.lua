@@ -17,7 +17,7 @@ local server_features = require "dqlite.client.server_features"
 local statement_info = require "dqlite.client.statement_info"
 local typed_columns = require "dqlite.client.typed_columns"
 
-local ipairs, setmetatable = ipairs, setmetatable
+local ipairs, select, setmetatable = ipairs, select, setmetatable
 
 local pipeline = {}
 
@@ -122,13 +122,21 @@ local function call_name(self, info)
   return info.yields_rows and self.fetch_call or "execute"
 end
 
+-- Queues a statement. A write that may have to be undone runs at once, with nothing in flight.
 function Run:enqueue(i, info)
   local conn = self.conn
-  if conn.level and conn.level.inspect then
+  local inspect = conn.level and conn.level.inspect
+  local runs_alone = info.returning and calls.may_refuse_names(conn, self.fetch_call, info)
+  if inspect or runs_alone then
     request.end_pipeline(conn)
-    local is_approved, err = conn.level.inspect(conn, info)
+    local err = inspect and select(2, inspect(conn, info))
+    if runs_alone and not err then
+      self.results[i], err = calls.run(conn, self.fetch_call, info, info.text,
+        params_of(info, self.entries[i], self.counts[i]))
+      self.stopped = not conn.channel.stream
+    end
     conn.core:set_pipelined(true)
-    if not is_approved then return nil, err end
+    if err or runs_alone then return nil, err end
   end
   if info.params == 0 then return request.enqueue(conn, call_name(self, info), info.text) end
   return request.enqueue(conn, call_name(self, info), info.text,
@@ -151,6 +159,7 @@ end
 function Run:receive(i)
   local conn = self.conn
   if self.refused[i] then return self.max_in_flight == nil end
+  if self.results[i] then return true end
   if not conn.channel.stream then
     self:fail(i, request.lost_error(conn, self.infos[i].text, self.in_doubt[i]))
     return false
@@ -195,6 +204,12 @@ local function mark_partial(self)
   end
 end
 
+local function has_lone_write(self)
+  for _, info in ipairs(self.infos) do
+    if calls.may_refuse_names(self.conn, self.fetch_call, info) then return true end
+  end
+end
+
 local function run(conn, batch)
   local max_in_flight, err = window_size(conn, batch)
   if err then return nil, err end
@@ -212,6 +227,7 @@ local function run(conn, batch)
     mistake = nil, -- a misuse error to raise at the end
     stopped = false,
   }, Run)
+  if batch.first.returning and has_lone_write(self) then max_in_flight = 1 end
   local is_autocommit = not conn.core:transaction()
   last_insert_id.defer_checks(conn)
   -- After "not leader", the later responses show which writes were not applied. A transaction is

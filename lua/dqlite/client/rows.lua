@@ -117,7 +117,10 @@ end
 local function open(conn, settings, info, stmt, ...)
   local frame_id, err = start(conn, settings, "stream", info, stmt, ...)
   if not frame_id then return lifecycle.finish(conn, nil, err) end
-  local names = conn.core:columns() -- the session reuses this list, so callers get a copy
+  local names, refusal = conn.core:columns() -- the session reuses this list, so callers get a copy
+  if refusal and not settings.arrays then
+    return lifecycle.finish(conn, nil, calls.refuse("value", errors.visible(refusal), info))
+  end
   return lifecycle.finish(conn, iterator_of(setmetatable({
     conn = conn,
     stmt = stmt,

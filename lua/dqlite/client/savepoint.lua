@@ -160,7 +160,8 @@ function savepoints.run(conn, mode, work, ...)
   if scope == nil then return nil, refused end
   local result, err = work(conn, scope, ...)
   if not scope then return result, err end
-  if not err or mode.keeps_partial and not err.retryable and conn.channel.stream then
+  local is_partial = err and mode.keeps_partial and not err.retryable and err.kind ~= "value"
+  if not err or is_partial and conn.channel.stream then
     local failed = commit(conn, scope, mode)
     if not failed then return result, err end
     if not err or failed.retryable or failed.ambiguous then err = failed end

@@ -166,6 +166,7 @@ local function examine(text, scanned)
     yields_rows = yields, -- nil if unknown: fetch then expects rows, execute does not
     no_rows = yields == false,
     returning = returning,
+    returning_at = scanned.returning_at, -- where the list of that clause begins in `text`
     rollback = scanned.rollback, -- contains the keyword ROLLBACK
     -- A write with OR FAIL, which keeps the rows written before an error. Outside a transaction,
     -- that crashes libdqlite 1.18.

@@ -176,8 +176,7 @@ end
 --- Returns the worker's keepalive pool for resty.dqlite, or a new pool outside a worker.
 -- @local
 function clusters.resty_pool(where, opts)
-  local is_cluster = getmetatable(where) == Cluster.__name
-  local settings = is_cluster and options.over(opts, where.settings) or options.cluster(opts)
+  local settings = options.resty(opts, getmetatable(where) == Cluster.__name and where.settings)
   if uses_keepalive(settings) then return keepalive_pool(where, settings, opts, true) end
   return new_keepalive_pool(where, settings)
 end

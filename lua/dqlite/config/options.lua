@@ -289,6 +289,13 @@ function options.over(given, settings)
   return build_settings(check.options(given, CONNECT), settings)
 end
 
+--- Like `over`, for resty.dqlite. As in lua-resty-mysql, the last of two equal column names wins.
+function options.resty(given, settings)
+  local own = options.over(given, settings or options.DEFAULTS)
+  own.allows_equal_names = true
+  return own
+end
+
 --- Validates the options of `cluster:restore`.
 -- @tparam[opt] table given `timeout`, `progress`, `replace`, `save`, `extensions`
 -- @treturn table

@@ -144,18 +144,6 @@ live.each("a helper", function(server)
     live.usable(conn)
   end)
 
-  it("keeps the last of several columns with one name, and all of them by position", function()
-    local sql = "SELECT 1 AS a, 2 AS b, 3 AS a"
-    assert.same({ { a = 3, b = 2 } }, conn:fetch(sql))
-    assert.same({ { 1, 2, 3 } }, conn:fetchall(sql))
-    assert.same({ "a", "b", "a" }, conn:query(sql).columns)
-  end)
-
-  -- docs/internals/server-hazards.md, Silent wrong answers: duplicate column names
-  it("lets NULL replace an earlier column with the same name", function()
-    assert.same({ {} }, conn:fetch "SELECT 1 AS a, NULL AS a")
-  end)
-
   it("accepts any column name", function()
     assert.same({ { [""] = 1, ["a b"] = 2, ["\195\164"] = 3 } },
       conn:fetch [[SELECT 1 AS "", 2 AS "a b", 3 AS "ä"]])

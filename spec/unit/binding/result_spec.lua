@@ -86,9 +86,9 @@ describe("rows", function()
     assert.equal(1, #conn:fetch "SELECT")
   end)
 
-  it("with a duplicate name keep the last value by name and both by position", function()
+  it("with a duplicate name are refused by name, and keep both values by position", function()
     local conn = open { QUERY_SQL = { fake.rows { columns = { "a", "a" }, { 1, 2 } } } }
-    assert.same({ a = 2 }, conn:fetchone "SELECT")
+    assert.equal("value", select(2, conn:fetchone "SELECT").kind)
     assert.same({ { 1, 2 } }, conn:fetchall "SELECT")
   end)
 

@@ -54,7 +54,7 @@ static int finish(lua_State *L, struct dql_session *s, int refs)
     lua_pushvalue(L, -3);
     return 3;
   }
-  if (s->result.rejection) return dql_refuse_result(L, s);
+  if (s->result.rejection) return dql_refuse_result(L, s, refs);
   if (s->options.has_array_mt && is_list(s->result.kind) &&
       lua_istable(L, -1)) {
     lua_rawgeti(L, refs, DQL_ARRAY_MT);

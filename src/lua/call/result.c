@@ -77,7 +77,7 @@ static int decode_counts(lua_State *L, struct dql_session *s,
 
 /* ---- rows ---- */
 
-void dql_push_cached_columns(lua_State *L, int refs,
+bool dql_push_cached_columns(lua_State *L, struct dql_session *s, int refs,
                              const struct dqc_rows *rows)
 {
   lua_rawgeti(L, refs, DQL_NAMES);
@@ -85,15 +85,26 @@ void dql_push_cached_columns(lua_State *L, int refs,
   lua_pop(L, 1);
   if (same) {
     lua_rawgeti(L, refs, DQL_COLUMNS);
-    return;
+    return !s->result.has_equal_names;
   }
-  dql_push_columns(L, rows);
+  bool may_repeat = dql_push_columns(L, rows);
   lua_pushnil(L); /* clears the cache key, in case memory runs out below */
   lua_rawseti(L, refs, DQL_NAMES);
+  s->result.has_equal_names = may_repeat && !s->options.allows_equal_names &&
+                              dql_push_names_refusal(L, lua_gettop(L));
+  if (s->result.has_equal_names) lua_rawseti(L, refs, DQL_NAMES_REFUSAL);
   lua_pushvalue(L, -1);
   lua_rawseti(L, refs, DQL_COLUMNS);
   dql_push_bytes(L, rows->names);
   lua_rawseti(L, refs, DQL_NAMES);
+  return !s->result.has_equal_names;
+}
+
+static int reject_names(lua_State *L, struct dql_session *s, int refs)
+{
+  s->result.rejection = DQL_EQUAL_NAMES;
+  lua_settop(L, refs + 1);
+  return DQC_DONE;
 }
 
 static int count_rows(lua_State *L, struct dql_session *s, uint32_t flags)
@@ -116,13 +127,15 @@ static int decode_first_row(lua_State *L, struct dql_session *s, int refs,
   struct dqc_rows *rows = &s->reply.message.fields[0].rows;
   struct dql_row_format format = {by_name ? DQL_BY_NAME : DQL_FIRST_VALUE,
                                   refs + 2, refs + 3, 0, &s->conversion};
-  if (s->result.progress != DQL_REPLY_NONE || rows->rows.len == 0)
-    return DQC_DONE;
+  if (s->result.progress != DQL_REPLY_NONE) return DQC_DONE;
   lua_rawgeti(L, refs, DQL_NULL_BY_NAME);
-  if (by_name) dql_push_cached_columns(L, refs, rows);
-  int rc = dql_push_row(L, rows, &format);
-  if (rc) return rc;
-  lua_replace(L, refs + 1);
+  if (by_name && !dql_push_cached_columns(L, s, refs, rows))
+    return reject_names(L, s, refs);
+  if (rows->rows.len) {
+    int rc = dql_push_row(L, rows, &format);
+    if (rc) return rc;
+    lua_replace(L, refs + 1);
+  }
   lua_settop(L, refs + 1);
   return DQC_DONE;
 }
@@ -162,9 +175,9 @@ static int decode_list(lua_State *L, struct dql_session *s, int refs,
   lua_rawgeti(L, refs,
               row_shape == DQL_BY_NAME ? DQL_NULL_BY_NAME
                                        : DQL_NULL_BY_POSITION);
-  if (row_shape == DQL_BY_NAME) {
-    dql_push_cached_columns(L, refs, &s->reply.message.fields[0].rows);
-  }
+  if (row_shape == DQL_BY_NAME &&
+      !dql_push_cached_columns(L, s, refs, &s->reply.message.fields[0].rows))
+    return reject_names(L, s, refs);
   int rc = append_rows(L, s, refs, &format);
   lua_settop(L, refs + 1);
   return rc;

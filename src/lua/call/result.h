@@ -25,9 +25,10 @@ enum dql_call_kind {
 int dql_decode_reply(lua_State *L, struct dql_session *session, int refs);
 
 /* Pushes the list of column names. The list is cached in the session, because
- * most results have the same columns as the previous one. */
-void dql_push_cached_columns(lua_State *L, int refs,
-                             const struct dqc_rows *rows);
+ * most results have the same columns as the previous one. Returns false if rows
+ * by name must be refused, with the message in the slot DQL_NAMES_REFUSAL. */
+bool dql_push_cached_columns(lua_State *L, struct dql_session *session,
+                             int refs, const struct dqc_rows *rows);
 
 #pragma GCC visibility pop
 

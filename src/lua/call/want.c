@@ -73,8 +73,12 @@ int dql_refuse_unsent(lua_State *L, struct dql_session *s, int rc)
   return dql_want_with(L, DQL_WANT_REFUSAL, "value", text);
 }
 
-int dql_refuse_result(lua_State *L, const struct dql_session *s)
+int dql_refuse_result(lua_State *L, const struct dql_session *s, int refs)
 {
+  if (s->result.rejection == DQL_EQUAL_NAMES) {
+    lua_rawgeti(L, refs, DQL_NAMES_REFUSAL);
+    return dql_want_with(L, DQL_WANT_REFUSAL, "value", lua_tostring(L, -1));
+  }
   if (s->result.rejection == DQL_PARAM_COUNT_MISMATCH) {
     const char *text =
         lua_pushfstring(L,

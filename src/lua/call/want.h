@@ -49,7 +49,8 @@ int dql_want_lost(lua_State *L, struct dql_session *session, int status);
  * not be encoded, the second for a result that the client rejects (for
  * example, over max_rows). Both return the number of values pushed. */
 int dql_refuse_unsent(lua_State *L, struct dql_session *session, int status);
-int dql_refuse_result(lua_State *L, const struct dql_session *session);
+int dql_refuse_result(lua_State *L, const struct dql_session *session,
+                      int refs);
 
 /* Adds `wants`, which maps names to enum dql_want, to the table on the
  * stack. */

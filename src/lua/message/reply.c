@@ -108,15 +108,16 @@ static int session_part(lua_State *L)
 /* ---- rows one at a time ---- */
 
 /* columns() -> the column names of the current ROWS, in a shared list that
- * must not be changed */
+ * must not be changed; and the reason if rows by name must be refused */
 static int session_columns(lua_State *L)
 {
   struct dql_session *s = dql_session_of(L);
   lua_settop(L, 1);
   struct dqc_message *m = begin_read(L, s, DQC_RESPONSE_ROWS);
   dql_getuservalue(L, 1);
-  dql_push_cached_columns(L, 2, &m->fields[0].rows);
-  return end_read(s, 1);
+  bool is_valid = dql_push_cached_columns(L, s, 2, &m->fields[0].rows);
+  if (!is_valid) lua_rawgeti(L, 2, DQL_NAMES_REFUSAL);
+  return end_read(s, is_valid ? 1 : 2);
 }
 
 /* next_row(cursor_id, null, columns, into) -> the next row of a streamed

@@ -37,6 +37,7 @@ struct dql_options {
   size_t max_bytes;
   bool has_array_mt; /* result lists get the user's array_mt metatable */
   bool row_types; /* `query` reports the types of every row */
+  bool allows_equal_names; /* of columns; must not change once it is used */
   bool is_linearizable; /* the option `consistency` */
   bool no_fast_path; /* Lua code must check and begin every call */
 };
@@ -148,6 +149,7 @@ enum dql_progress { DQL_REPLY_NONE, DQL_REPLY_PARTIAL, DQL_REPLY_DONE };
 enum dql_rejection {
   DQL_TOO_MANY_ROWS = 1,
   DQL_TOO_MANY_BYTES,
+  DQL_EQUAL_NAMES,
   DQL_PARAM_COUNT_MISMATCH
 };
 
@@ -159,6 +161,7 @@ struct dql_result {
   bool failed; /* the server has sent a FAILURE */
   uint8_t rejection; /* enum dql_rejection, or 0 */
   bool id_in_doubt; /* last_insert_id may be from an earlier INSERT */
+  bool has_equal_names; /* describes DQL_COLUMNS, and so is not reset */
   /* The error code of the FAILURE. For DQL_PARAM_COUNT_MISMATCH, the server's
    * parameter count. */
   uint64_t code;
@@ -205,6 +208,7 @@ enum {
   DQL_ARRAY_MT,
   DQL_COLUMNS, /* the column names of the last result, as a list */
   DQL_NAMES, /* the same names in wire format, for comparison */
+  DQL_NAMES_REFUSAL, /* the error message, if two of them are equal */
   DQL_RESULT, /* the partial result, while a call waits */
   DQL_PREPARING, /* the statement whose PREPARE is in flight */
   /* A weak one-element list that holds the coroutine of the waiting call. An

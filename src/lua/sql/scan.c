@@ -138,6 +138,8 @@ static void push_scanned(lua_State *L, const struct dqc_sql *sql,
   dql_setflag(L, "explain", sql->explain);
   dql_setflag(L, "with", sql->with);
   dql_setflag(L, "returning", sql->returning);
+  if (sql->returning)
+    set_size(L, "returning_at", sql->returning_end - sql->begin + 1);
   dql_setflag(L, "star", sql->star);
   dql_setflag(L, "wide", sql->wide);
   dql_setflag(L, "rollback", sql->rollback);

@@ -5,15 +5,48 @@
 
 #include "core/status.h"
 #include "lua/value/bytes.h"
+#include "lua/value/numbering.h"
 
-void dql_push_columns(lua_State *L, const struct dqc_rows *rows)
+bool dql_push_columns(lua_State *L, const struct dqc_rows *rows)
 {
   struct dqc_bytes names = rows->names, name;
+  bool seen[UINT8_MAX + 1] = {false}, may_repeat = false;
   lua_createtable(L, (int)rows->columns, 0);
   for (int i = 1; !dqc_take_text(&names, &name); i++) {
+    /* The name is followed by a NUL, so even an empty one can be indexed. */
+    uint8_t hash = (uint8_t)(name.ptr[0] * 5u + name.len * 41u +
+                             name.ptr[name.len - (name.len > 0)]);
+    may_repeat |= seen[hash];
+    seen[hash] = true;
     dql_push_bytes(L, name);
     lua_rawseti(L, -2, i);
   }
+  return may_repeat;
+}
+
+bool dql_push_names_refusal(lua_State *L, int columns)
+{
+  int count = (int)lua_rawlen(L, columns);
+  lua_createtable(L, 0, count);
+  for (int i = 1; i <= count; i++) {
+    lua_rawgeti(L, columns, i);
+    lua_pushvalue(L, -1);
+    lua_rawget(L, -3);
+    if (!lua_isnil(L, -1)) {
+      lua_pushfstring(L,
+                      "two columns are named '%s': rename one with AS, or use "
+                      "fetchall (or the option `arrays`)",
+                      dql_push_truncated(L, -2));
+      lua_replace(L, -5);
+      lua_pop(L, 3);
+      return true;
+    }
+    lua_pop(L, 1);
+    lua_pushboolean(L, 1);
+    lua_rawset(L, -3);
+  }
+  lua_pop(L, 1);
+  return false;
 }
 
 bool dql_is_text(lua_State *L, int index, struct dqc_bytes text)

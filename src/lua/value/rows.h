@@ -23,7 +23,12 @@ struct dql_row_format {
 /* True if the value at `index` is a string equal to `text`. */
 bool dql_is_text(lua_State *L, int index, struct dqc_bytes text);
 
-void dql_push_columns(lua_State *L, const struct dqc_rows *rows);
+/* Pushes the list of column names. Returns false if they certainly differ. */
+bool dql_push_columns(lua_State *L, const struct dqc_rows *rows);
+
+/* If the list at this absolute index has a name twice, pushes the error message
+ * for rows by name and returns true. */
+bool dql_push_names_refusal(lua_State *L, int columns);
 
 /* Pushes a list of the types of the next row, or nil if there is no row. On
  * DQC_EPROTO nothing is pushed. */
