@@ -35,9 +35,10 @@ live.each("two columns with the same name", function(server)
   end
 
   local function first_of_pipeline(client, sql)
-    local result = assert(client:pipeline { { sql } })[1]
-    if result.error then return nil, result.error end
-    return result
+    local results, err = client:pipeline { { sql } }
+    err = err or results[1].error
+    if err then return nil, err end
+    return results[1]
   end
 
   local BY_NAME = {
@@ -52,6 +53,10 @@ live.each("two columns with the same name", function(server)
   local function has_returning()
     local _, err = other:fetch "DELETE FROM t WHERE 0 RETURNING a"
     return err == nil
+  end
+
+  local function can_pipeline()
+    return other:pipeline { { "DELETE FROM t WHERE 0 RETURNING a" } } ~= nil
   end
 
   local function with_pool(opts, use)
@@ -72,7 +77,8 @@ live.each("two columns with the same name", function(server)
 
     it("undo a write by " .. name .. ", and nothing before it in a transaction", function()
       if not has_returning() then return pending "the server lacks RETURNING" end
-      refused(call "INSERT INTO t (a) VALUES (2) RETURNING a, a")
+      live.fails(name == "pipeline" and not can_pipeline() and "unsupported" or "value",
+        call "INSERT INTO t (a) VALUES (2) RETURNING a, a")
       assert(conn:execute "BEGIN")
       assert(conn:execute "INSERT INTO t (a) VALUES (3)")
       refused(call "UPDATE t SET a = 0 RETURNING *, a")
@@ -112,8 +118,9 @@ live.each("two columns with the same name", function(server)
     assert(conn:execute "COMMIT")
     assert.same({ { id = 3, a = 3 } }, results[2])
     assert.equal(4, results[3].last_insert_id)
+    if not can_pipeline() then assert(conn:execute "BEGIN") end
     results = conn:pipeline { { insert, 5 }, { insert .. " RETURNING a, a", 6 }, { insert, 7 } }
-    if not results then return pending "the server has RETURNING only in transactions" end
+    if conn:in_transaction() then assert(conn:execute "COMMIT") end
     refused(nil, results[2].error)
     live.left(conn, other, { 1, 2, 3, 4, 5, 7 })
   end)
