@@ -34,6 +34,18 @@ live.each("dqlite.list", function(server)
       dqlite.list { 2 }).rows_affected)
   end)
 
+  it("finds every float, in short lists and in long ones", function()
+    local floats = { -81.705959, -17.481128, 5e-324, 1.7976931348623157e308 }
+    for i = 1, 20000 do floats[#floats + 1] = dqlite.real((i * 17989 - 180000000) / 1e6) end
+    assert(conn:execute "CREATE TABLE t (x REAL)")
+    local sets = {}
+    for i, float in ipairs(floats) do sets[i] = { float } end
+    assert(conn:executemany("INSERT INTO t VALUES (?)", sets))
+    for _, list in ipairs { { floats[1], floats[2] }, floats } do
+      assert.equal(#list, conn:fetchval("SELECT count(*) FROM t WHERE x IN (?)", dqlite.list(list)))
+    end
+  end)
+
   it("keeps all 64 bits of integers", function()
     local digits = { "9223372036854775807", "-9223372036854775808", "9007199254740993", "0", "-1" }
     local list = {}

@@ -50,8 +50,8 @@ describe("a list", function()
 
   it("writes REALs differently from integers", function()
     for text, real in pairs {
-      ["3.0"] = 3, ["0.5"] = 0.5, ["-0.0"] = -0.0, ["1e+300"] = 1e300, ["1e-07"] = 1e-7,
-      ["100000.0"] = 100000, ["1e+15"] = 1e15, ["0.1"] = 0.1,
+      ["3.0"] = 3, ["0.5"] = 0.5, ["-0.0"] = -0.0, ["1e+20"] = 1e20,
+      ["9.9999999999999995e-08"] = 1e-7, ["100000.0"] = 100000, ["0.10000000000000001"] = 0.1,
       ["-2.5"] = -2.5, ["9e999"] = math.huge, ["-9e999"] = -math.huge,
     } do
       assert.equal("[" .. text .. "]", json { dqlite.real(real) })

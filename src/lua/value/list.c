@@ -6,7 +6,6 @@
 #include <math.h>
 #include <stdbool.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "core/decimal.h"
@@ -40,17 +39,15 @@ static int append_integer(struct dqc_buf *out, int64_t integer)
   return append(out, digits);
 }
 
-/* Appends a double with just enough digits to round-trip. JSON has no
- * infinity, but SQLite reads an overflowing number as infinity. */
+/* Appends a double with 17 digits. Given the fewest that strtod needs, SQLite
+ * 3.46 may read its neighbour. JSON has no infinity, but SQLite reads an
+ * overflowing number as infinity. */
 static int append_real(struct dqc_buf *out, double real)
 {
   char digits[48];
   if (real != real) return append(out, "null");
   if (isinf(real)) return append(out, real < 0 ? "-9e999" : "9e999");
-  for (int precision = 15; precision <= 17; precision++) {
-    snprintf(digits, sizeof digits, "%.*g", precision, real);
-    if (strtod(digits, NULL) == real) break;
-  }
+  snprintf(digits, sizeof digits, "%.17g", real);
   int rc = append(out, dqc_use_decimal_point(digits));
   /* Without a fraction or an exponent, SQLite would read an INTEGER. */
   return rc || strpbrk(digits, ".e") ? rc : append(out, ".0");
