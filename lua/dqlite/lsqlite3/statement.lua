@@ -62,7 +62,7 @@ local function check_number(self, number)
   end
 end
 
---- Binds a parameter. A string with a NUL is sent as a blob.
+--- Binds a parameter. A string with a NUL is sent as a blob, and NaN as NULL.
 -- @tparam int number from 1
 -- @tparam Parameter value
 -- @treturn int code
@@ -74,6 +74,8 @@ function Statement:bind(number, value)
   end
   if kind == "string" and value:find("\0", 1, true) then
     value = dqlite.blob(value)
+  elseif value ~= value then
+    value = nil
   elseif kind == "number" and not math.type and math.abs(value) > 2 ^ 53 then
     value = dqlite.real(value)
   end

@@ -10,12 +10,14 @@ local drop_table = require "dqlite.client.drop_table"
 local object = require "dqlite.luasql.class"
 local statement_info = require "dqlite.client.statement_info"
 
-local next, setmetatable, type = next, setmetatable, type
+local next, select, setmetatable, type = next, select, setmetatable, type
+local unpack = table.unpack or unpack
 
 local connection = {}
 
 local Connection = object.class "connection"
 
+local NULL = require "dqlite.core".null
 local WEAK = { __mode = "k" } -- a cursor that was garbage-collected does not count as open
 
 --- Wraps a dqlite connection in a LuaSQL connection object.
@@ -54,6 +56,16 @@ local function begin_if_pending(self, info)
   return true
 end
 
+-- Replaces NaN with NULL, as SQLite does. A table is the call's own copy.
+local function without_nan(...)
+  local values = { ... }
+  local params = type(values[1]) == "table" and values[1] or values
+  for key, value in next, params do
+    if value ~= value then params[key] = NULL end
+  end
+  return unpack(values, 1, select("#", ...))
+end
+
 local function run(self, info, text, ...)
   if self.begin_pending and not info.problem then
     local begun, err = begin_if_pending(self, info)
@@ -61,7 +73,8 @@ local function run(self, info, text, ...)
   end
   if info.kind == "change" then self.last_id = nil end
   local query = info.drops_table and not self.foreign_keys and drop_table.run or self.handle.query
-  local result, err = query(self.handle, statement_info.locking_begin(info) or text, ...)
+  local result, err = query(self.handle, statement_info.locking_begin(info) or text,
+    without_nan(...))
   if not result then return object.failed(err) end
   if info.sets_foreign_keys and not self.handle:in_transaction() then
     self.foreign_keys = not info.disables_foreign_keys

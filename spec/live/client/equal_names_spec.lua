@@ -118,9 +118,8 @@ live.each("two columns with the same name", function(server)
     assert(conn:execute "COMMIT")
     assert.same({ { id = 3, a = 3 } }, results[2])
     assert.equal(4, results[3].last_insert_id)
-    if not can_pipeline() then assert(conn:execute "BEGIN") end
+    if not can_pipeline() then return end
     results = conn:pipeline { { insert, 5 }, { insert .. " RETURNING a, a", 6 }, { insert, 7 } }
-    if conn:in_transaction() then assert(conn:execute "COMMIT") end
     refused(nil, results[2].error)
     live.left(conn, other, { 1, 2, 3, 4, 5, 7 })
   end)

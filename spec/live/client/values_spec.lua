@@ -163,8 +163,28 @@ live.each("a value", function(server)
       end
     end)
 
-    it("becomes NULL when it is NaN", function()
-      check(0 / 0, dqlite.null, "null")
+    it("is refused by every call if it is NaN", function()
+      local set = "UPDATE plain SET v = ?"
+      local pool = assert(dqlite.create_pool(server.address, server:options()))
+      finally(function() pool:close() end)
+      local function refused(...) assert.matches("NaN", live.fails("value", ...).message) end
+      assert(conn:execute "INSERT INTO plain VALUES (1)")
+      for _, nan in ipairs { 0 / 0, -(0 / 0), dqlite.real(0 / 0) } do
+        for _, client in ipairs { conn, pool } do
+          refused(client:execute(set, nan))
+          refused(client:execute(set, { nan }))
+          refused(client:execute("UPDATE plain SET v = :v", { v = nan }))
+          refused(client:executemany(set, { { 2 }, { nan } }))
+          refused(client:executemany("INSERT INTO plain VALUES (?)", { { 2 }, { nan } }))
+          refused(client:pipeline { { set, 2 }, { set, nan } })
+          refused(client:atomic { { set, 2 }, { set, nan } })
+        end
+        refused(assert(conn:prepare(set)):execute(nan))
+        refused(pool:fetchval("SELECT ?", { nan }, dqlite.options { max_age = 60 }))
+        refused(pool:once("id", function(tx) return tx:execute(set, 2) and nan end))
+      end
+      assert.same({ 1 }, conn:fetchcol "SELECT v FROM plain")
+      assert(conn:execute(set, dqlite.null))
     end)
   end)
 

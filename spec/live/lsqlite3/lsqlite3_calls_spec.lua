@@ -20,6 +20,11 @@ local PROGRAMS = {
     s = db:prepare "SELECT 1"
     db:exec "COMMIT", s:finalize() --> 1 0
   ]],
+  ["NaN is NULL, and the last of two equal names wins"] = [[
+    s = db:prepare "SELECT typeof(?) AS a, 1 AS b, 2 AS b"
+    s:bind_values(0 / 0), s:step() --> 0 100
+    s:get_named_values().a, s:get_named_values().b, s:finalize() --> null 2 0
+  ]],
   ["prepare and rows report mistakes"] = [[
     db:prepare "SELECT missing" --> nil 1
     db:errcode(), db:errmsg() --> 1 no such column: missing

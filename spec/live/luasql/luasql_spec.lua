@@ -17,6 +17,15 @@ live.each("dqlite.luasql on a server", function(server)
     conn:close()
   end)
 
+  it("binds NaN as NULL, and lets the last of two equal names win", function()
+    local params = { a = 0 / 0 }
+    assert(conn:execute("INSERT INTO t VALUES (?), (?)", 0 / 0, 0 / 0))
+    assert(conn:execute("INSERT INTO t VALUES (:a)", params))
+    assert.is_number(params.a)
+    local cursor = assert(conn:execute "SELECT 1 AS n, count(*) AS n FROM t WHERE a IS NULL")
+    assert.same({ n = 3 }, cursor:fetch({}, "a"))
+  end)
+
   it("rolls back even if a RELEASE or a failure has ended an earlier transaction", function()
     for _, last in ipairs { "RELEASE s", "INSERT OR ROLLBACK INTO t (rowid) VALUES (1), (1)" } do
       assert(conn:execute "SAVEPOINT s")

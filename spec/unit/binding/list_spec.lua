@@ -57,7 +57,9 @@ describe("a list", function()
       assert.equal("[" .. text .. "]", json { dqlite.real(real) })
     end
     assert.equal("[0.5]", json { 0.5 })
-    assert.equal("[null]", json { 0 / 0 })
+    for _, nan in ipairs { 0 / 0, dqlite.real(0 / 0) } do
+      assert.error_matches(function() dqlite.list { 1, nan } end, "element 2: .* NaN")
+    end
   end)
 
   it("keeps every bit of a real", function()

@@ -45,7 +45,6 @@ static int append_integer(struct dqc_buf *out, int64_t integer)
 static int append_real(struct dqc_buf *out, double real)
 {
   char digits[48];
-  if (real != real) return append(out, "null");
   if (isinf(real)) return append(out, real < 0 ? "-9e999" : "9e999");
   snprintf(digits, sizeof digits, "%.17g", real);
   int rc = append(out, dqc_use_decimal_point(digits));

@@ -68,21 +68,26 @@ static enum dql_problem cdata_value(lua_State *L, int index,
 
 /* ---- from Lua ---- */
 
+enum dql_problem dql_check_real(double real, const char **text)
+{
+  *text = "SQLite would store NaN as NULL: pass dqlite.null if you mean that";
+  return isnan(real) ? DQL_UNSENDABLE : DQL_VALUE_OK;
+}
+
 #if DQL_INTEGERS
 
 static enum dql_problem number_value(lua_State *L, int index,
                                      struct dqc_value *value,
                                      const char **text)
 {
-  (void)text;
   if (lua_isinteger(L, index)) {
     value->type = DQC_INTEGER;
     value->as.integer = lua_tointeger(L, index);
-  } else {
-    value->type = DQC_FLOAT;
-    value->as.real = lua_tonumber(L, index);
+    return DQL_VALUE_OK;
   }
-  return DQL_VALUE_OK;
+  value->type = DQC_FLOAT;
+  value->as.real = lua_tonumber(L, index);
+  return dql_check_real(value->as.real, text);
 }
 
 #else
@@ -110,7 +115,7 @@ static enum dql_problem number_value(lua_State *L, int index,
   }
   value->type = DQC_FLOAT;
   value->as.real = number;
-  return DQL_VALUE_OK;
+  return dql_check_real(number, text);
 }
 
 #endif

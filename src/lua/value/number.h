@@ -30,6 +30,9 @@ enum dql_problem {
 enum dql_problem dql_number_of(lua_State *L, int index,
                                struct dqc_value *value, const char **text);
 
+/* Refuses NaN, and then sets *text. */
+enum dql_problem dql_check_real(double real, const char **text);
+
 /* Convert a whole number or a decimal string. Return false if the value is
  * neither, or is out of range. */
 bool dql_to_signed(lua_State *L, int index, int64_t *word);

@@ -31,6 +31,7 @@ static enum dql_problem other_value(lua_State *L, int index,
     return DQL_VALUE_OK;
   }
   if (dql_boxed_value(L, index, value)) {
+    if (value->type == DQC_FLOAT) return dql_check_real(value->as.real, text);
     *text = "a dqlite.list is not a single value: tostring returns its JSON";
     if (value->is_list) return DQL_UNSENDABLE;
     *text = "a blob cannot be larger than 1,000,000,000 bytes";
