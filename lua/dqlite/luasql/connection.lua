@@ -22,11 +22,14 @@ local WEAK = { __mode = "k" } -- a cursor that was garbage-collected does not co
 
 --- Wraps a dqlite connection in a LuaSQL connection object.
 -- @tparam table handle from dqlite.connect
+-- @tparam boolean is_read_only
 -- @treturn table
 -- @local
-function connection.new(handle)
+function connection.new(handle, is_read_only)
   return object.new(Connection, {
     handle = handle,
+    is_read_only = is_read_only,
+    is_query_only = false, -- that PRAGMA is known to be on
     cursors = setmetatable({}, WEAK), -- the open cursors, as keys
     autocommit = true,
     foreign_keys = false, -- the PRAGMA as it would be in SQLite
@@ -48,7 +51,7 @@ end
 -- transaction later can fail with SQLITE_BUSY_SNAPSHOT.
 local function begin_if_pending(self, info)
   if needs_begin(self) then
-    local writes = info.writes and info.kind ~= "unknown"
+    local writes = info.writes and info.kind ~= "unknown" and not self.is_read_only
     local begun, err = self.handle:begin(writes and "immediate" or "deferred")
     if not begun then return nil, err end
   end
@@ -66,15 +69,24 @@ local function without_nan(...)
   return unpack(values, 1, select("#", ...))
 end
 
+-- Makes the node reject writes, again after a statement that may have undone it. Returns an error.
+local function forbid_writes(self, text)
+  local err = not self.is_query_only and select(2, self.handle:execute "PRAGMA query_only = ON")
+  self.is_query_only = not err and not text:lower():find("query_only", 1, true)
+  return err
+end
+
 local function run(self, info, text, ...)
+  local failure = self.is_read_only and forbid_writes(self, text)
+  if failure then return object.failed(failure) end
   if self.begin_pending and not info.problem then
     local begun, err = begin_if_pending(self, info)
     if not begun then return object.failed(err) end
   end
   if info.kind == "change" then self.last_id = nil end
   local query = info.drops_table and not self.foreign_keys and drop_table.run or self.handle.query
-  local result, err = query(self.handle, statement_info.locking_begin(info) or text,
-    without_nan(...))
+  text = not self.is_read_only and statement_info.locking_begin(info) or text
+  local result, err = query(self.handle, text, without_nan(...))
   if not result then return object.failed(err) end
   if info.sets_foreign_keys and not self.handle:in_transaction() then
     self.foreign_keys = not info.disables_foreign_keys

@@ -9,11 +9,13 @@ local errors = require "dqlite.error"
 local object = require "dqlite.luasql.class"
 local options = require "dqlite.config.options"
 
-local pairs, select, tostring, type = pairs, select, tostring, type
+local math, pairs, select, tonumber, tostring, type = math, pairs, select, tonumber, tostring, type
 
 local environment = {}
 
 local Environment = object.class "environment"
+
+local DEFAULTS = options.DEFAULTS
 
 -- Separates the database from "host:port,host:port/database". dqlite.connect parses the rest.
 local function parse(source)
@@ -31,13 +33,17 @@ local function target_of(self, source)
 end
 
 -- Returns a copy of the options `base`, overridden by each table in `...` and then by `database`.
--- Other values in `...`, such as LuaSQL's user name and password, are ignored.
+-- The first value in `...` may be LuaSQL's `locktimeout`, which must also fit into a call's time.
 local function with_options(base, database, ...)
-  local settings = check.copy(base, options.CLUSTER)
+  local settings, lock_ms = check.copy(base, options.CLUSTER), tonumber((...) or "")
+  if lock_ms then settings.busy_timeout = math.max(lock_ms, 0) / 1000 end
   for i = 1, select("#", ...) do
     local given = select(i, ...)
     given = type(given) == "table" and check.copy(given, options.CLUSTER) or {}
     for name, value in pairs(given) do settings[name] = value end
+  end
+  if lock_ms and not settings.timeout and settings.busy_timeout > DEFAULTS.busy_timeout then
+    settings.timeout = settings.busy_timeout - DEFAULTS.busy_timeout + DEFAULTS.timeout
   end
   settings.database = database or settings.database
   return settings
@@ -60,8 +66,10 @@ end
 -- (several nodes, any of which may be down; without a name the database is "default"),
 -- "[::1]:9001/inventory", "/path/to/socket"; or a URL, a list, a store or a cluster, as for
 -- dqlite.connect. If the nodes were given to the environment, this is just the database name
--- @tparam string|ClusterOptions ... LuaSQL's user name and password, which are ignored; and, in any
--- position, a table of dqlite.connect options (an extension to LuaSQL)
+-- @tparam string|number|boolean|ClusterOptions ... `locktimeout` and `readOnlyMode`, as for
+-- LuaSQL's SQLite driver: the milliseconds to wait for the write lock, and true to reject writes,
+-- even to temporary tables. A user name and a password in their place are ignored. Any argument may
+-- also be a table of dqlite.connect options (an extension to LuaSQL)
 -- @treturn[nodiscard] dqlite.luasql.connection|nil
 -- @treturn string|nil "LuaSQL: " followed by the error message
 -- @treturn dqlite.error|nil the error, as for dqlite.connect
@@ -70,7 +78,8 @@ function Environment:connect(source, ...)
   local where, database = target_of(self, source)
   local handle, err = dqlite.connect(where, with_options(self.options, database, ...))
   if not handle then return object.failed(err) end
-  return connections.new(handle)
+  local _, is_read_only = ...
+  return connections.new(handle, is_read_only == true)
 end
 
 --- Closes the environment. Its connections stay open, as in LuaSQL's SQLite driver.

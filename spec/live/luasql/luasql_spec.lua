@@ -17,6 +17,53 @@ live.each("dqlite.luasql on a server", function(server)
     conn:close()
   end)
 
+  it("rejects writes in readOnlyMode, whatever SQL has run before", function()
+    assert(conn:execute "INSERT INTO t VALUES (1)")
+    local reader = assert(env:connect(server.database, nil, true))
+    finally(function() reader:close() end)
+    for _, before in ipairs { "PRAGMA foreign_keys = ON", "PRAGMA query_only = OFF",
+      "PRAGMA main.'QUERY_ONLY'(0)", "EXPLAIN PRAGMA query_only = 0", "PRAGMA query_only = 0 wrong",
+      "BEGIN", "PRAGMA query_only = 0", "COMMIT" } do
+      local result, message = reader:execute(before)
+      assert.is_true(result ~= nil or before:find "wrong" ~= nil, message)
+      if type(result) == "table" then result:close() end
+      for _, write in ipairs { "DELETE FROM t", "DROP TABLE t", "PRAGMA user_version = 7" } do
+        assert.equal("SQLITE_READONLY", select(3, reader:execute(write)).name, before)
+      end
+    end
+    assert(reader:setautocommit(false))
+    assert(reader:execute "PRAGMA cache_size = 100")
+    local cursor = assert(reader:execute "SELECT count(*) FROM t")
+    assert.equal(1, cursor:fetch())
+    cursor:close()
+    assert(reader:commit())
+    local writer = assert(env:connect(server.database, "user", "password"))
+    assert.equal(1, writer:execute "DELETE FROM t")
+    writer:close()
+  end)
+
+  it("waits for the write lock for locktimeout milliseconds, even beyond a call's time", function()
+    local function settings(...)
+      local made = assert(luasql.dqlite(server.address):connect(server.database, ...))
+      local own = require "dqlite.util.class".state_of(made.handle).settings
+      made:close()
+      return { own.busy_timeout, own.timeout }
+    end
+    assert.same({ 5, 15 }, settings())
+    assert.same({ 0, 15 }, settings(-1))
+    assert.same({ 60, 70 }, settings "60000")
+    assert.same({ 60, 30 }, settings(60000, false, { timeout = 30 }))
+    local patient = luasql.dqlite(server.address, live.patient { busy_timeout = live.FOREVER })
+    local hurried = assert(patient:connect(server.database, 200))
+    finally(function() hurried:close() end)
+    assert(other:begin "immediate")
+    local seconds, err = live.timed(function()
+      return select(3, hurried:execute "INSERT INTO t VALUES (1)")
+    end)
+    assert.equal("busy", err.kind)
+    assert.is_true(seconds > 0.1, seconds)
+  end)
+
   it("binds NaN as NULL, and lets the last of two equal names win", function()
     local params = { a = 0 / 0 }
     assert(conn:execute("INSERT INTO t VALUES (?), (?)", 0 / 0, 0 / 0))
