@@ -25,7 +25,7 @@
 -- * "closed": the connection was closed
 -- * "protocol": a response is malformed or too large
 -- * "sql": SQLite rejected the statement
--- * "busy": another connection is writing
+-- * "busy": another connection is writing, or a restore of the database is unfinished
 -- * "constraint": the statement violates a constraint
 -- * "not_leader": the node is no longer the leader
 -- * "no_leader": no leader was found
@@ -257,6 +257,13 @@ function errors.cause_of(err)
   return err and err.cause and err.cause.name
 end
 
+--- If a restore is the cause of an error, returns "running", "interrupted" or, if the node does not
+-- say which, "unfinished". `err` may be nil.
+-- @local
+function errors.restore_state(err)
+  return err and err.cause and err.cause.restore
+end
+
 --- Returns a copy of an error with another `index`, or without one.
 -- @local
 function errors.at_index(err, index)
@@ -288,6 +295,7 @@ function errors.from_failure(code, text, about)
     address = about.address,
     database = database,
     sql = about.sql,
+    cause = codes.cause(code, text),
     fatal = entry.fatal,
     retryable = entry.effect == "refused" or unknown and not about.write,
     ambiguous = unknown and about.write,

@@ -60,6 +60,12 @@ static void sql(void)
   CHECK_TEXT(DQC_DATABASE_FUNCTION, "lua_dqlite_database");
   CHECK_TEXT(DQC_RESERVE_MARK, "/* dqlite_reserve */");
   CHECK_TEXT(DQC_RESTORE_MARK, "/* dqlite_restore */");
+  CHECK_TEXT(DQC_RESTORE_QUERY,
+             "SELECT count(*) FROM sqlite_schema\nWHERE type = 'table' AND "
+             "name = 'dqlite_restoring' AND sql GLOB '*(id*, step*)'");
+  CHECK_TEXT(DQC_RESTORE_RUNNING, "the database is being restored");
+  CHECK_TEXT(DQC_RESTORE_INTERRUPTED,
+             "the restore of this database was interrupted");
   CHECK_TEXT(DQC_FUNCTION_WRITES, "a function in this query writes");
 }
 

@@ -141,6 +141,15 @@ enum dqc_disk_state {
 #define DQC_RESERVE_MARK "/* dqlite_reserve */"
 #define DQC_RESTORE_MARK "/* dqlite_restore */"
 
+/* A restore begins each transaction with this query. Its connection may then use
+ * the unfinished database (node/sql/restore_guard.h). The others get SQLITE_BUSY,
+ * with a message that begins in one of these ways. */
+#define DQC_RESTORE_QUERY                                                     \
+  "SELECT count(*) FROM sqlite_schema\nWHERE type = 'table' AND "             \
+  "name = 'dqlite_restoring' AND sql GLOB '*(id*, step*)'"
+#define DQC_RESTORE_RUNNING "the database is being restored"
+#define DQC_RESTORE_INTERRUPTED "the restore of this database was interrupted"
+
 /* How the message begins if a query was rolled back for lack of the write lock
  * (node/sql/loadable.h) */
 #define DQC_FUNCTION_WRITES "a function in this query writes"

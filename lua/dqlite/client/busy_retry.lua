@@ -4,6 +4,7 @@
 -- @module dqlite.client.busy_retry
 
 local core = require "dqlite.core"
+local errors = require "dqlite.error"
 local write_lock = require "dqlite.client.write_lock"
 
 local busy_retry = {}
@@ -23,13 +24,15 @@ function busy_retry.waits_for_itself(conn)
 end
 
 --- Sleeps before a retry, if the error allows one. Only an autocommit statement or a BEGIN is
--- retried, because nothing of it has been applied.
+-- retried, because nothing of it has been applied. A restore takes too long to wait for.
 -- @tparam table conn
 -- @tparam table info the failed statement, as classified by dqlite.client.statement_info
 -- @tparam table err the statement's error
 -- @treturn boolean true if the statement should be retried
 function busy_retry.wait(conn, info, err)
-  if err.kind ~= "busy" or err.code == BUSY_SNAPSHOT then return false end
+  if err.kind ~= "busy" or err.code == BUSY_SNAPSHOT or errors.restore_state(err) then
+    return false
+  end
   if info.kind ~= "begin" and conn.core:transaction() then return false end
   local pause = MIN_PAUSE_SECONDS + core.random() * (MAX_PAUSE_SECONDS - MIN_PAUSE_SECONDS)
   local now, retry_until, last_start = conn.channel.loop.now, conn.core:lock_deadline()

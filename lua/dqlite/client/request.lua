@@ -149,7 +149,7 @@ handlers[wants.FAILURE] = function(conn, retry, code, text, stmt, ...)
   local err = errors.from_failure(code, text, error_context(conn, stmt))
   if err.fatal then conn:close_after(err) end
   failures.note(conn, info, err)
-  if err.kind == "busy" and busy_retry.waits_for_itself(conn) then
+  if err.kind == "busy" and not errors.restore_state(err) and busy_retry.waits_for_itself(conn) then
     return DONE, nil, lifecycle.mistake(SELF_DEADLOCK)
   end
   if not (retry and info and busy_retry.wait(conn, info, err)) then return DONE, nil, err end

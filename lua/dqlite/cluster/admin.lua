@@ -28,6 +28,7 @@ local MIN_TRY_SECONDS = 0.1 -- no retry starts with less time left
 -- with another membership change.
 local function is_refused(err)
   return (err.kind == "not_leader" or err.kind == "busy") and err.retryable
+    and not errors.restore_state(err)
 end
 
 -- Runs request(channel, deadline, ...) on a channel to the leader.

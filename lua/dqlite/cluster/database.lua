@@ -56,9 +56,10 @@ WHERE type = 'table' AND rootpage = 0]]
 local DELETE_VIRTUAL = "DELETE FROM sqlite_schema WHERE type='table' AND rootpage=0"
 local UNDROPPABLE = ". A virtual table is broken, and removing it requires the admin right and a"
   .. " guarded leader"
+-- The mark of an interrupted restore comes first, since a guarded node protects the others.
 local DROP_OTHERS = [[SELECT CASE name WHEN 'sqlite_sequence' THEN 'DELETE FROM sqlite_sequence'
   ELSE printf('DROP %s main."%w"', type, name) END
-FROM sqlite_schema WHERE type IN ('table', 'view')]]
+FROM sqlite_schema WHERE type IN ('table', 'view') ORDER BY name <> 'dqlite_restoring', rowid]]
 
 --- Runs a list of statements until one fails. Call it as `execute_all(conn, conn:fetchcol(...))` to
 -- run the results of a query: its error is passed through.

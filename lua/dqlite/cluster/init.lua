@@ -254,7 +254,7 @@ end
 --- Restores an SQLite file, from `dump` or anywhere else, into a new or empty database. Everything
 -- but locks is preserved, and foreign keys are not checked. A file above about 5 MB takes several
 -- transactions, so that other writers can work in between. If the restore is interrupted, run it
--- again; it starts over. Until it completes, the database has a table `dqlite_restoring`.
+-- again; it starts over. Until it completes, guarded nodes refuse other callers with "busy".
 --
 -- The file is checked before anything is changed, and refused if it is corrupt or has values that
 -- would crash a node. If a responding member is unguarded, rows that violate a CHECK are refused as

@@ -32,7 +32,7 @@ The file and the quota are checked, and the restore is rehearsed, before anythin
 
 With --replace, the old contents are first saved to a new file in the current directory. Stop any
 applications that write: later writes are not in the saved file. With a file under 5 MB, readers see
-the old contents until the new ones are complete. A larger file is restored table by table.
+the old contents until the new ones are complete. With a larger file, they get "busy" until then.
 
 The cluster stays available, but writes wait for several seconds while a large index is built. An
 index larger than 100 MB requires a single-node cluster: see "Rebuild a cluster" in docs/backups.md.
@@ -78,7 +78,8 @@ local function restore_file(context, database, path)
     end,
   })
   context:progress()
-  if not done and (err.kind == "no_leader" or err.kind == "busy") then
+  if not done and (err.kind == "no_leader" or err.kind == "busy" and not errors.restore_state(err))
+  then
     err = errors.with(err, { message = err.message .. ". To wait longer, use --timeout" })
   end
   if not done and saved then

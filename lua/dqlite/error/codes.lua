@@ -120,6 +120,17 @@ local LOSES_ROWS = { name = "SQLITE_ROW", kind = "unsupported",
 -- The target of a leadership transfer did not take over in time.
 local TRANSFER_FAILED = { name = "SQLITE_ERROR", kind = "busy", effect = REFUSED }
 
+-- A guarded node refuses the statement because a restore is unfinished.
+local RESTORES = {
+  [extensions.RESTORE_RUNNING] = { restore = "running" },
+  [extensions.RESTORE_INTERRUPTED] = { restore = "interrupted" },
+}
+
+--- Returns the private field `cause` of the error for a FAILURE response, or nil.
+function codes.cause(code, text)
+  return code == 5 and RESTORES[text:match "^[^:]*"] or nil
+end
+
 -- A superseded app refuses requests with this code, plus the generation that has replaced its own.
 local SUPERSEDED = extensions.SUPERSEDED
 

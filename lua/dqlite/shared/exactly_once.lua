@@ -83,6 +83,10 @@ local function is_missing(err)
   return err.code == 1 and err.raw == "no such table: dqlite_once"
 end
 
+local function is_transient(err)
+  return err.retryable and err.kind ~= "pool" and not errors.restore_state(err)
+end
+
 --- Retries a transaction until its outcome is known. The function must itself detect that an
 -- earlier attempt was applied, and do nothing in that case.
 -- @tparam table pool
@@ -112,7 +116,7 @@ function exactly_once.until_known(pool, fn, plan, should_retry, prepare)
     if not errors.is_error(problem) then return false end
     local lost = applied and problem.ambiguous
     applied = false
-    return lost or should_retry(problem) or problem.retryable and problem.kind ~= "pool"
+    return lost or should_retry(problem) or is_transient(problem)
   end
   local done, err = pool:transact(run, plan, may_repeat)
   if done ~= nil then return done end
@@ -155,9 +159,9 @@ local function run_list(pool, id, given, seconds)
   local function may_repeat(problem, is_ambiguous)
     if not errors.is_error(problem) then return false end
     if not (is_ambiguous or problem.ambiguous) then
-      return problem.kind == "busy" and pool.loop.now() < retry_busy_until
+      return problem.kind == "busy" and is_transient(problem) and pool.loop.now() < retry_busy_until
     end
-    return problem.ambiguous or problem.retryable and problem.kind ~= "pool"
+    return problem.ambiguous or is_transient(problem)
   end
   return retry.loop(pool.loop, function() return apply_list(pool, list, deadline) end,
     deadline, math.huge, may_repeat, pool.observer)

@@ -12,6 +12,7 @@ local migration_text = require "dqlite.shared.migration_text"
 local pool_options = require "dqlite.config.pool_options"
 local report = require "dqlite.loop.suspend".report
 local request = require "dqlite.client.request"
+local restore_mark = require "dqlite.shared.restore_mark"
 local strict = require "dqlite.client.strict"
 
 local error, getmetatable, ipairs, pcall = error, getmetatable, ipairs, pcall
@@ -21,18 +22,9 @@ local migrations = {}
 
 local refuse = errors.refuse
 
--- The table `dqlite_restoring` marks an unfinished restore; see dqlite.cluster.restore.
-local IS_UNFINISHED = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'dqlite_restoring'"
 local BRIEFLY = require "dqlite.config.options".new { busy_timeout = 0.2 }
 
 -- ---- one transaction ----
-
--- Returned while a restore is in progress. The migration is retried until its timeout expires.
-local UNFINISHED = errors.new {
-  kind = "busy",
-  message = "the database is being restored: if the restore failed, run it again",
-  retryable = true,
-}
 
 local NEEDS_NO_KEYS = errors.new {
   kind = "value",
@@ -66,7 +58,7 @@ local function new_step(job)
     job = job,
     migration = nil, -- the one being applied
     is_applying = false, -- the last attempt ended inside the migration
-    is_unfinished = false, -- the last attempt found a restore in progress
+    restore_error = nil, -- set if the last attempt found an unfinished restore
     needs_no_keys = false, -- the migration needs foreign keys off
     orphans = nil, -- once foreign keys are off: the violations that already existed
     line = nil, -- where the last attempt failed
@@ -208,10 +200,9 @@ function Step:apply(conn, history)
 end
 
 function Step:read_history(conn)
-  local found, err = conn:fetchval(IS_UNFINISHED)
-  if not found then return nil, err end
-  self.is_unfinished = found == 1
-  if self.is_unfinished then return nil, UNFINISHED end
+  local is_complete, err = restore_mark.check(conn)
+  if is_complete or errors.restore_state(err) then self.restore_error = err end
+  if not is_complete then return nil, err end
   return histories.read(conn, self.job.list)
 end
 
@@ -225,12 +216,14 @@ function Step:run(action)
     return action(self, conn, history)
   end
   -- This module's own statements are safe to retry after a lost response, however long they took.
-  local function is_repeatable(problem) return problem.fatal and not self.is_applying end
+  local function is_repeatable(problem)
+    return problem.fatal and not self.is_applying or errors.restore_state(problem)
+  end
   local plan = { timeout = self.job.deadline - pool.loop.now() }
   if not action then plan.mode = "read" end
   local history, err = exactly_once.until_known(pool, try, plan, is_repeatable,
     function(conn) return self:prepare(conn) end)
-  if self.is_unfinished and errors.is_error(err) and err.kind == "timeout" then err = UNFINISHED end
+  if errors.is_error(err) and err.kind == "timeout" then err = self.restore_error or err end
   return history, self.migration and name_in(err, self.migration, self.line) or err
 end
 

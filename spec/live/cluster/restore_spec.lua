@@ -137,10 +137,16 @@ describe("cluster:restore", function()
     end
   end)
 
+  -- Lets a connection use a database during a restore, as any can on a node that is not guarded.
+  local function admit(conn)
+    assert(conn:fetchval(core.extensions.RESTORE_QUERY))
+    return conn
+  end
+
   -- Replaces a database by its own copy, in several steps. Calls meddle(pool, name) between them.
   local function restore_beside(meddle)
     local name = new_name()
-    local pool = assert(object:pool { database = name })
+    local pool = assert(object:pool { database = name, init = admit })
     assert(pool:execute "CREATE TABLE t AS SELECT zeroblob(6e6) AS v")
     assert(pool:dict "settings":set("banner", "open"))
     local path = copy_of(name)
@@ -274,7 +280,7 @@ describe("cluster:restore", function()
     process:close()
     for i = 1, 2 do assert.matches("^%d+\t%d+\t0$", lines[i]) end
     local conn = assert(object:connect { database = database })
-    assert.equal(1, conn:fetchval "SELECT count(*) FROM dqlite_restoring")
+    live.fails("busy", conn:fetchval "SELECT count(*) FROM t")
     local leader
     assert.is_true(object:restore(database, path, { progress = function(done, size)
       if leader or done * 2 < size then return end
@@ -332,7 +338,7 @@ describe("cluster:restore", function()
 
   it("fails if a table does not have the rows of the file in the end", function()
     local database = new_name()
-    local conn = assert(object:connect { database = database })
+    local conn = admit(assert(object:connect { database = database }))
     local err = live.fails("value", object:restore(database, large_file(6000), {
       progress = function() assert(conn:execute "DELETE FROM t WHERE id = 1") end,
     }))
@@ -402,7 +408,7 @@ describe("cluster:restore", function()
   } do
     it("fails if " .. title .. " before its last step", function()
       local database = new_name()
-      local conn = assert(object:connect { database = database })
+      local conn = admit(assert(object:connect { database = database }))
       local err = live.fails("value", object:restore(database, new_file "CREATE TABLE t (a)", {
         progress = function() conn:script(change) end,
       }))
@@ -419,11 +425,13 @@ describe("cluster:restore", function()
     assert.same({ { "old" } }, run(copy_of(database), "SELECT text FROM t"))
   end)
 
-  it("ends if another one has begun anew", function()
+  it("ends if another one has begun anew while it had no connection", function()
     local path, database = large_file(), new_name()
     local other
     local done, err = object:restore(database, path, { progress = function()
-      other = other or object:restore(database, path)
+      if other then return end
+      three:transfer_to(three:followers()[1])
+      other = object:restore(database, path)
     end })
     assert.is_true(other)
     live.fails("value", done, err)

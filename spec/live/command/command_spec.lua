@@ -325,7 +325,7 @@ describe("luadqlite", function()
     assert(conn:rollback())
     assert(conn:execute "CREATE TABLE dqlite_restoring (id, step)")
     conn:close()
-    status_shows("luadqlite status shop", "shop: it is incomplete: a restore has not finished.\n",
+    status_shows("luadqlite status shop", "shop: it is incomplete: its restore was interrupted.\n",
       "run `luadqlite restore shop FILE` again")
     status_shows(terminal "luadqlite status", "\27[32mThe cluster is healthy")
     local other_name = leader.address:gsub("127.0.0.1", "localhost")

@@ -229,6 +229,9 @@ static void push_extensions(lua_State *L)
   EXPORT(lua_pushstring, DATABASE_FUNCTION);
   EXPORT(lua_pushstring, RESERVE_MARK);
   EXPORT(lua_pushstring, RESTORE_MARK);
+  EXPORT(lua_pushstring, RESTORE_QUERY);
+  EXPORT(lua_pushstring, RESTORE_RUNNING);
+  EXPORT(lua_pushstring, RESTORE_INTERRUPTED);
   EXPORT(lua_pushstring, FUNCTION_WRITES);
 }
 

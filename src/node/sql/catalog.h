@@ -17,6 +17,7 @@ struct dqn_database {
   bool is_loaded; /* in libdqlite */
   bool is_permanent; /* it may have been written */
   int n_clients; /* for the loop thread */
+  int n_restorers; /* among those; atomic (sql/restore_guard.c) */
   /* These belong to the loop thread (server/notify.c). */
   uint64_t commits;
   struct dqn_listener *listeners;
