@@ -18,6 +18,7 @@ local WRITES_AFTER = 200 -- end the recording after any other failure
 local parser = harness.parser("bench-failover", "Measures failovers.", { rounds = 5 })
 parser:option("--failure", "power: the leader's machine vanishes; kill: only its process does;"
   .. " stop: it gets SIGTERM (lua-dqlite only).", "power"):choices { "power", "kill", "stop" }
+parser:flag("--reads", "The client also reads, so the leader has a lease (lua-dqlite only).")
 local options = parser:parse()
 
 -- ---- the systems ----
@@ -43,6 +44,7 @@ local function dqlite_starter(variables)
     local pool = assert(cluster:pool())
     assert(pool:execute "CREATE TABLE t (key PRIMARY KEY, value)")
     local function write()
+      if options.reads then pool:fetchval "SELECT value FROM t" end
       return pool:execute("REPLACE INTO t VALUES (1, ?)", now(),
         dqlite.options { idempotent = true })
     end
@@ -83,7 +85,7 @@ local SYSTEMS = {
   { label = "etcd", start = start_etcd },
   { label = "stock libdqlite", start = dqlite_starter "DQLITE_GUARD=0 DQLITE_FAST_FAILOVER=0" },
 }
-if options.failure == "stop" then SYSTEMS = { SYSTEMS[1] } end
+if options.failure == "stop" or options.reads then SYSTEMS = { SYSTEMS[1] } end
 
 -- ---- measuring ----
 

@@ -14,6 +14,8 @@ local RUN_PART = "test -e $path || { timeout --foreground 10m $command -s SETUP=
 local PARTS = {
   { title = "Failover after a power loss", target = "bench-failover" },
   { title = "Failover after a kill", target = "bench-failover", "--failure kill --rounds 3" },
+  { title = "Failover after a kill, under reads", target = "bench-failover",
+    "--failure kill --reads --rounds 9" },
   { title = "Failover after a clean stop", target = "bench-failover", "--failure stop --rounds 3" },
   { title = "nginx", target = "bench-nginx" },
   { title = "Writes", target = "bench-writes",
