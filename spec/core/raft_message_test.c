@@ -143,14 +143,19 @@ static void test_pings(void)
 {
   uint8_t ping[DQN_PING_SIZE];
   struct dqn_raft_message m;
-  for (int is_for_lease = 0; is_for_lease <= 1; is_for_lease++) {
-    dqn_raft_encode_ping(ping, 77, is_for_lease);
+  const int64_t id = (INT64_C(1) << 53) - 1;
+  for (int lease_ms = 0; lease_ms <= 250; lease_ms++) {
+    dqn_raft_encode_ping(ping, id, lease_ms);
     CHECK_EQ(dqn_raft_parse(bytes_from(ping, sizeof ping), &m), DQN_PARSED);
-    CHECK(m.term == 0 && m.ping == 77 && m.is_for_lease == is_for_lease);
+    CHECK(m.term == 0 && m.ping == id && m.lease_ms == lease_ms);
     uint64_t echo = m.previous_index;
     CHECK_EQ(PARSE(&m, DQN_APPEND_ENTRIES_RESULT, 24, 7, echo, 9), DQN_PARSED);
-    CHECK(m.term == 7 && m.ping == 77 && m.is_for_lease == is_for_lease);
+    CHECK(m.term == 7 && m.ping == id && m.lease_ms == lease_ms);
   }
+  const uint64_t from_3_6_1 = UINT64_C(3) << 61 | 77;
+  CHECK_EQ(PARSE(&m, DQN_APPEND_ENTRIES, 40, 0, from_3_6_1, 0, 0, 0),
+           DQN_PARSED);
+  CHECK(m.ping == 77 && m.lease_ms == 250);
   CHECK_EQ(PARSE(&m, DQN_APPEND_ENTRIES_RESULT, 24, 7, 77, 9), DQN_PARSED);
   CHECK_EQ(m.ping, 0);
 }

@@ -159,6 +159,10 @@ enum dqc_disk_state {
 /* Bits of the previous index in a ping. No log is that long. */
 #define DQC_PING (UINT64_C(1) << 62)
 #define DQC_PING_FOR_LEASE (UINT64_C(1) << 61)
+/* Bits 53 to 60 are the milliseconds by which that lease is shorter than the
+ * longest. A follower that ignores them grants the longest. */
+#define DQC_PING_SHORTER_SHIFT 53
+#define DQC_MAX_LEASE_MS 250
 
 /* Our bit among the features of an AppendEntriesResult, which raft ignores */
 #define DQC_STORING_SNAPSHOT (UINT64_C(1) << 63)

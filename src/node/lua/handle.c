@@ -136,7 +136,8 @@ void dqn_handle_init(struct dqn_handle *handle, uint64_t id,
    * a restart. */
   handle->node.last_client_id = (id ^ uv_hrtime()) % 1000 * 1000;
   snprintf(handle->node.address, sizeof handle->node.address, "%s", address);
-  handle->lease = (struct dqn_lease){0};
+  handle->lease = (struct dqn_lease){
+      .granted_until = dqn_now() + DQN_GRANT_MS(DQC_MAX_LEASE_MS)};
   handle->progress = (struct dqn_progress){0};
   dqn_disk_init(&handle->disk, handle->lock);
 }

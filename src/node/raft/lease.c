@@ -6,13 +6,21 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
+#include "core/extensions.h"
 #include "node/raft/reconnect.h"
 
-/* The lease is renewed at this interval, until it has long been unused. A lost
- * ping is repeated after the same time. */
-#define RENEW_MS 100
+/* A failover waits for the lease, so that is short. A slow answer adds its round
+ * trip, which then fades by 1 ms in every FADE_MS. */
+#define MIN_LEASE_MS 100
+#define FADE_MS 64
+
+/* The lease is renewed at this interval, until it has long been unused. */
+#define RENEW_MS 40
 #define UNUSED_MS 10000
+
+#define RESEND_MS 100 /* until a ping that may be lost is repeated */
 
 /* A follower gets one ping at a time, unless it takes longer than this. */
 #define OVERLAP_MS 5
@@ -93,6 +101,21 @@ static bool may_lead_to_voter(const struct dqn_link *link)
          (!link->id || find_voter(node->lease, link->id));
 }
 
+static void note_round_trip(struct dqn_lease *lease, int64_t ping)
+{
+  int64_t now = dqn_boot_time_us();
+  int64_t extra_us =
+      MIN(now - ping, (DQC_MAX_LEASE_MS - MIN_LEASE_MS) * US_PER_MS);
+  lease->slow_until_us = MAX(lease->slow_until_us, now + extra_us * FADE_MS);
+}
+
+static int wanted_lease_ms(const struct dqn_lease *lease, int64_t now)
+{
+  if (is_transferring(lease)) return 0;
+  int64_t extra_us = MAX(lease->slow_until_us - now, 0) / FADE_MS;
+  return MIN_LEASE_MS + (int)(extra_us / US_PER_MS);
+}
+
 static void write_ping(struct dqn_link *link)
 {
   struct dqn_lease *lease = link->node->lease;
@@ -102,7 +125,8 @@ static void write_ping(struct dqn_link *link)
   lease->last_ping = now > lease->last_ping ? now : lease->last_ping + 1;
   link->last_ping = lease->last_ping;
   link->is_answered = false;
-  dqn_raft_encode_ping(write->bytes, link->last_ping, !is_transferring(lease));
+  dqn_raft_encode_ping(write->bytes, link->last_ping,
+                       wanted_lease_ms(lease, now));
   write->buf = uv_buf_init((char *)write->bytes, sizeof write->bytes);
   if (dqn_outgoing_write(&write->request, link->handle, &write->buf, 1,
                          on_ping_written))
@@ -138,7 +162,7 @@ static void ping_for_waiters(struct dqn_lease *lease)
   for (struct dqn_link *link = lease->links; link; link = link->next) {
     int64_t age_ms = (now - link->last_ping) / US_PER_MS;
     bool is_due = link->last_ping > lease->wanted_after
-                      ? age_ms >= RENEW_MS
+                      ? age_ms >= RESEND_MS
                       : link->is_answered || age_ms >= OVERLAP_MS;
     if (is_due && !is_congested(link)) send_ping(link);
   }
@@ -160,7 +184,10 @@ bool dqn_lease_on_answer(struct dqn_node *node, uint64_t id,
   }
   if (voter && answer->ping > voter->answered) {
     voter->answered = answer->ping;
-    if (answer->is_for_lease) voter->granted = answer->ping;
+    if (answer->ping > lease->revoked)
+      voter->granted =
+          MAX(voter->granted, answer->ping + answer->lease_ms * US_PER_MS);
+    note_round_trip(lease, answer->ping);
     count_answers(lease);
   }
   ping_for_waiters(lease);
@@ -169,14 +196,14 @@ bool dqn_lease_on_answer(struct dqn_node *node, uint64_t id,
 
 /* ---- statements ---- */
 
+/* Another node that is the sole voter can lead without any vote being held. */
 bool dqn_lease_is_valid(struct dqn_node *node)
 {
   struct dqn_lease *lease = node->lease;
   DQN_ASSERT_LOOP_THREAD(node);
   if (!lease || lease->granted == ALWAYS) return true;
   lease->used_at_us = dqn_boot_time_us();
-  return lease->granted > lease->revoked &&
-         lease->used_at_us - lease->granted < DQN_LEASE_MS * US_PER_MS;
+  return lease->n_voters > 1 && lease->used_at_us < lease->granted;
 }
 
 int64_t dqn_lease_last_ping(const struct dqn_node *node)
@@ -269,7 +296,12 @@ void dqn_lease_on_close(struct dqn_node *node, const uv_handle_t *handle)
 
 void dqn_lease_revoke(struct dqn_node *node)
 {
-  node->lease->revoked = node->lease->last_ping;
+  struct dqn_lease *lease = node->lease;
+  lease->revoked = lease->last_ping;
+  for (size_t i = 0; i < lease->n_voters; i++) {
+    if (lease->voters[i].id != node->id) lease->voters[i].granted = 0;
+  }
+  count_answers(lease);
 }
 
 /* A transfer times out at the first tick after an election timeout. */
@@ -286,7 +318,7 @@ void dqn_lease_release(struct dqn_node *node)
 void dqn_lease_ping_member(struct dqn_node *node, uint64_t id, int64_t after)
 {
   struct dqn_lease *lease = node->lease;
-  int64_t overdue = dqn_boot_time_us() - RENEW_MS * US_PER_MS;
+  int64_t overdue = dqn_boot_time_us() - RESEND_MS * US_PER_MS;
   for (struct dqn_link *link = lease->links; link; link = link->next) {
     if ((!link->id || link->id == id) && !is_congested(link) &&
         (link->last_ping <= after || link->last_ping < overdue))

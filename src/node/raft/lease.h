@@ -16,15 +16,16 @@
 
 #pragma GCC visibility push(hidden)
 
-/* The lease lasts this long from when a ping was sent. */
-#define DQN_LEASE_MS 250
+/* A lease counts from when its ping was sent. A follower grants it for longer,
+ * in case the leader's clock is slower, and since dqn_now rounds down. */
+#define DQN_GRANT_MS(lease_ms) ((lease_ms)*11 / 10 + 2)
 
 /* The id of a ping is the dqn_boot_time_us at which it was sent, raised if
  * necessary so that ids always increase. */
 struct dqn_voter {
   uint64_t id;
-  /* The latest ping that it has answered in this leader's term, and the latest
-   * for which it has also granted the lease; or 0 */
+  /* The latest ping that it has answered in this leader's term, and the
+   * dqn_boot_time_us until which it has granted the lease; or 0 */
   int64_t answered, granted;
 };
 
@@ -37,6 +38,10 @@ struct dqn_waiter {
 };
 
 struct dqn_lease {
+  /* of dqn_now; what this node may have granted as a follower, on connections
+   * that have closed or before it started */
+  int64_t granted_until;
+
   uint64_t term; /* in which this node has last sent AppendEntries */
   bool is_following; /* the node is known not to be the leader */
   /* of dqn_now; until then, a transfer of the leadership may be pending */
@@ -49,9 +54,8 @@ struct dqn_lease {
   int64_t last_ping;
   int64_t wanted_after; /* a waiter needs a later ping than this */
   int64_t revoked; /* pings up to this one grant no lease */
-  /* the latest pings that a majority of the voters have answered, and
-   * granted */
-  int64_t answered, granted;
+  int64_t answered, granted; /* by a majority of the voters */
+  int64_t slow_until_us; /* leases are longer than the shortest until then */
   int64_t used_at_us; /* when a read last asked for the lease */
   struct dqn_link *links;
   struct dqn_waiter *waiters;

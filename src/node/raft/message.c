@@ -48,8 +48,10 @@ static bool read_position(struct dqc_bytes *cursor,
 static void read_ping(uint64_t index, struct dqn_raft_message *message)
 {
   if (!(index & DQC_PING)) return;
-  message->ping = (int64_t)(index & (DQC_PING_FOR_LEASE - 1));
-  message->is_for_lease = (index & DQC_PING_FOR_LEASE) != 0;
+  message->ping = (int64_t)(index % (UINT64_C(1) << DQC_PING_SHORTER_SHIFT));
+  if (index & DQC_PING_FOR_LEASE)
+    message->lease_ms =
+        DQC_MAX_LEASE_MS - (uint8_t)(index >> DQC_PING_SHORTER_SHIFT);
 }
 
 /* The header of an entry: term (8 bytes), type (1), unused (3), data size
@@ -274,11 +276,13 @@ void dqn_raft_replace_with_heartbeat(uint8_t *bytes,
 }
 
 void dqn_raft_encode_ping(uint8_t bytes[DQN_PING_SIZE], int64_t id,
-                          bool is_for_lease)
+                          int lease_ms)
 {
   const uint64_t term = 0, previous_term = 0, commit_index = 0, count = 0;
-  uint64_t index =
-      DQC_PING | (is_for_lease ? DQC_PING_FOR_LEASE : 0) | (uint64_t)id;
+  uint64_t index = DQC_PING | (uint64_t)id;
+  uint64_t shorter_ms = (uint64_t)(DQC_MAX_LEASE_MS - lease_ms);
+  if (lease_ms)
+    index |= DQC_PING_FOR_LEASE | shorter_ms << DQC_PING_SHORTER_SHIFT;
   const uint64_t header[] = {term, index, previous_term, commit_index, count};
   encode(bytes, DQN_PING_SIZE, DQN_APPEND_ENTRIES, header);
 }

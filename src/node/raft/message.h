@@ -53,7 +53,7 @@ struct dqn_raft_message {
   uint64_t stored_index;
   bool is_storing_snapshot; /* AppendEntriesResult of a guarded follower */
   int64_t ping; /* a ping or its answer: the id, which is positive */
-  bool is_for_lease; /* the ping asks for the lease, or the answer grants it */
+  int lease_ms; /* that the ping asks for, or the answer grants; or 0 */
   bool is_granted; /* RequestVoteResult */
   bool is_pre_vote; /* RequestVote */
   /* a RequestVote that disrupts the leader and is not a pre-vote */
@@ -99,11 +99,11 @@ void dqn_raft_encode_timeout_now(uint8_t bytes[DQN_TIMEOUT_NOW_SIZE],
 /* Encodes a RequestVote for a pre-vote in term 0, which every node refuses. */
 void dqn_raft_encode_pre_vote(uint8_t bytes[DQN_PRE_VOTE_SIZE]);
 
-/* Encodes a ping: an empty AppendEntries of term 0, with an id below 2^61 in
+/* Encodes a ping: an empty AppendEntries of term 0, with an id below 2^53 in
  * place of the previous index. Raft rejects it without changing any state. Its
  * answer has the node's current term, and the id as the rejected index. */
 void dqn_raft_encode_ping(uint8_t bytes[DQN_PING_SIZE], int64_t id,
-                          bool is_for_lease);
+                          int lease_ms);
 
 #pragma GCC visibility pop
 

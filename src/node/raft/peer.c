@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "core/le.h"
 #include "node/io/work.h"
@@ -19,9 +20,6 @@
 #include "node/raft/lease.h"
 #include "node/raft/member_memory.h"
 #include "node/raft/progress.h"
-
-/* Longer than the lease, in case the leader's clock is slower than this one */
-#define GRANT_MS (DQN_LEASE_MS * 11 / 10)
 
 enum peer_state { PEER_CHECKING, PEER_ACCEPTED, PEER_REFUSED };
 
@@ -94,7 +92,7 @@ bool dqn_has_peer(const struct dqn_node *node, uint64_t id)
 /* ---- the follower's side of the lease ---- */
 
 /* A node that has granted a lease neither votes nor wins an election until the
- * lease has ended, or the leader's connection has closed. */
+ * lease has ended. */
 static bool must_hold(const struct dqn_peer *peer)
 {
   const struct dqn_raft_message *message = &peer->message;
@@ -103,7 +101,7 @@ static bool must_hold(const struct dqn_peer *peer)
     return false;
   const struct dqn_peer *leader = peer->node->peers;
   while (leader && leader->granted_until <= dqn_now()) leader = leader->next;
-  return leader != NULL;
+  return leader || peer->node->lease->granted_until > dqn_now();
 }
 
 static bool is_replication(const struct dqn_raft_message *message)
@@ -123,12 +121,14 @@ static bool is_election_waiting(const struct dqn_node *node)
 /* Raft echoes the ping, so a lease is refused by removing the request. */
 static void on_ping(struct dqn_peer *peer, uint8_t *bytes)
 {
-  if (!peer->message.is_for_lease)
+  int lease_ms = peer->message.lease_ms;
+  if (!lease_ms)
     peer->granted_until = 0;
   else if (is_election_waiting(peer->node))
-    dqn_raft_encode_ping(bytes, peer->message.ping, false);
+    dqn_raft_encode_ping(bytes, peer->message.ping, 0);
   else
-    peer->granted_until = dqn_now() + GRANT_MS;
+    peer->granted_until =
+        MAX(peer->granted_until, dqn_now() + DQN_GRANT_MS(lease_ms));
 }
 
 bool dqn_peer_is_held(const struct dqn_peer *peer)
@@ -319,13 +319,16 @@ size_t dqn_peer_feed(struct dqn_peer *peer)
   return size;
 }
 
-/* A follower that restarts forgets the lease that it has granted. */
+/* This node keeps what it has granted, since the leader may not notice the close.
+ * A follower that runs 3.6.1 does not, so a leader ends its lease. */
 void dqn_peer_close(struct dqn_peer *peer)
 {
   if (!peer) return;
   struct dqn_peer **link = &peer->node->peers;
   while (*link != peer) link = &(*link)->next;
   *link = peer->next;
+  struct dqn_lease *lease = peer->node->lease;
+  lease->granted_until = MAX(lease->granted_until, peer->granted_until);
   dqn_copy_end(peer->node, &peer->snapshot);
   if (peer->state == PEER_ACCEPTED) dqn_lease_revoke(peer->node);
   dqn_failover_on_close(peer->node, peer->stream);
