@@ -41,7 +41,7 @@ static void check_options(const struct dqc_sock *sock, int set)
 {
   CHECK_EQ(option_of(sock->fd, IPPROTO_TCP, TCP_NODELAY), set);
   CHECK_EQ(option_of(sock->fd, SOL_SOCKET, SO_KEEPALIVE), set);
-  CHECK_EQ(option_of(sock->fd, IPPROTO_TCP, TCP_USER_TIMEOUT) > 0, set);
+  CHECK_EQ(option_of(sock->fd, IPPROTO_TCP, TCP_USER_TIMEOUT), 0);
 }
 
 /* The options are set before the second send. */

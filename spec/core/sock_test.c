@@ -330,9 +330,9 @@ static void test_not_retransmitting(const char *address)
   struct dqc_sock sock;
   struct peer peer;
   peer_pair(&peer, &sock, address);
-  CHECK_EQ(dqc_sock_is_retransmitting(&sock), 0);
+  CHECK_EQ(dqc_sock_is_unreachable(&sock, 0), 0);
   peer_unpair(&peer, &sock);
-  CHECK_EQ(dqc_sock_is_retransmitting(&sock), 0);
+  CHECK_EQ(dqc_sock_is_unreachable(&sock, 0), 0);
 }
 
 int main(void)

@@ -26,12 +26,12 @@
  * on macOS send() ignores MSG_DONTWAIT. */
 #define MAY_BLOCK DQC_LINUX
 
-/* With these TCP keepalive settings, a dead peer is detected within a
- * minute. */
+/* With these TCP keepalive settings, a dead peer is detected within a minute.
+ * TCP_USER_TIMEOUT would also end the connection to a healthy node that does not
+ * read during a slow statement, so dqc_sock_is_unreachable takes its place. */
 #define KEEPALIVE_IDLE_SECONDS 30 /* before the first probe */
-#define KEEPALIVE_INTERVAL_SECONDS 10 /* between probes */
-#define KEEPALIVE_PROBES 3 /* only without TCP_USER_TIMEOUT */
-#define USER_TIMEOUT_MS 30000 /* for unacknowledged data or probes */
+#define KEEPALIVE_INTERVAL_SECONDS 5 /* between probes */
+#define KEEPALIVE_PROBES 3
 
 /* Waits shorter than this use poll() if the socket's SO_RCVTIMEO is too long
  * for them, instead of lowering it. */
@@ -82,9 +82,7 @@ static void tune(struct dqc_sock *sock)
   set_option(fd, IPPROTO_TCP, TCP_KEEPIDLE, KEEPALIVE_IDLE_SECONDS);
   set_option(fd, IPPROTO_TCP, TCP_KEEPINTVL, KEEPALIVE_INTERVAL_SECONDS);
 #endif
-#if defined(TCP_USER_TIMEOUT)
-  set_option(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, USER_TIMEOUT_MS);
-#elif defined(TCP_KEEPCNT)
+#ifdef TCP_KEEPCNT
   set_option(fd, IPPROTO_TCP, TCP_KEEPCNT, KEEPALIVE_PROBES);
 #endif
 }
@@ -332,16 +330,18 @@ int dqc_sock_wait(struct dqc_sock *sock, int wanted, int timeout, int *ready)
   return rc;
 }
 
-bool dqc_sock_is_retransmitting(const struct dqc_sock *sock)
+bool dqc_sock_is_unreachable(const struct dqc_sock *sock, unsigned silent_ms)
 {
 #if DQC_LINUX
   struct tcp_info info;
   socklen_t len = sizeof info;
   if (!sock->tcp) return false;
   if (getsockopt(sock->fd, IPPROTO_TCP, TCP_INFO, &info, &len)) return false;
-  return info.tcpi_retransmits >= 2;
+  return (info.tcpi_retransmits >= 2 || info.tcpi_probes >= 3) &&
+         info.tcpi_last_ack_recv >= silent_ms;
 #else
   (void)sock;
+  (void)silent_ms;
   return false;
 #endif
 }

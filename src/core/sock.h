@@ -89,9 +89,9 @@ int dqc_sock_send(struct dqc_sock *sock, struct dqc_bytes bytes, size_t *n);
  * *ready, DQC_ETIMEOUT (after a timeout or a signal) or DQC_EOS. */
 int dqc_sock_wait(struct dqc_sock *sock, int wanted, int timeout, int *ready);
 
-/* True if the kernel has retransmitted data at least twice without an
- * acknowledgement from the peer. */
-bool dqc_sock_is_retransmitting(const struct dqc_sock *sock);
+/* True if the peer's kernel has ignored two retransmissions or three probes,
+ * and has acknowledged nothing for `silent_ms`. */
+bool dqc_sock_is_unreachable(const struct dqc_sock *sock, unsigned silent_ms);
 
 /* True if the connection is open and has no unread data. Needs no round
  * trip. */

@@ -16,7 +16,6 @@
 #undef SOCK_CLOEXEC
 #undef SOCK_NONBLOCK
 #undef TCP_QUICKACK
-#undef TCP_USER_TIMEOUT
 #endif
 
 /* Define missing flags as 0. dqc_adopt_socket then gets the same effect with

@@ -213,7 +213,7 @@ end
 -- @return what the method returns
 function Channel:wait(stream, method, deadline, overdue_at)
   local failover, session = self.failover, self.core
-  if not failover then return stream[method](stream, session, deadline) end
+  if not failover then return liveness.wait(self, stream, method, deadline) end
   overdue_at = overdue_at or self.loop.now() + failover.OVERDUE_SECONDS
   if overdue_at >= deadline then return stream[method](stream, session, deadline) end
   if overdue_at > 0 then
@@ -221,7 +221,7 @@ function Channel:wait(stream, method, deadline, overdue_at)
     if done or kind ~= "timeout" then return done, kind, reason end
   end
   failover:begin(self, deadline)
-  local done, kind, reason = stream[method](stream, session, deadline)
+  local done, kind, reason = liveness.wait(self, stream, method, deadline)
   failover:finish(self, done)
   return done, kind, reason
 end

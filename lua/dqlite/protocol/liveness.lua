@@ -1,11 +1,12 @@
---- Detects that an idle connection has died, before a request is sent on it. These functions are
--- methods of dqlite.protocol.channel.
+--- Detects that a connection has died, before a request is sent on it or during a long wait. These
+-- functions are methods of dqlite.protocol.channel.
 -- @module dqlite.protocol.liveness
 
 local core = require "dqlite.core"
 local drain = require "dqlite.protocol.drain"
 
-local liveness = {}
+-- A machine that acknowledges nothing for this long has vanished.
+local liveness = { UNREACHABLE_SECONDS = 30 }
 
 --- Checks an idle socket before anything is sent: the server may have closed it, or sent unexpected
 -- bytes. Does nothing while requests are queued or in flight.
@@ -46,6 +47,20 @@ function liveness.ping(self, deadline, request, ...)
   local answer, err = (request or ask_leader)(self, deadline, ...)
   self.is_pinging, self.last_call_at = false, self.loop.now()
   return answer, err
+end
+
+--- Calls the stream's I/O method. It waits until the deadline for a node that is only slow, but not
+-- for a machine that has vanished, to which the kernel would keep sending for 15 minutes.
+-- @return what the method returns
+function liveness.wait(self, stream, method, deadline)
+  local seconds = liveness.UNREACHABLE_SECONDS
+  local sock = stream.core_socket and stream:core_socket()
+  local check_at = sock and self.loop.now() + seconds / 2 or deadline
+  if check_at >= deadline then return stream[method](stream, self.core, deadline) end
+  local done, kind, reason = stream[method](stream, self.core, check_at)
+  if done or kind ~= "timeout" then return done, kind, reason end
+  if sock:is_unreachable(seconds) then return nil, "closed", "the node's machine is unreachable" end
+  return liveness.wait(self, stream, method, deadline)
 end
 
 return liveness

@@ -198,7 +198,7 @@ static int session_response_timeout(lua_State *L)
   if (part == DQL_RAW_REQUEST) return 0;
   bool is_instant =
       part != DQL_STATEMENT ||
-      (s->transport.sock && dqc_sock_is_retransmitting(s->transport.sock));
+      (s->transport.sock && dqc_sock_is_unreachable(s->transport.sock, 0));
   if (!is_instant && !(flags & (DQL_BEGINS | DQL_QUICK))) return 0;
   lua_pushnumber(L, is_instant || flags & DQL_BEGINS ? INSTANT_TIMEOUT_SECONDS
                                                      : QUICK_TIMEOUT_SECONDS);

@@ -238,6 +238,13 @@ static int sock_alive(lua_State *L)
   return push_bool(L, dqc_sock_alive(check(L)));
 }
 
+/* is_unreachable(seconds) -> see dqc_sock_is_unreachable */
+static int sock_is_unreachable(lua_State *L)
+{
+  int ms = dql_to_milliseconds(luaL_checknumber(L, 2));
+  return push_bool(L, dqc_sock_is_unreachable(check(L), (unsigned)ms));
+}
+
 /* fd() -> the descriptor, -1 when closed */
 static int sock_fd(lua_State *L)
 {
@@ -338,6 +345,7 @@ void dql_register_sock(lua_State *L)
                                      {"send", sock_send},
                                      {"wait", sock_wait},
                                      {"alive", sock_alive},
+                                     {"is_unreachable", sock_is_unreachable},
                                      {"fd", sock_fd},
                                      {"peer", sock_peer},
                                      {"close", sock_close},
