@@ -182,10 +182,10 @@ int dqc_names_resolve(const char *host)
   int ends[2], error = ENAMETOOLONG;
   if (strlen(host) < DQC_HOST_SIZE) {
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends)) return -1;
-    dqc_adopt_socket(ends[0]);
-    dqc_adopt_socket(ends[1]);
+    ends[0] = dqc_adopt_socket(ends[0]);
+    ends[1] = dqc_adopt_socket(ends[1]);
     enter();
-    error = join(host, ends[1]);
+    error = ends[0] < 0 || ends[1] < 0 ? EMFILE : join(host, ends[1]);
     leave();
     if (!error) return ends[0];
     close(ends[0]);

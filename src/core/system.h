@@ -5,6 +5,7 @@
 #define DQC_SYSTEM_H
 
 #include <fcntl.h>
+#include <unistd.h>
 
 #if defined(__linux__) && !defined(DQC_PORTABLE)
 #define DQC_LINUX 1
@@ -34,9 +35,15 @@
 
 /* Applies to a new socket what this system cannot request through flags:
  * close-on-exec, non-blocking mode (for every socket, if SOCK_NONBLOCK is
- * missing) and no SIGPIPE. Returns fd. */
+ * missing) and no SIGPIPE. Returns its descriptor or -1. That is never the one
+ * of a closed standard stream, to which the program may still print. */
 static inline int dqc_adopt_socket(int fd)
 {
+  if (fd >= 0 && fd <= STDERR_FILENO) {
+    int moved = fcntl(fd, F_DUPFD_CLOEXEC, STDERR_FILENO + 1);
+    close(fd);
+    fd = moved;
+  }
   if (fd < 0) return fd;
   if (!SOCK_CLOEXEC) {
     (void)fcntl(fd, F_SETFD, FD_CLOEXEC);

@@ -4,7 +4,9 @@
 #include "node/lua/module.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <sys/statvfs.h>
+#include <unistd.h>
 
 #include "lua/version.h"
 #include "node/lua/values.h"
@@ -30,11 +32,21 @@ static int core_configure_allocator(lua_State *L)
   return 0;
 }
 
+/* Otherwise a node's socket or file could get the descriptor of a closed
+ * standard stream, and with it whatever the program prints. */
+static void fill_standard_streams(void)
+{
+  for (int fd = 0; fd <= STDERR_FILENO; fd++) {
+    if (fcntl(fd, F_GETFD) < 0) (void)open("/dev/null", O_RDONLY);
+  }
+}
+
 DQL_EXPORT int luaopen_dqlite_node_core(lua_State *L);
 
 int luaopen_dqlite_node_core(lua_State *L)
 {
   luaL_checkversion(L);
+  fill_standard_streams();
   lua_newtable(L);
   lua_pushliteral(L, DQL_VERSION);
   lua_setfield(L, -2, "_VERSION");
