@@ -102,37 +102,39 @@ end
 
 -- Returns the types of the results. Only the first can be nil, as editors see it.
 local function emit_results(item)
-  local first, types = item.results[1], {}
+  local first = item.results[1]
   if first and (first.nodiscard or item.text:find "^ Returns") then emit "---@nodiscard" end
   for i, result in ipairs(item.results) do
-    types[i] = convert(i > 1 and result.type:gsub("|nil$", "") or result.type)
+    local type = convert(i > 1 and result.type:gsub("|nil$", "") or result.type)
+      :gsub("^fun%(%):dqlite.Row", "dqlite.RowsIterator")
     local rest = result.text:match "^%.%.%. ?(.*)$"
-    emit("---@return %s%s # %s", types[i], rest and " ..." or "", rest or result.text)
+    emit("---@return %s%s # %s", type, rest and " ..." or "", rest or result.text)
   end
   if is_generic(item) then emit "---@return any err\n---@return any ..." end
-  return table.concat(types, ", ")
 end
 
--- `@param[options=Name] ...` stands for parameters one by one, or a table of them, then options.
-local function emit_overloads(item, class, results)
-  local head = "---@overload fun(self: " .. class .. (item.params[2] and ", text: string," or ",")
-  results = results:gsub("^fun%(%):dqlite.Row", "dqlite.RowsIterator")
-  if not item.params[2] then emit("%s ...: dqlite.Parameter): %s", head, results) end
-  emit("%s params: dqlite.Parameters, opts?: dqlite.Options): %s", head, results)
+-- `@param[options=Name] ...` stands for a table of parameters or a single value, then options.
+-- The options may also stand alone.
+local function emit_parameters(formal)
+  emit "---@param params? dqlite.Parameters|dqlite.Parameter|dqlite.Options"
+  emit "---@param opts? dqlite.Options"
+  formal[#formal + 1] = "params, opts"
 end
 
-local function emit_function(item, class, name)
-  local formal, options = {}, nil
+local function emit_function(item, name)
+  local formal = {}
   emit_text(item.text)
   if item.same and not item.results[1] then return emit("%s = %s", name, item.same) end
   if is_generic(item) then emit "---@generic T" end
   for _, param in ipairs(item.params) do
-    formal[#formal + 1], options = param.name, param.options
-    if options then param.type = "Parameter" end
-    emit("---@param %s", describe(param))
+    if param.options then
+      emit_parameters(formal)
+    else
+      formal[#formal + 1] = param.name
+      emit("---@param %s", describe(param))
+    end
   end
-  local results = emit_results(item)
-  if options then emit_overloads(item, class, results) end
+  emit_results(item)
   emit("function %s(%s) end", name, table.concat(formal, ", "))
 end
 
@@ -195,13 +197,12 @@ local function declare_all(module)
 end
 
 local function emit_item(item)
-  local class = class_of(item)
   if item.options then emit_class(resolve(item.options.name), item.options, true) end
   emit ""
-  if class then
-    emit_function(item, resolve(class), item.name)
+  if class_of(item) then
+    emit_function(item, item.name)
   elseif item.kind == "function" then
-    emit_function(item, prefix, "M" .. (item.name:match "[.:].*$" or "." .. item.name))
+    emit_function(item, "M" .. (item.name:match "[.:].*$" or "." .. item.name))
   elseif item.kind == "table" then
     emit_table(item)
   end
@@ -231,7 +232,7 @@ local function emit_strict_class(module, class)
   for _, item in ipairs(module.items) do
     if class_of(item) == class then
       local method = setmetatable({ results = strict_results(item) }, { __index = item })
-      emit_function(method, resolve(class), "Strict" .. item.name)
+      emit_function(method, "Strict" .. item.name)
       emit ""
     end
   end

@@ -23,7 +23,7 @@
 ---@class dqlite.Blob: userdata
 ---@operator len: integer
 
----The result of `dqlite.options`. Declared as userdata so that editors accept it after parameters.
+---The result of `dqlite.options`. Declared as userdata so that editors reject a plain table.
 ---@class dqlite.Options: userdata
 
 ---@class dqlite.Real: userdata

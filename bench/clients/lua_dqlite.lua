@@ -46,12 +46,12 @@ function workloads.large_result(conn)
 end
 
 function workloads.insert(conn)
-  for i = 1, count do assert(conn:execute(INSERT, i, i * 3)) end
+  for i = 1, count do assert(conn:execute(INSERT, { i, i * 3 })) end
 end
 
 function workloads.transaction(conn)
   local statement, transaction = assert(conn:prepare(INSERT)), assert(conn:begin())
-  for i = 1, count do assert(statement:execute(i, i * 3)) end
+  for i = 1, count do assert(statement:execute({ i, i * 3 })) end
   assert(transaction:commit())
 end
 

@@ -93,7 +93,7 @@ end
 function calls.execute(n)
   local text = "INSERT INTO point (id, name, score) VALUES (?, ?, ?)"
   local conn = canned.open_write(text, 1, "user 000001", 0.5)
-  for i = 1, n do assert(conn:execute(text, i, "user 000001", 0.5)) end
+  for i = 1, n do assert(conn:execute(text, { i, "user 000001", 0.5 })) end
 end
 
 -- An extra garbage collection cycle changes the count by a few percent, and merely moving a line of

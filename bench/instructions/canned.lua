@@ -102,7 +102,7 @@ end
 -- @tparam string text the statement, which the connection has prepared
 -- @param ... parameters
 function canned.open_write(text, ...)
-  return open(dqlite.connect, function(conn, ...) return conn:execute(text, ...) end,
+  return open(dqlite.connect, function(conn, ...) return conn:execute(text, { ... }) end,
     inserted(0), { inserted(1), inserted(2) }, ...)
 end
 

@@ -214,10 +214,10 @@ local function check(self, text, ...)
     return nil, resty_statement.NEEDS_OWN_WRITE
   end
   if is_row_estimate(info, n, (...)) then return info, 0 end
-  if n > 1 and type((...)) == "table" then
-    return nil, "parameters must be passed one by one or as one table"
+  if n > 0 and options.is_options((select(n, ...))) then
+    return nil, "resty.dqlite takes no dqlite.options: use set_timeout"
   end
-  if options.among(...) then return nil, "resty.dqlite takes no dqlite.options: use set_timeout" end
+  if n > 1 then return nil, options.ONE_BY_ONE end
   return info, n
 end
 
@@ -347,7 +347,7 @@ end
 -- are sent only by `read_result`: those that need another request first (RETURNING, OR FAIL, more
 -- than 255 parameters), those over 32 KiB, and those that begin a transaction or use a savepoint.
 -- @tparam string text one statement
--- @tparam Parameter|Parameters ... parameters: one by one, or as one table (a list or by name).
+-- @tparam Parameter|Parameters ... a table of parameters (a list or by name), or a single value.
 -- For a statement without parameters, a single number is ignored
 -- @treturn int|nil the length of the statement in bytes
 -- @treturn string|nil the error

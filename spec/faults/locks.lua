@@ -25,7 +25,7 @@ local pause_at = core.now() + 10 -- on a slow machine, chance alone would take t
 local function increment(pool, id)
   local lock = pool:lock("counter", { ttl = LOCK_TTL })
   if not lock then return say "unserved" end
-  local n = pool:fetchval("SELECT n FROM counter", {}, { consistency = "linearizable" })
+  local n = pool:fetchval("SELECT n FROM counter", dqlite.options { consistency = "linearizable" })
   if core.random() < 0.02 or core.now() > pause_at then
     pause_at = core.now() + 10
     say "pausing"

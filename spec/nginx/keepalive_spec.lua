@@ -326,7 +326,7 @@ describe("a connection that a worker keeps", function()
     local pending = nginx_cluster.send_inside(server, PREFIX:format(databases) .. [[
       local conn = assert(connect())
       gate()
-      local _, err = conn:fetchval("SELECT 1", {}, { timeout = 0.05 })
+      local _, err = conn:fetchval("SELECT 1", dqlite.options { timeout = 0.05 })
       local _, kept = conn:set_keepalive()
       return err, kept, ngx.worker.pid()]])
     nginx_cluster.at_gate(server, function() front:black_hole() end)

@@ -19,7 +19,7 @@ local TIMEOUTS = { 0.005, 0.02, 0.03, 0.035, 0.038, 0.04, 0.041, 0.045, 0.06, wa
 local ASK = [[
   local pool = require "spec_pool"
   local mine = "mine-" .. ngx.var.arg_n
-  local opts = { timeout = tonumber(ngx.var.arg_timeout) }
+  local opts = require "dqlite".options { timeout = tonumber(ngx.var.arg_timeout) }
   local conn, err = pool:acquire()
   if not conn then return ngx.print("no connection: ", tostring(err)) end
   local list

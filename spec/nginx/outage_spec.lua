@@ -35,7 +35,8 @@ local WAYS = [[
     end,
   }
   function kept.setting()
-    return short:fetchval("SELECT 7", {}, { max_age = 0.001, stale = 3600, timeout = 3600 })
+    return short:fetchval("SELECT 7",
+      dqlite.options { max_age = 0.001, stale = 3600, timeout = 3600 })
   end]]
 
 local ALL_WORK = [[

@@ -23,8 +23,8 @@ describe("a connection object that a pool reuses", function()
       local before, values = pool:stats().connects, {}
       for i = 1, 3 do
         local large = "SELECT 1152921504606846977 AS a, 1 AS "
-        values[3 * i - 2] = pool:fetchone(large .. "b", {}, { int64 = "string" })
-        values[3 * i - 1] = pool:fetchone(large .. "c", {}, { int64 = "number" })
+        values[3 * i - 2] = pool:fetchone(large .. "b", {}, dqlite.options { int64 = "string" })
+        values[3 * i - 1] = pool:fetchone(large .. "c", {}, dqlite.options { int64 = "number" })
         local _, err = pool:fetchval "SELECT nonsense"
         values[3 * i] = err.kind
       end

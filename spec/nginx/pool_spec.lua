@@ -22,7 +22,7 @@ describe("a pool in a request", function()
 
   it("has the calls of a connection", function()
     local affected, list, piped, script, ping = inside [[
-      local affected = assert(pool:execute("INSERT INTO t VALUES (?, ?)", 1, "x")).rows_affected
+      local affected = assert(pool:execute("INSERT INTO t VALUES (?, ?)", { 1, "x" })).rows_affected
       assert(pool:executemany("INSERT INTO t VALUES (?, ?)", { { 2, "y" }, { 3, "z" } }))
       local list = { pool:fetch "SELECT a FROM t WHERE a = 1", pool:fetchall "SELECT b FROM t",
         pool:fetchone "SELECT * FROM t",

@@ -14,7 +14,7 @@ local PRELUDE = [[
     for _ = 1, count do assert(ngx.timer.at(0, fn)) end
   end
   local function report(_, err) ngx.log(ngx.WARN, "ended with ", err.kind or err) end
-  local function cached() return db:fetchval("SELECT 1", {}, { max_age = 0.001 }) end
+  local function cached() return db:fetchval("SELECT 1", dqlite.options { max_age = 0.001 }) end
   local function watch() for _ in db:watch("SELECT 1", {}, { interval = 1 }) do end end
   local function lock() return db:lock("taken", { timeout = HOUR }) end
   local function is_listening() return db.listener and db.listener.busy_until > 0 end
@@ -102,7 +102,8 @@ describe("a reload of nginx", function()
       end
       in_timers(1, function() report(db:transaction(interrupted, { mode = "deferred" })) end)
       in_timers(1, function() db:once("id", interrupted) end)
-      in_timers(1, function() db:execute("DELETE FROM dqlite_dict", {}, { idempotent = true }) end)
+      in_timers(1, function() db:execute("DELETE FROM dqlite_dict",
+        dqlite.options { idempotent = true }) end)
       in_timers(1, watch)
       await(is_listening)]])
     node:kill()

@@ -69,7 +69,8 @@ describe("resty.dqlite, on one node,", function()
       db = support.open()
       assert(db:query "CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT UNIQUE, x REAL)")
       assert(db:query "CREATE TABLE left (n)")
-      assert(db:query("INSERT INTO t (name, x) VALUES (?, ?), (?, ?)", "a", 1.5, "b", nil))
+      assert(db:query("INSERT INTO t (name, x) VALUES (?, ?), (?, ?)",
+        { "a", 1.5, "b", nil, n = 4 }))
       db:close()]]
   end)
   teardown(nginx_cluster.stop_all)
@@ -128,19 +129,22 @@ describe("resty.dqlite, on one node,", function()
         return (db:query "SELECT name FROM t WHERE id = 1")]])
     end)
 
-    it("refuses a table among several parameters, and options", function()
-      assert.same({ "parameters must be passed one by one or as one table",
+    it("refuses parameters that are passed one by one, and options", function()
+      local advice = require "dqlite.config.options".ONE_BY_ONE
+      assert.same({ advice, advice, advice,
         "resty.dqlite takes no dqlite.options: use set_timeout" }, run [[
         db = support.open {}
         return select(2, db:query("SELECT ?, ?", { 7, "mei" }, nil)),
+          select(2, db:query("SELECT ?, ?", 7, "mei")),
+          select(2, db:send_query("SELECT ?, ?", 7, "mei")),
           (select(2, db:query("SELECT ?", 7, require "dqlite".options {})))]])
     end)
 
-    it("accepts parameters one by one, as a list or by name", function()
+    it("accepts a single value, a list or parameters by name", function()
       assert.same({ '[["b"]]', '[["a",null]]', '[["b"]]', '[[1,2]]' }, run [[
         db = support.open { compact_arrays = true }
         return (db:query("SELECT name FROM t WHERE id = ?", 2)),
-          (db:query("SELECT ?, ?", "a", nil)),
+          (db:query("SELECT ?, ?", { "a", nil, n = 2 })),
           (db:query("SELECT name FROM t WHERE id = :id", { id = 2 })),
           (db:query("SELECT ?, ?", { 1, 2 }))]])
     end)
@@ -221,7 +225,7 @@ describe("resty.dqlite, on one node,", function()
         local _, few = db:query("SELECT ?, ?", 1)
         local _, function_value = db:query("SELECT ?", print)
         local _, number = db:query(7)
-        local _, beyond = db:query("SELECT ?", { 1 }, { timeout = 1 })
+        local _, beyond = db:query("SELECT ?", { 1 }, dqlite.options { timeout = 1 })
         local _, unknown, number_of = db:query "SELEC 1"
         return code, several, few, function_value, number, beyond, unknown, number_of,
           (db:query "SELECT 1 AS one")]]

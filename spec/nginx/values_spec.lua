@@ -39,12 +39,12 @@ describe("values in a request", function()
   it("are JSON: null, and lists that are marked on request", function()
     local null, by_name, same = inside [[
       return cjson.encode(pool:fetchall "SELECT 1, NULL, 'x'"),
-        cjson.encode(pool:fetch("SELECT NULL AS a", {}, { null = cjson.null })),
+        cjson.encode(pool:fetch("SELECT NULL AS a", dqlite.options { null = cjson.null })),
         dqlite.null == ngx.null and dqlite.null == cjson.null]]
     assert.same({ '[[1,null,"x"]]', '[{"a":null}]', true }, { null, by_name, same })
     local as_cjson, marked, text = inside [[
       local mt = { __name = "array" }
-      local opts, none, marked = { array_mt = mt }, "SELECT a FROM t WHERE 0", 0
+      local opts, none, marked = dqlite.options { array_mt = mt }, "SELECT a FROM t WHERE 0", 0
       for _, name in ipairs { "fetch", "fetchall", "fetchcol" } do
         if getmetatable(assert(pool[name](pool, none, {}, opts))) == mt then
           marked = marked + 1
@@ -62,7 +62,7 @@ describe("values in a request", function()
       cjson.array_mt = { __name = "array" }
       local conn = assert(dqlite.connect(where))
       local rows, own = conn:fetch "SELECT 1 WHERE 0", {}
-      local asked = conn:fetch("SELECT 1 WHERE 0", {}, { array_mt = own })
+      local asked = conn:fetch("SELECT 1 WHERE 0", dqlite.options { array_mt = own })
       conn:close()
       local mark = cjson.array_mt
       cjson.array_mt = before
@@ -73,7 +73,8 @@ describe("values in a request", function()
   it("keep all 64 bits, whatever the policy", function()
     local texts, all, cdata, back = inside [[
       local sql = "SELECT 9223372036854775807, 9007199254740993, 200000000000001, 7"
-      local function by(policy) return pool:fetchall(sql, {}, { int64 = policy })[1] end
+      local function by(policy) return pool:fetchall(sql, {},
+        dqlite.options { int64 = policy })[1] end
       local bound = pool:fetchall("SELECT ?, typeof(?1)", dqlite.int64 "9223372036854775807")
       return cjson.encode(by "string"), cjson.encode(by "string-all"),
         tostring(by "cdata"[1]), cjson.encode(bound)]]
@@ -89,7 +90,7 @@ describe("values in a request", function()
       for i = 0, 255 do bytes[i + 1] = string.char(i) end
       bytes = table.concat(bytes)
       local row = assert(pool:fetchall("SELECT ?1, typeof(?1), ?2, ?3, typeof(?3), ?4",
-        dqlite.blob(bytes), 2.5, dqlite.real(3), "\195\164\n\""))[1]
+        { dqlite.blob(bytes), 2.5, dqlite.real(3), "\195\164\n\"" }))[1]
       assert(pool:script "CREATE TABLE flags (f BOOLEAN); INSERT INTO flags VALUES (1)")
       return row[1] == bytes, row[2], row[3], row[4], row[5],
         pool:fetchval "SELECT f FROM flags", row[6] ]] })
@@ -182,9 +183,9 @@ describe("values in a request", function()
   it("that are too large are refused, and the pool stays usable", function()
     local rows, bytes, after = inside [[
       local sql = "SELECT 1 UNION ALL SELECT 2 UNION ALL SELECT 3"
-      local _, rows = pool:fetchall(sql, {}, { max_rows = 2 })
-      local _, bytes = pool:fetchval("SELECT hex(zeroblob(100000))", {},
-        { max_result_bytes = 5000 })
+      local _, rows = pool:fetchall(sql, {}, dqlite.options { max_rows = 2 })
+      local _, bytes = pool:fetchval("SELECT hex(zeroblob(100000))",
+        dqlite.options { max_result_bytes = 5000 })
       return rows, bytes, pool:fetchval "SELECT 7"]]
     assert.same({ "policy", "policy", 7 }, { rows.kind, bytes.kind, after })
   end)

@@ -168,12 +168,12 @@ add("fetch of a suspected read", does("fetch", ONE), {
   simulated = true, right = { { a = 1 } },
   lost = "again again again later again again again later again",
 })
-add("fetch of more than max_rows", does("fetch", ALL, { 0 }, { max_rows = 1 }),
+add("fetch of more than max_rows", does("fetch", ALL, { 0 }, dqlite.options { max_rows = 1 }),
   { fails = { kind = "policy" } })
 add("fetch that fails after a row", does("fetch", OVERFLOW),
   { fails = FAILED, lost = "again again" })
 add("query with row_types", function(conn)
-  local found, err = conn:query(ALL, { 0 }, { row_types = true })
+  local found, err = conn:query(ALL, { 0 }, dqlite.options { row_types = true })
   if not found then return nil, err end
   return found.row_types
 end, { right = { SHAPES.query.types, SHAPES.query.types, SHAPES.query.types } })
@@ -192,7 +192,7 @@ local function loop(opts, most)
   return function(conn)
     local seen = {}
     local ok, err = pcall(function()
-      for row in conn:rows(ALL, { 0 }, opts) do
+      for row in conn:rows(ALL, { 0 }, opts and dqlite.options(opts)) do
         seen[#seen + 1] = row[opts.arrays and 2 or "b"]
         if #seen == most then break end
       end

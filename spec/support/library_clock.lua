@@ -3,7 +3,7 @@
 --
 --    after_each(clock.reset)
 --    source:on(text, clock.let_time_out)
---    conn:execute(text, {}, { timeout = clock.HOUR })
+--    conn:execute(text, {}, dqlite.options { timeout = clock.HOUR })
 local core = require "dqlite.core"
 
 local clock = {}

@@ -49,17 +49,16 @@ function paths.call(target, method, ...)
   return target[method](target, ...)
 end
 
-local function pack(...)
-  return { n = select("#", ...), ... }
-end
-
 local function without_first(_, ...)
   return ...
 end
 
 local function arguments_of_connection(method, text, ...)
-  if method == "executemany" then return text, { pack(...) } end
-  if method == "pipeline" then return { { text, n = select("#", ...), ... } } end
+  local is_table, n = type((...)) == "table", select("#", ...)
+  if method == "executemany" then return text, { is_table and ... or { n = n, ... } } end
+  if method == "pipeline" then
+    return { is_table and { text, params = ... } or { text, n = n, ... } }
+  end
   if method == "script" then return text end
   return text, ...
 end

@@ -33,7 +33,7 @@ function quota.fill(conn)
   local done, err
   for _, rows in ipairs { 256, 16, 1 } do
     for _ = 1, 64 do
-      done, err = conn:execute(quota.INSERT, rows, 4000)
+      done, err = conn:execute(quota.INSERT, { rows, 4000 })
       if not done then break end
     end
     quota.refused(done, err)

@@ -135,7 +135,7 @@ local FORMS = {
     return run(target, sql, { value })
   end },
   { name = "with options", has_options = true, run = function(run, target, sql, value)
-    return run(target, sql, { value }, { dates = "raw" })
+    return run(target, sql, { value }, dqlite.options { dates = "raw" })
   end },
   { name = "of a known text", known = true,
     run = function(run, target, ...) return run(target, ...) end },

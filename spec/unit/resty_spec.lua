@@ -90,7 +90,7 @@ describe("a statement that send_query sends", function()
       end
       error "it was not sent"
     end
-    check(function(db) return db:send_query(text, nil, false, 3, nil) end)
+    check(function(db) return db:send_query(text, { dqlite.null, false, 3, dqlite.null }) end)
     check(function(db)
       return db:send_query(text, { dqlite.null, b = false, [3] = 3, [4] = dqlite.null })
     end)

@@ -16,7 +16,7 @@ local OPTIONS = { on_event = function() end, acquire_timeout = 10, backlog = 100
 local function increment(conn, id)
   local n, err = conn:fetchval(GET_COUNTER, id)
   if not n then return nil, err end
-  return conn:execute("UPDATE counters SET n = ? WHERE id = ?", n + 1, id)
+  return conn:execute("UPDATE counters SET n = ? WHERE id = ?", { n + 1, id })
 end
 
 -- Starts over if another writer has changed the counter since it was read.
@@ -40,7 +40,7 @@ local function run_each(conn)
 end
 
 local OPERATIONS = {
-  put = function(pool) return pool:execute(PUT, data.random_key(), data.random_value()) end,
+  put = function(pool) return pool:execute(PUT, { data.random_key(), data.random_value() }) end,
   get = function(pool) return pool:fetchval(GET, data.random_key()) end,
   report = function(pool, rows) return pool:fetchval(data.REPORT, rows) end,
   transaction = function(pool, rows)

@@ -93,9 +93,12 @@ local SELF_DEADLOCK = "the database is locked by a transaction in the same corou
 local handlers = {}
 
 -- C cannot begin the call by itself: for example, another coroutine's call is in progress, rows are
--- left unread, the caller cannot yield, or the server has closed an idle connection.
+-- left unread, the caller cannot yield, the server has closed an idle connection, or the arguments
+-- may be wrong.
 handlers[wants.BEGIN] = function(conn, retry, _, _, stmt, ...)
-  local seconds = lifecycle.timeout_of(options.among(...), conn.settings)
+  local info = request.info(conn, stmt)
+  local _, opts = options.split(info and info.params or 0, ...)
+  local seconds = lifecycle.timeout_of(opts, conn.settings)
   local ready, err = lifecycle.begin(conn, stmt, seconds)
   if not ready then return DONE, nil, err end
   return retry(conn.core, stmt, ...)

@@ -93,43 +93,43 @@ end
 
 --- Runs the statement. See `conn:execute`.
 -- @function Statement:execute
--- @param[options=FetchOptions] ... parameters
+-- @param[options=FetchOptions] ... a table of parameters or a single value
 -- @treturn Outcome|nil
 -- @treturn dqlite.error|nil the error
 
 --- Fetches all rows by column name. See `conn:fetch`.
 -- @function Statement:fetch
--- @param[options=FetchOptions] ... parameters
+-- @param[options=FetchOptions] ... a table of parameters or a single value
 -- @treturn {Row,...}|nil
 -- @treturn dqlite.error|nil the error
 
 --- Fetches all rows by position. See `conn:fetchall`.
 -- @function Statement:fetchall
--- @param[options=FetchOptions] ... parameters
+-- @param[options=FetchOptions] ... a table of parameters or a single value
 -- @treturn {Array,...}|nil
 -- @treturn dqlite.error|nil the error
 
 --- Fetches the first row by column name. See `conn:fetchone`.
 -- @function Statement:fetchone
--- @param[options=FetchOptions] ... parameters
+-- @param[options=FetchOptions] ... a table of parameters or a single value
 -- @treturn Row|nil the row; nil without an error if there is none
 -- @treturn dqlite.error|nil the error
 
 --- Fetches the first column of the first row. See `conn:fetchval`.
 -- @function Statement:fetchval
--- @param[options=FetchOptions] ... parameters
+-- @param[options=FetchOptions] ... a table of parameters or a single value
 -- @return the value; nil for NULL and when there is no row
 -- @treturn dqlite.error|nil the error
 
 --- Fetches the first column of all rows. See `conn:fetchcol`.
 -- @function Statement:fetchcol
--- @param[options=FetchOptions] ... parameters
+-- @param[options=FetchOptions] ... a table of parameters or a single value
 -- @treturn {any,...}|nil
 -- @treturn dqlite.error|nil the error
 
 --- Runs the statement and returns its rows and metadata. See `conn:query`.
 -- @function Statement:query
--- @param[options=FetchOptions] ... parameters
+-- @param[options=FetchOptions] ... a table of parameters or a single value
 -- @treturn Result|nil
 -- @treturn dqlite.error|nil the error
 
@@ -146,7 +146,7 @@ for _, name in ipairs(calls.NAMES) do
 end
 
 --- Iterates over rows, holding only one batch of them in memory. See `conn:rows`.
--- @param[options=RowsOptions] ... parameters
+-- @param[options=RowsOptions] ... a table of parameters or a single value
 -- @treturn[nodiscard] fun():Row iterator. Errors are raised
 -- @treturn {string,...}|nil the names of the columns, if the `arrays` option is set
 function Statement:rows(...)

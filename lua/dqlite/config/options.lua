@@ -139,8 +139,20 @@ options.DEFAULTS = {
 local CLASS = check.OPTIONS_CLASS
 local Options = { __name = CLASS, __metatable = CLASS }
 
-local AMBIGUOUS = "parameter 1: a table is not an SQL value; if it holds both parameters, only"
-  .. " dqlite.options can follow it, as in fetch(sql, { a, b }, dqlite.options { timeout = 5 })"
+--- The error for parameters that are passed one by one. If they could be, a table from a request
+-- would supply all of them whenever the last expression yields no value.
+options.ONE_BY_ONE = "several parameters must be in one table: write (sql, { a, b }) instead of"
+  .. " (sql, a, b), and dqlite.null for a value that is NULL"
+
+local PLAIN_OPTIONS = "only dqlite.options can follow the parameters, and several parameters must"
+  .. " be in one table, as in fetch(sql, { a, b }, dqlite.options { timeout = 5 })"
+
+--- Returns true for a result of dqlite.options.
+function options.is_options(value)
+  return getmetatable(value) == CLASS
+end
+
+local is_options = options.is_options
 
 --- Implements dqlite.options: returns a validated copy that cannot be mistaken for a parameter.
 function options.new(given)
@@ -154,15 +166,7 @@ function options.new(given)
   return setmetatable(check.options(given, ANY_CALL), Options)
 end
 
---- Returns the options among the arguments that follow a statement, if any, without validation.
-function options.among(...)
-  local n, first, last = select("#", ...), ...
-  if n == 2 and type(first) == "table" then return last end
-  last = n > 0 and select(n, ...)
-  return getmetatable(last) == CLASS and last or nil
-end
-
--- Returns the first `n` of `n + 1` values as a parameter list. It has no field `n`, which a
+-- Returns the first `n` of up to `n + 1` values as a parameter list. It has no field `n`, which a
 -- statement with named parameters would take for a name.
 local function list_of(n, ...)
   local list = { ... }
@@ -173,23 +177,36 @@ local function list_of(n, ...)
   return list
 end
 
---- Splits the arguments that follow a statement. A plain table or nil after a parameter table
--- counts as options, unless the pair could also be the statement's two values. That raises.
+--- Splits the arguments that follow a statement, and raises unless they are a table of parameters
+-- or a single value, and then options. Nil stands for omitted options only where it could not be
+-- the second of two values.
 -- @tparam int count how many parameters the statement has
--- @treturn table|nil the parameters; nil if the arguments are only separate values
+-- @treturn table|nil the parameters; nil if the arguments are at most a single value
 -- @treturn table|nil the options
 function options.split(count, ...)
-  local n, first, second = select("#", ...), ...
-  if type(first) ~= "table" or n == 1 and getmetatable(first) == CLASS then
-    local opts = options.among(...)
-    if opts and count == 0 and n == 2 and first == nil then return {}, opts end -- omitted `params`
-    -- With the wrong number of values the call fails, and must not configure a shared connection.
-    return opts and list_of(n - 1, ...), n - 1 == count and opts or nil
+  local n, params, opts = select("#", ...), ...
+  local is_table = type(params) == "table"
+  if is_table and is_options(params) then
+    if n > 1 then errors.misuse "dqlite.options must be the last argument" end
+    return {}, params
   end
-  if getmetatable(first) == CLASS then errors.misuse "dqlite.options must be the last argument" end
-  if n > 1 and count == 2 and getmetatable(second) ~= CLASS then errors.misuse(AMBIGUOUS) end
-  if n > 2 then errors.misuse "only options can follow a table of parameters" end
-  return first, second
+  if n < 2 then return is_table and params or nil end
+  local has_table = is_table or params == nil and count == 0
+  if n == 2 and (is_options(opts) or opts == nil and has_table and count ~= 2) then
+    return has_table and (params or {}) or list_of(1, params), opts
+  end
+  errors.misuse((is_table or n == 2 and type(opts) == "table") and PLAIN_OPTIONS
+    or options.ONE_BY_ONE)
+end
+
+--- For the facades, whose originals take parameters one by one: returns the same arguments, but
+-- with several values in a table.
+function options.gather(...)
+  local n = select("#", ...)
+  if n < 2 or type((...)) == "table" then return ... end
+  local last = select(n, ...)
+  if is_options(last) then return list_of(n - 1, ...), last end
+  return list_of(n, ...)
 end
 
 --- Returns a plain copy of a call's options, without validation. Other values are returned as is.
@@ -199,7 +216,7 @@ end
 
 --- Takes a statement and its arguments, and returns them with copies in place of the tables. A call
 -- must do this before its first wait, during which the application may reuse them.
-options.copy_arguments = core.argument_copier(options.copy)
+options.copy_arguments = core.copy_arguments
 
 --- The options of a read that need not be linearizable, whatever its connection's default is.
 options.LEADER_READ = options.new { consistency = "leader" }

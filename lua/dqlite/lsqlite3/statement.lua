@@ -4,6 +4,7 @@
 local classes = require "dqlite.util.class"
 local dqlite = require "dqlite"
 local errors = require "dqlite.error"
+local gather = require "dqlite.config.options".gather
 local lsqlite3_state = require "dqlite.lsqlite3.connection_state"
 local statement_info = require "dqlite.client.statement_info"
 
@@ -45,7 +46,7 @@ end
 
 local function run(self)
   local state = lsqlite3_state.of(self.db)
-  local result = state:run(self.text, unpack(self.bound, 1, self.info.params))
+  local result = state:run(self.text, gather(unpack(self.bound, 1, self.info.params)))
   self.state, self.status, self.runs = state, state.status, state.runs
   self.result, self.at = result or false, 0
   if not result then return false end

@@ -7,6 +7,7 @@ local classes = require "dqlite.util.class"
 local copy_arguments = require "dqlite.config.options".copy_arguments
 local cursors = require "dqlite.luasql.cursor"
 local drop_table = require "dqlite.client.drop_table"
+local gather = require "dqlite.config.options".gather
 local object = require "dqlite.luasql.class"
 local statement_info = require "dqlite.client.statement_info"
 
@@ -113,7 +114,7 @@ function Connection:execute(text, ...)
   local info = statement_info.examine(text)
   -- Extra arguments are ignored because `execute(text:gsub(...))` passes a count after the text.
   if info.params == 0 and type((...)) ~= "table" then return run(self, info, text) end
-  return run(self, info, copy_arguments(text, ...))
+  return run(self, info, copy_arguments(text, gather(...)))
 end
 
 --- Doubles the single quotes in a string, for use inside a quoted literal. Also works on a closed

@@ -11,6 +11,7 @@ local check_independent = require "dqlite.client.statement_info".check_independe
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local limits = require "dqlite.shared.limits"
+local options = require "dqlite.config.options"
 local platform = require "dqlite.util.platform"
 local pool_options = require "dqlite.config.pool_options"
 local retry = require "dqlite.client.retry"
@@ -39,7 +40,7 @@ local RESERVE_SECONDS = 0.25
 
 -- Fixed options for reading a stored result, so that NULL, 64-bit integers and blobs come back
 -- intact whatever the pool's options are.
-local READ_OPTIONS = require "dqlite.config.options".new {
+local READ_OPTIONS = options.new {
   null = core.null,
   int64 = platform.is_luajit and "cdata" or "string",
   blobs = "wrap",
@@ -71,7 +72,7 @@ local function apply(conn, id, fn)
   if row then return result_of(row, true) end
   local value, failed = fn(conn)
   if errors.is_failure(value, failed) then return nil, failed end
-  local kept, refused = conn:execute(STORE, id, stored(value))
+  local kept, refused = conn:execute(STORE, { id, stored(value) })
   if not kept then return nil, refused end
   row, err = conn:fetchone(FIND, { id }, READ_OPTIONS)
   if not row then return nil, err end
@@ -136,7 +137,7 @@ local function apply_list(pool, list, deadline)
   end
   if err.index == 1 and err.name == "DQLITE_CONSTRAINT_REQUIRED" then return { repeated = true } end
   if err.index == 1 and is_missing(err) then
-    local made, refused = pool:execute(CREATE, {}, until_deadline(pool, deadline))
+    local made, refused = pool:execute(CREATE, options.new(until_deadline(pool, deadline)))
     if not made then return nil, refused end
     return apply_list(pool, list, deadline)
   end
@@ -197,7 +198,7 @@ function exactly_once.forget(pool, seconds)
   if type(seconds) ~= "number" or not (seconds >= 0) then
     errors.misuse("forget_requests takes a number of seconds")
   end
-  local count, err = limits.delete_in_batches(pool, FORGET, {}, math.huge, math.floor(seconds))
+  local count, err = limits.delete_in_batches(pool, FORGET, nil, math.huge, math.floor(seconds))
   if count then return count end
   if is_missing(err) then return 0 end
   return nil, err

@@ -55,7 +55,7 @@ end
 -- @tparam table pool
 -- @tparam string text deletes up to ?1 rows that were obsolete ?2 seconds ago. That is when this
 -- call began, so it ends even if rows keep arriving
--- @tparam table opts the options of each statement
+-- @tparam[opt] table opts the options of each statement, from dqlite.options
 -- @tparam number max_rows
 -- @param[opt] param the value of ?3
 -- @treturn int|nil how many rows were deleted

@@ -224,7 +224,7 @@ function History:save(conn, migrations)
   local done, err = conn:execute(CREATE)
   for _, each in ipairs(migrations) do
     if not done then return nil, err end
-    done, err = conn:execute(RECORD, each.version, each.name, each.checksum or core.null)
+    done, err = conn:execute(RECORD, { each.version, each.name, each.checksum or core.null })
     if not self.applied[each.version] then self.records[#self.records + 1] = each end
     self.applied[each.version] = each
   end

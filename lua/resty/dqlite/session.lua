@@ -69,11 +69,11 @@ function Storage:set(name, key, value, ttl, _, old_key, stale_ttl, metadata)
   if not (old_key or metadata) then return with_string_error(self.dict:set(entry, value, ttl)) end
   return with_string_error(dict_table.call(self.pool, "transaction", function(conn)
     local mark = core.random()
-    conn:execute(dict_table.SET, DICT, entry, dict_table.string(value), "string", 0, ttl, mark)
-    if old_key then conn:execute(SHORTEN, DICT, name .. ":" .. old_key, stale_ttl) end
+    conn:execute(dict_table.SET, { DICT, entry, dict_table.string(value), "string", 0, ttl, mark })
+    if old_key then conn:execute(SHORTEN, { DICT, name .. ":" .. old_key, stale_ttl, n = 3 }) end
     for i, audience in ipairs(metadata and metadata.audiences or {}) do
       local dict = dict_of_user(name, audience, metadata.subjects[i])
-      conn:execute(dict_table.SET, dict, key, true, "boolean", 0, ttl, mark)
+      conn:execute(dict_table.SET, { dict, key, true, "boolean", 0, ttl, mark })
     end
   end, dict_table.IDEMPOTENT))
 end

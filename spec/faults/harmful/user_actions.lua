@@ -48,7 +48,7 @@ local function helpers(conn, user)
   pool:once("id", function() end)
   pool:watch "SELECT * FROM kept"()
   pool:close()
-  conn:fetchval("SELECT 1", {}, { consistency = "linearizable" })
+  conn:fetchval("SELECT 1", dqlite.options { consistency = "linearizable" })
   assert(conn:features() and admin:health() and admin:set_weight(3))
   assert(admin:restore("app", assert(admin:dump "app"), { replace = true }))
 end

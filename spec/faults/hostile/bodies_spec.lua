@@ -1,5 +1,6 @@
 -- Wrong bodies: the golden hostile frames, for every call that reads them, and impossible numbers
 -- of columns.
+local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local hostile = require "spec.faults.hostile.hostile"
 local vectors = require "spec.vectors.read"
@@ -48,7 +49,7 @@ end
 
 -- Every way to read rows.
 local function iterate(...)
-  local opts = ...
+  local opts = ... and dqlite.options(...)
   return function(conn)
     local ok, err = pcall(function()
       for _ in conn:rows("SELECT a FROM t", {}, opts) do end -- luacheck: ignore 542
@@ -63,7 +64,7 @@ local READERS = {
   ["rows in one table"] = iterate { reuse = true },
   rows = iterate(),
   ["types of each row"] = function(conn)
-    return conn:query("SELECT a FROM t", {}, { row_types = true })
+    return conn:query("SELECT a FROM t", dqlite.options { row_types = true })
   end,
   pipeline = function(conn)
     local results, err = conn:pipeline { { "SELECT a FROM t" } }

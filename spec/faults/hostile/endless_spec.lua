@@ -1,5 +1,6 @@
 -- Results without an end: memory stays bounded, and the deadline holds.
 local attempts = require "spec.support.attempts"
+local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local hostile = require "spec.faults.hostile.hostile"
 
@@ -29,22 +30,22 @@ end
 
 for _, name in ipairs { "fetch", "fetchall", "fetchcol", "query" } do
   reader(name .. " within max_result_bytes", function(conn, timeout)
-    return conn[name](conn, SELECT, {}, { timeout = timeout, max_result_bytes = MIB })
+    return conn[name](conn, SELECT, dqlite.options { timeout = timeout, max_result_bytes = MIB })
   end)
   reader(name .. " within max_rows", function(conn, timeout)
-    return conn[name](conn, SELECT, {}, { timeout = timeout, max_rows = 1000 })
+    return conn[name](conn, SELECT, dqlite.options { timeout = timeout, max_rows = 1000 })
   end)
 end
 for _, name in ipairs { "fetchone", "fetchval", "execute" } do
   reader(name, function(conn, timeout)
-    return conn[name](conn, SELECT, {}, { timeout = timeout })
+    return conn[name](conn, SELECT, dqlite.options { timeout = timeout })
   end)
 end
 
 -- Returns how many rows were read before the loop was left.
 local function read_some(conn, most)
   local count = 0
-  for _ in conn:rows(SELECT, {}, { reuse = true }) do
+  for _ in conn:rows(SELECT, {}, dqlite.options { reuse = true }) do
     count = count + 1
     if count == most then break end
   end

@@ -1,6 +1,7 @@
 -- Servers that are slow, or that never read.
 local core = require "dqlite.core"
 local attempts = require "spec.support.attempts"
+local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local hostile = require "spec.faults.hostile.hostile"
 
@@ -99,7 +100,8 @@ hostile.describe("slow servers", function()
     hostile.each_with_timeout({ { name = "a deadline" } }, function(_, timeout)
       hostile.script(hostile.opened({ "await", 1 }, { "send", PART }))
       local conn = hostile.connect()
-      hostile.ended("timeout", false, conn:fetch("SELECT a FROM t", {}, { timeout = timeout }))
+      hostile.ended("timeout", false, conn:fetch("SELECT a FROM t",
+        dqlite.options { timeout = timeout }))
       attempts.without_retry(function()
         for _ = 1, 3 do hostile.ended("closed", false, insert(conn)) end
       end)

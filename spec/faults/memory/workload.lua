@@ -88,7 +88,7 @@ function Workload.insert(_, database, bytes, row_bytes)
   local number, n = database.last + 1, math.ceil(bytes / row_bytes)
   database.last = number
   local batches = changed(database, number, number, function() return { n = n, version = 0 } end)
-  return write(database, batches, INSERT, number, n, row_bytes)
+  return write(database, batches, INSERT, { number, n, row_bytes })
 end
 
 --- Runs a statement that changes no row. Returns the error of a refusal.
@@ -100,7 +100,7 @@ end
 function Workload.rewrite(_, database, first, last)
   return write(database, changed(database, first, last, function(batch)
     return batch and { n = batch.n, version = batch.version + 1 }
-  end), REWRITE, first, last)
+  end), REWRITE, { first, last })
 end
 
 --- Rewrites a share of the rows, and keeps their versions. Returns the error of a refusal.
@@ -114,7 +114,7 @@ function Workload.delete(_, database, number)
   eventually("a batch is deleted", function()
     local done, err = database.pool:execute(
       "DELETE FROM t WHERE id IN (SELECT id FROM t" .. IN_BATCHES .. " LIMIT ?3)",
-      number, number, limit)
+      { number, number, limit })
     if err and is_refusal(err) then
       assert.matches("delete in batches", err.message)
       limit = math.ceil(math.min(limit, database.batches[number].n) / 2)

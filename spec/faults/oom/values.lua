@@ -62,7 +62,7 @@ local function reads(name, opts, want)
   return scenario("values: " .. name,
     { ["SELECT *, 1 FROM t"] = { fake.rows { columns = NAMES, ROW, ROW } } },
     function(conn)
-      local list, err = conn:fetchall("SELECT *, 1 FROM t", {}, opts)
+      local list, err = conn:fetchall("SELECT *, 1 FROM t", {}, opts and dqlite.options(opts))
       if not list then return nil, err end
       if getmetatable(list) then return list[2], getmetatable(list) end
       return list[2]

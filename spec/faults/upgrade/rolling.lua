@@ -58,7 +58,7 @@ local function verify(node)
   for _, writer in ipairs(writers) do
     local expected = writer.acknowledged
     local found = assert(writer.pool:fetchval(
-      "SELECT count(*) FROM log WHERE writer = ? AND n <= ?", writer.id, expected))
+      "SELECT count(*) FROM log WHERE writer = ? AND n <= ?", { writer.id, expected }))
     assert(found == expected, ("%s has lost %d writes"):format(writer.database, expected - found))
   end
   assert(#node:events "start" == 1, "a node has crashed:\n" .. node.process:output())

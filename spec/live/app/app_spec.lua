@@ -72,7 +72,7 @@ describe("an app", function()
     assert(pool:execute "CREATE TABLE t (a)")
     assert(pool:execute "INSERT INTO t VALUES (1)")
     for _, machine in ipairs(machines) do kill(machine.app:status().pid) end
-    assert.equal(1, pool:fetchval("SELECT a FROM t", {}, { idempotent = true }))
+    assert.equal(1, pool:fetchval("SELECT a FROM t", dqlite.options { idempotent = true }))
     pool:close()
     for _, machine in ipairs(machines) do stop(machine) end
     for _, machine in ipairs(machines) do

@@ -3,6 +3,7 @@
 -- does queue them (spec/live/node/write_queue_spec.lua), but only briefly if the coroutine has a
 -- transaction of its own, as it has here.
 
+local dqlite = require "dqlite"
 local in_loop = require "spec.support.in_loop"
 local live = require "spec.support.live"
 local nodes = require "spec.support.nodes"
@@ -29,10 +30,10 @@ local WRITER = [[
     end
     local insert = "INSERT INTO t VALUES (?, ?)"
     local ways = {
-      execute = function(i) return conn:execute(insert, writer, i) end,
-      fetch = function(i) return conn:fetch(insert .. " RETURNING n", writer, i) end,
+      execute = function(i) return conn:execute(insert, { writer, i }) end,
+      fetch = function(i) return conn:fetch(insert .. " RETURNING n", { writer, i }) end,
       transaction = function(i)
-        return conn:transaction(function() return conn:execute(insert, writer, i) end)
+        return conn:transaction(function() return conn:execute(insert, { writer, i }) end)
       end,
       executemany = function(i) return conn:executemany(insert, { { writer, i } }) end,
     }
@@ -124,7 +125,7 @@ live.each("busy_timeout", function(server)
       local conn = server:connect(opts)
       is_busy(way[2](conn))
       assert.equal(live.PAUSES, pauses())
-      is_busy(way[2](conn, { busy_timeout = 0 }))
+      is_busy(way[2](conn, dqlite.options { busy_timeout = 0 }))
       assert.equal(0, pauses())
       assert.is_false(conn:in_transaction())
       assert.equal(0, conn:fetchval "SELECT count(*) FROM t")

@@ -54,10 +54,10 @@ live.each("the options of a call", function(server)
     it("follow any form of parameters: " .. name, function()
       assert.equal("none", value("SELECT NULL AS v", OPTIONS))
       assert.equal("none", value(ONE, nil, OPTIONS))
-      assert.equal("none", value(THREE, nil, nil, nil, OPTIONS))
+      assert.equal("none", value(THREE, { n = 3 }, OPTIONS))
       for _, text in ipairs { TWO, NAMED } do
-        assert.equal("none", value(text, "a", nil, OPTIONS))
-        assert.equal("a0", value(text, "a", false, OPTIONS))
+        assert.equal("none", value(text, { "a", dqlite.null }, OPTIONS))
+        assert.equal("a0", value(text, { "a", false }, OPTIONS))
         assert.equal("ab", value(text, { "a", "b" }, OPTIONS))
       end
       assert.equal("ab", value(NAMED, { a = "a", b = "b" }, OPTIONS))
@@ -84,19 +84,38 @@ live.each("the options of a call", function(server)
         raises("dqlite.options", value, text, { "a", "b" }, { max_age = 1 })
         raises("dqlite.options", value, text, { "a", "b" }, { __metatable = "dqlite.options" })
         raises("dqlite.options", value, text, { "a", "b" }, nil, OPTIONS)
-        raises("not an SQL value", value, text, "a", { max_age = 1 })
+        raises("dqlite.options", value, text, "a", { max_age = 1 })
         raises("not an SQL value", value, text, { { "a", "b" }, "c" })
         assert.has_error(function() value(text, { "a", nil }) end)
       end
       assert.equal("none", value(TWO, { "a", nil, n = 2 }, OPTIONS))
       raises("without its prefix", value, NAMED, { a = "a", b = "b", [":b"] = "c" })
-      raises("only options", value, THREE, { "a", "b", "c" }, nil, nil)
-      raises("only options", value, THREE, { "a", "b", "c" }, { max_age = 1 }, nil)
+      raises("only dqlite.options", value, THREE, { "a", "b", "c" }, nil, nil)
+      raises("only dqlite.options", value, THREE, { "a", "b", "c" }, { max_age = 1 }, nil)
     end)
 
-    it("may be a plain table or nil where that is unambiguous: " .. name, function()
-      assert.equal("none", value(ONE, { dqlite.null }, { null = "none" }))
+    it("are never a plain table, but may be nil where that is no value: " .. name, function()
+      raises("only dqlite.options", value, ONE, { dqlite.null }, { null = "none" })
+      raises("only dqlite.options", value, ONE, 1, { null = "none" })
+      raises("only dqlite.options", value, THREE, { "a", "b", "c" }, { null = "none" })
       assert.equal("abc", value(THREE, { "a", "b", "c" }, nil))
+    end)
+
+    it("never follow parameters that are passed one by one: " .. name, function()
+      local advice = "write (sql, { a, b }) instead of (sql, a, b)"
+      for _ = 1, 2 do -- the second time, the statement is cached
+        for _, text in ipairs { TWO, NAMED } do
+          raises(advice, value, text, "a", "b")
+          raises(advice, value, text, "a", nil)
+          raises(advice, value, text, nil, nil)
+          raises(advice, value, text, "a", "b", OPTIONS)
+          assert.equal("ab", value(text, { "a", "b" }))
+        end
+        raises(advice, value, THREE, "a", nil, "c")
+        raises(advice, value, ONE, "a", nil)
+        raises(advice, value, "INSERT OR FAIL INTO t VALUES (?, ?) RETURNING 1 AS v", 1, 2)
+        assert.equal("a", value(ONE, "a"))
+      end
     end)
   end
 
@@ -109,7 +128,6 @@ live.each("the options of a call", function(server)
     for name, value in pairs { mode = "read", on_error = "commit", retries = 1 } do
       local opts = { [name] = value }
       raises("in a plain table", dqlite.options, opts)
-      raises("in a plain table", pool.fetch, pool, ONE, { 1 }, opts)
       assert.is_true(pool:transaction(function() return true end, opts))
     end
     for name, value in pairs { timeout = 600, retries = 1, idempotent = true } do
@@ -135,7 +153,7 @@ live.each("the options of a call", function(server)
   it("apply to statements that need a preflight, and to methods with a fixed signature", function()
     assert(pool:script("CREATE TABLE t (a, b)", OPTIONS))
     assert(pool:executemany("INSERT INTO t VALUES (?, ?)", { { 1, 2 } }, OPTIONS))
-    assert(pool:execute("INSERT OR FAIL INTO t VALUES (?, ?)", 1, nil, OPTIONS))
+    assert(pool:execute("INSERT OR FAIL INTO t VALUES (?, ?)", { 1, dqlite.null }, OPTIONS))
     assert(conn:execute("BEGIN", OPTIONS))
     assert(conn:execute("COMMIT", OPTIONS))
     assert.same({ 2, "none" }, conn:fetchcol("SELECT b FROM t", OPTIONS))
@@ -143,8 +161,8 @@ live.each("the options of a call", function(server)
 
   it("select the same cached result for both forms of parameters", function()
     local cached = dqlite.options { max_age = 3600 }
-    local row = assert(pool:fetchone(TWO, "a", "b", cached))
-    assert.equal(row, pool:fetchone(TWO, { "a", "b" }, cached))
+    local row = assert(pool:fetchone(ONE, "a", cached))
+    assert.equal(row, pool:fetchone(ONE, { "a" }, cached))
     assert.equal("ab", pool:watch(TWO, { "a", "b" })()[1].v)
   end)
 

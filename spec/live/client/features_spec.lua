@@ -27,7 +27,7 @@ live.each("features", function(server)
       typed_null = found.typed_null }, found)
     assert(conn:execute "CREATE TABLE t (flag BOOLEAN, day DATE)")
     assert(conn:execute "INSERT INTO t VALUES (NULL, NULL)")
-    local flag = conn:fetchall("SELECT flag FROM t", {}, { dates = "raw" })[1][1]
+    local flag = conn:fetchall("SELECT flag FROM t", dqlite.options { dates = "raw" })[1][1]
     assert.equal(found.typed_null and dqlite.null or false, flag)
   end)
 

@@ -1,5 +1,6 @@
 -- Results of many frames, large rows, and their limits.
 
+local dqlite = require "dqlite"
 local live = require "spec.support.live"
 
 -- The numbers 1 to `last` as rows, without a table.
@@ -51,7 +52,7 @@ live.each("a result of many frames", function(server)
 
   it("is complete through every fetch function", function()
     local arrays, column = assert(conn:fetchall(ALL)), assert(conn:fetchcol(ALL))
-    local rows = assert(conn:query(ALL, {}, { row_types = true }))
+    local rows = assert(conn:query(ALL, {}, dqlite.options { row_types = true }))
     for _, list in ipairs { arrays, column, rows, rows.row_types } do
       assert.equal(5000, #list)
     end
@@ -71,23 +72,23 @@ live.each("a result of many frames", function(server)
   end)
 
   it("may have up to max_rows rows", function()
-    local opts = { max_rows = 5000 }
+    local opts = dqlite.options { max_rows = 5000 }
     for _, method in ipairs { "fetch", "fetchall", "fetchcol", "query" } do
       assert.equal(5000, #assert(conn[method](conn, ALL, {}, opts)))
     end
-    opts.max_rows = 4999
+    opts = dqlite.options { max_rows = 4999 }
     for _, method in ipairs { "fetch", "fetchall", "fetchcol", "query" } do
       local err = live.fails("policy", conn[method](conn, ALL, {}, opts))
       assert.matches("max_rows", err.message)
       assert.is_false(err.fatal)
       live.usable(conn)
     end
-    assert.equal(1, conn:fetchval(ALL, {}, { max_rows = 1 }))
-    assert.equal(1, conn:fetchone(ALL, {}, { max_rows = 1 }).id)
+    assert.equal(1, conn:fetchval(ALL, {}, dqlite.options { max_rows = 1 }))
+    assert.equal(1, conn:fetchone(ALL, {}, dqlite.options { max_rows = 1 }).id)
   end)
 
   it("may have up to max_result_bytes bytes", function()
-    local opts = { max_result_bytes = 100000 }
+    local opts = dqlite.options { max_result_bytes = 100000 }
     local err = live.fails("policy", conn:fetch(ALL, {}, opts))
     assert.matches("max_result_bytes", err.message)
     assert.is_false(err.fatal)
@@ -124,7 +125,7 @@ live.each("rows at the edges of frames", function(server)
     local column = assert(conn:fetchcol(sql))
     assert.equal(255, #column)
     assert.equal(255, column[255])
-    assert.equal(255, #assert(conn:fetchcol(sql, {}, { max_rows = 255 })))
+    assert.equal(255, #assert(conn:fetchcol(sql, {}, dqlite.options { max_rows = 255 })))
   end)
 
   it("may be one more or one less than a frame holds", function()
@@ -138,7 +139,7 @@ live.each("rows at the edges of frames", function(server)
     local sql = "SELECT hex(zeroblob(5000)) AS zeros, 7 AS seven"
     assert.same({ 1, 0 }, frames(raw, sql))
     assert.same({ { zeros = ("0"):rep(10000), seven = 7 } }, conn:fetch(sql))
-    local rows = assert(conn:query(sql, {}, { row_types = true }))
+    local rows = assert(conn:query(sql, {}, dqlite.options { row_types = true }))
     assert.equal(1, #rows)
     assert.same({ "TEXT", "INTEGER" }, rows.types)
     assert.same({ { "TEXT", "INTEGER" } }, rows.row_types)

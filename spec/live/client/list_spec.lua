@@ -27,7 +27,7 @@ live.each("dqlite.list", function(server)
       assert.same({ 1, 3 }, ids("name", { "it's", "a" }))
     end
     assert.same({ 2 }, conn:fetchcol(sql:format("id"), { dqlite.list { 2 } },
-      { timeout = watchdog.SECONDS }))
+      dqlite.options { timeout = watchdog.SECONDS }))
     assert.same({ 2 }, conn:fetchcol((sql:format("id"):gsub("%?", ":ids")),
       { ids = dqlite.list { 2 } }))
     assert.equal(1, conn:execute("DELETE FROM t WHERE id IN (SELECT value FROM json_each(?))",

@@ -31,7 +31,7 @@ live.each("prepare", function(server)
     assert.same({ 2, 3 }, seen)
     assert.same({ { 3 } }, prepare("SELECT id FROM t WHERE id = :id"):fetchall { id = 3 })
     assert.same({ { "none" } },
-      prepare("SELECT ?"):fetchall({ dqlite.null }, { null = "none" }))
+      prepare("SELECT ?"):fetchall({ dqlite.null }, dqlite.options { null = "none" }))
   end)
 
   it("returns the number of parameters", function()
@@ -48,14 +48,14 @@ live.each("prepare", function(server)
 
   it("binds all values again, including nil", function()
     local statement = prepare "SELECT ?, ?"
-    assert.same({ { 1, "x" } }, statement:fetchall(1, "x"))
-    assert.same({ { dqlite.null, dqlite.null } }, statement:fetchall(nil, nil))
-    assert.same({ { 2, dqlite.null } }, statement:fetchall(2, nil))
+    assert.same({ { 1, "x" } }, statement:fetchall { 1, "x" })
+    assert.same({ { dqlite.null, dqlite.null } }, statement:fetchall { n = 2 })
+    assert.same({ { 2, dqlite.null } }, statement:fetchall { 2, nil, n = 2 })
     live.fails("value", statement:fetchall(1))
     live.fails("value", statement:fetchall())
-    live.fails("value", statement:fetchall(1, 2, 3))
+    live.fails("value", statement:fetchall { 1, 2, 3 })
     live.fails("value", statement:fetchall { a = 1 })
-    live.raises(function() statement:fetchall(1, print) end)
+    live.raises(function() statement:fetchall { 1, print } end)
     assert.same({ { dqlite.null, 3 } }, statement:fetchall { n = 2, [2] = 3 })
   end)
 

@@ -2,6 +2,7 @@
 -- transaction on servers before 1.15. This spec has its own nodes, since a failure may kill them.
 
 local cluster = require "spec.support.cluster"
+local dqlite = require "dqlite"
 local live = require "spec.support.live"
 local paths = require "spec.support.paths".all
 
@@ -231,7 +232,8 @@ describe("RETURNING", function()
     for _, opts in ipairs { { max_rows = 2 }, { max_result_bytes = 64 } } do
       for _, name in ipairs { "fetch", "fetchall", "fetchcol", "query" } do
         live.fails("policy", conn[name](conn,
-          "INSERT INTO t (v) VALUES (1), (2), (3) RETURNING id, hex(zeroblob(100))", {}, opts))
+          "INSERT INTO t (v) VALUES (1), (2), (3) RETURNING id, hex(zeroblob(100))",
+          dqlite.options(opts)))
         assert.same({}, values())
       end
     end

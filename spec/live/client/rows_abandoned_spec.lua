@@ -1,6 +1,7 @@
 -- Rows that are not read to the end (docs/internals/server-hazards.md). "Waiting": they are
 -- drained. "Requests that kill": closing during ROWS while holding the write lock.
 
+local dqlite = require "dqlite"
 local finalizers = require "spec.support.finalizers"
 local live = require "spec.support.live"
 
@@ -40,7 +41,7 @@ live.each("rows", function(server)
       assert(other:execute "CREATE TABLE t (a)")
       assert.equal(3, loop(conn:rows(COUNT, 100000), function(_, n) return n < 3 end))
       conn:close()
-      assert(other:execute("INSERT INTO t VALUES (1)", {}, { busy_timeout = 0 }))
+      assert(other:execute("INSERT INTO t VALUES (1)", dqlite.options { busy_timeout = 0 }))
     end)
 
     it("may have an iterator that is never called", function()
@@ -71,7 +72,8 @@ live.each("rows", function(server)
         assert(begin == "begin" and writer:begin() or writer:execute(begin))
         assert(writer:execute "INSERT INTO t VALUES (1)")
         assert.equal(3, loop(writer:rows(COUNT, 100000), function(_, n) return n < 3 end))
-        live.fails("busy", other:execute("INSERT INTO t VALUES (2)", {}, { busy_timeout = 0 }))
+        live.fails("busy", other:execute("INSERT INTO t VALUES (2)",
+          dqlite.options { busy_timeout = 0 }))
         writer:close()
         assert(other:execute "INSERT INTO t VALUES (3)")
         assert.equal(0, other:fetchval "SELECT count(*) FROM t WHERE a < 3")
@@ -92,7 +94,7 @@ live.each("rows", function(server)
         return nil, "no"
       end)))
       assert.same({ 1 }, other:fetchcol "SELECT a FROM t")
-      assert(other:execute("INSERT INTO t VALUES (3)", {}, { busy_timeout = 0 }))
+      assert(other:execute("INSERT INTO t VALUES (3)", dqlite.options { busy_timeout = 0 }))
     end)
   end)
 

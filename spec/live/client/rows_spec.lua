@@ -15,14 +15,14 @@ live.each("execute", function(server)
     assert(conn:execute "CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT UNIQUE)")
   end)
 
-  local function check(affected, id, sql, ...)
-    local result = assert(conn:execute(sql, ...))
+  local function check(affected, id, sql, params)
+    local result = assert(conn:execute(sql, params))
     assert.same({ rows_affected = affected, last_insert_id = id }, result)
   end
 
   it("counts what INSERT, UPDATE, DELETE and REPLACE change", function()
     check(1, 1, "INSERT INTO t (name) VALUES (?)", "a")
-    check(2, 3, "INSERT INTO t (name) VALUES (?), (?)", "b", "c")
+    check(2, 3, "INSERT INTO t (name) VALUES (?), (?)", { "b", "c" })
     check(2, nil, "UPDATE t SET name = name || 'x' WHERE id < ?", 3)
     check(0, nil, "UPDATE t SET name = 'y' WHERE id > ?", 3)
     check(1, 4, "REPLACE INTO t (name) VALUES (?)", "c")
@@ -121,7 +121,7 @@ live.each("a helper", function(server)
   end)
 
   it("query: the types of each row on demand", function()
-    local rows = assert(conn:query(ALL, {}, { row_types = true }))
+    local rows = assert(conn:query(ALL, {}, dqlite.options { row_types = true }))
     assert.same({ "INTEGER", "TEXT", "FLOAT" }, rows.types)
     assert.same({
       { "INTEGER", "TEXT", "FLOAT" },
@@ -150,7 +150,7 @@ live.each("a helper", function(server)
   end)
 
   it("returns the option null for NULL, by name and by position", function()
-    local opts = { null = "nothing" }
+    local opts = dqlite.options { null = "nothing" }
     assert.equal("nothing", conn:fetchval("SELECT NULL", {}, opts))
     assert.same({ { a = "nothing" } }, conn:fetch("SELECT NULL AS a", {}, opts))
     assert.same({ a = "nothing" }, conn:fetchone("SELECT NULL AS a", {}, opts))
@@ -168,7 +168,7 @@ live.each("a helper", function(server)
 
   it("sets array_mt on lists, including empty ones", function()
     local array = {}
-    local opts = { array_mt = array }
+    local opts = dqlite.options { array_mt = array }
     for _, method in ipairs { "fetch", "fetchall", "fetchcol" } do
       assert.equal(array, getmetatable(conn[method](conn, ALL, {}, opts)))
       assert.equal(array, getmetatable(conn[method](conn, NONE, {}, opts)))
@@ -184,15 +184,14 @@ live.each("parameters", function(server)
     conn = server:connect()
   end)
 
-  local function kinds(...)
-    return conn:fetchall("SELECT typeof(?), typeof(?), typeof(?)", ...)[1]
+  local function kinds(params)
+    return conn:fetchall("SELECT typeof(?), typeof(?), typeof(?)", params)[1]
   end
 
   it("are counted with their nils, including the last ones", function()
-    assert.same({ "null", "integer", "null" }, kinds(nil, 2, nil))
-    assert.same({ "null", "null", "null" }, kinds(nil, nil, nil))
-    assert.same({ "integer", "integer", "integer" }, kinds(1, 2, 3))
-    assert.same({ "integer", "null", "null" }, kinds(1, nil, nil))
+    assert.same({ "null", "integer", "null" }, kinds { nil, 2, nil, n = 3 })
+    assert.same({ "integer", "integer", "integer" }, kinds { 1, 2, 3, n = 3 })
+    assert.same({ "integer", "null", "null" }, kinds { 1, nil, nil, n = 3 })
   end)
 
   it("may be given in a table, where n counts nils", function()
@@ -204,7 +203,7 @@ live.each("parameters", function(server)
   end)
 
   it("may be wrapped values", function()
-    assert.same({ "null", "blob", "real" }, kinds(null, dqlite.blob "x", dqlite.real(1)))
+    assert.same({ "null", "blob", "real" }, kinds { null, dqlite.blob "x", dqlite.real(1) })
     assert.same({ "integer", "null", "blob" }, kinds { dqlite.int64 "1", null, dqlite.blob "" })
   end)
 

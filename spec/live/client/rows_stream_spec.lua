@@ -24,7 +24,7 @@ live.each("rows", function(server)
       assert.equal(1000, #expected)
       local function check(list, opts)
         local first
-        assert.equal(1000, loop(conn:rows(COUNT, { 1000 }, opts), function(row, i)
+        assert.equal(1000, loop(conn:rows(COUNT, 1000, dqlite.options(opts)), function(row, i)
           assert.same(list[i], row)
           if i > 1 then assert.equal(opts.reuse or false, row == first) end
           first = row
@@ -41,23 +41,24 @@ live.each("rows", function(server)
       for i = 1, 2 do
         local rows = i == 1 and { { a = 1, c = 3 }, { b = 2 } }
           or { { 1, dqlite.null, 3 }, { dqlite.null, 2, dqlite.null } }
-        assert.equal(2, loop(conn:rows(sql, {}, { reuse = true, arrays = i == 2 }),
+        assert.equal(2, loop(conn:rows(sql, {}, dqlite.options { reuse = true, arrays = i == 2 }),
           function(row, n) assert.same(rows[n], row) end))
       end
-      loop(conn:rows(sql, {}, { reuse = true, null = false }), function(row, n)
+      loop(conn:rows(sql, {}, dqlite.options { reuse = true, null = false }), function(row, n)
         assert.same(n == 1 and { a = 1, b = false, c = 3 } or { a = false, b = 2, c = false }, row)
       end)
     end)
 
     it("by position together with the names of the columns", function()
-      local _, columns = conn:rows("SELECT 1 AS a, 2 AS b WHERE 0", {}, { arrays = true })
+      local _, columns = conn:rows("SELECT 1 AS a, 2 AS b WHERE 0",
+        dqlite.options { arrays = true })
       assert.same({ "a", "b" }, columns)
     end)
 
     it("by position together with the names in RETURNING", function()
       assert(conn:execute "CREATE TABLE t (a)")
-      local _, columns = conn:rows("INSERT INTO t VALUES (1) RETURNING a, a AS b", {},
-        { arrays = true })
+      local _, columns = conn:rows("INSERT INTO t VALUES (1) RETURNING a, a AS b",
+        dqlite.options { arrays = true })
       assert.same({ "a", "b" }, columns)
     end)
 
@@ -72,7 +73,7 @@ live.each("rows", function(server)
     it("for prepared statements, named parameters and PRAGMAs", function()
       local statement = assert(conn:prepare(COUNT))
       for _ = 1, 3 do assert.equal(1000, loop(statement:rows(1000))) end
-      assert.equal(7, loop(statement:rows({ 7 }, { arrays = true }), function(row, n)
+      assert.equal(7, loop(statement:rows({ 7 }, dqlite.options { arrays = true }), function(row, n)
         assert.same({ n, "row " .. n }, row)
       end))
       statement:close()
@@ -112,7 +113,7 @@ live.each("rows", function(server)
         database = database, timeout = seconds, connect_timeout = seconds,
       }))
       local key = by == "name" and "n" or 1
-      local opts = { arrays = by ~= "name", reuse = by ~= "name" }
+      local opts = require "dqlite".options { arrays = by ~= "name", reuse = by ~= "name" }
       for _ in conn:rows(sql, { 1000 }, opts) do end
       collectgarbage()
       local before, seen, sum = memory "VmRSS", 0, 0
@@ -146,7 +147,7 @@ live.each("rows", function(server)
       fails("value", function() return conn:rows("SELECT ?", "a\0b") end)
       fails("unsupported", function() return conn:rows "PRAGMA journal_mode = DELETE" end)
       live.raises(function() conn:rows() end)
-      live.raises(function() conn:rows("SELECT 1", {}, { tymeout = 1 }) end)
+      live.raises(function() conn:rows("SELECT 1", dqlite.options { tymeout = 1 }) end)
       live.raises(function() conn:rows("SELECT ?", print) end)
       live.usable(conn)
     end)
@@ -169,7 +170,7 @@ live.each("rows", function(server)
     it("do not affect the options of later calls", function()
       local sql = NUMBERS
         .. "SELECT abs(CASE WHEN n = 5000 THEN -9223372036854775808 ELSE n END) FROM c"
-      fails("sql", loop, conn:rows(sql, { 9999 }, { null = "none", blobs = "wrap" }))
+      fails("sql", loop, conn:rows(sql, { 9999 }, dqlite.options { null = "none", blobs = "wrap" }))
       assert.same({ { dqlite.null, "a" } }, conn:fetchall "SELECT NULL, x'61'")
     end)
 
@@ -206,7 +207,8 @@ live.each("rows", function(server)
       front:hang_after(10000)
       local seen = 0
       local err = fails("timeout", function()
-        loop(conn:rows(COUNT, { 1000 }, { timeout = timeout }), function() seen = seen + 1 end)
+        loop(conn:rows(COUNT, { 1000 },
+          dqlite.options { timeout = timeout }), function() seen = seen + 1 end)
       end)
       return seen > 0 and err
     end)

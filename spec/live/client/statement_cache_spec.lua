@@ -123,13 +123,14 @@ live.each("a statement that is run again and again", function(server)
 
   it("inserts what its table accepts now", function()
     local sql = "INSERT INTO t VALUES (?, ?, ?)"
-    for i = 1, 6 do assert(conn:execute(sql, i, i, i)) end
+    for i = 1, 6 do assert(conn:execute(sql, { i, i, i })) end
     assert(other:execute "ALTER TABLE t ADD COLUMN d")
-    assert.matches("4 columns but 3 values", live.fails("sql", conn:execute(sql, 7, 7, 7)).message)
+    assert.matches("4 columns but 3 values",
+      live.fails("sql", conn:execute(sql, { 7, 7, 7 })).message)
     assert(other:execute "ALTER TABLE t DROP COLUMN d")
     -- SQLite does not reload the schema for that error, but for a read
     assert.equal(7, conn:fetchval "SELECT count(*) FROM t")
-    assert(conn:execute(sql, 7, 7, 7))
+    assert(conn:execute(sql, { 7, 7, 7 }))
     assert.equal(8, other:fetchval "SELECT count(*) FROM t")
   end)
 
@@ -148,7 +149,7 @@ live.each("a statement that is run again and again", function(server)
     for _, value in ipairs { 1, "x", 2.5, dqlite.null, 4, dqlite.null, dqlite.blob "y" } do
       assert.equal(value == dqlite.null and "null" or nil,
         conn:fetchval("SELECT CASE WHEN ? IS NULL THEN 'null' END", value))
-      assert.same(1, conn:fetchval("SELECT count(*) FROM (SELECT ?, ?)", nil, value))
+      assert.same(1, conn:fetchval("SELECT count(*) FROM (SELECT ?, ?)", { nil, value, n = 2 }))
     end
   end)
 

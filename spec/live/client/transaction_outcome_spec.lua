@@ -122,7 +122,7 @@ live.each("the outcome of a transaction", function(server)
     live.fails("timeout", pool:transaction(function(conn)
       runs = runs + 1
       front:hang_after(0)
-      conn:fetchval("SELECT 1", {}, { timeout = 0.01 })
+      conn:fetchval("SELECT 1", dqlite.options { timeout = 0.01 })
       front:pass()
       return nil, "mine"
     end))
@@ -132,7 +132,7 @@ live.each("the outcome of a transaction", function(server)
   it("allows statements the time of the whole call, and no later user of the connection", function()
     local function check(seconds)
       return function(conn)
-        assert(conn:execute("SELECT 1", {}, { max_rows = 1 }))
+        assert(conn:execute("SELECT 1", dqlite.options { max_rows = 1 }))
         local began, deadline = state_of(conn).core:times()
         assert.near(seconds, deadline - began, seconds / 2)
       end

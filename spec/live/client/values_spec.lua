@@ -45,6 +45,7 @@ live.each("a value", function(server)
   -- Returns the value that is read, its typeof and its text on the server: once for a parameter
   -- that is returned at once, once for a column without a type, which converts nothing.
   local function travels(value, opts)
+    opts = opts and dqlite.options(opts)
     assert(conn:execute "DELETE FROM plain")
     assert(conn:execute("INSERT INTO plain VALUES (?)", value))
     return {
@@ -249,7 +250,7 @@ live.each("a value", function(server)
     end)
 
     it("can be written back if it was read with blobs = \"wrap\"", function()
-      local opts = { blobs = "wrap" }
+      local opts = dqlite.options { blobs = "wrap" }
       local read = conn:fetchval("SELECT ?", { dqlite.blob(ALL_BYTES) }, opts)
       assert.equal(dqlite.blob(ALL_BYTES), read)
       assert.equal(ALL_BYTES, tostring(read))
@@ -265,7 +266,7 @@ live.each("a value", function(server)
 
     it("is a boolean in boolean columns", function()
       assert(conn:execute "CREATE TABLE flags (name TEXT, flag BOOLEAN)")
-      assert(conn:execute("INSERT INTO flags VALUES ('t', ?), ('f', ?)", true, false))
+      assert(conn:execute("INSERT INTO flags VALUES ('t', ?), ('f', ?)", { true, false }))
       local rows = assert(conn:query "SELECT flag, typeof(flag) FROM flags ORDER BY name")
       assert.same({ "BOOLEAN", "TEXT" }, rows.types)
       assert.same({ false, "integer" }, rows[1])
@@ -324,7 +325,7 @@ live.each("a value", function(server)
 
       it("is the empty text of older servers with dates = \"raw\": " .. column, function()
         stored(column, nil)
-        local rows = assert(conn:query("SELECT t FROM times", {}, { dates = "raw" }))
+        local rows = assert(conn:query("SELECT t FROM times", dqlite.options { dates = "raw" }))
         local from_old = rows.types[1] == "ISO8601"
         assert.equal(from_old and "ISO8601" or "NULL", rows.types[1])
         assert.equal(from_old and "" or dqlite.null, rows[1][1])
@@ -335,7 +336,7 @@ live.each("a value", function(server)
       stored("DATE", "")
       assert.equal("text", conn:fetchval "SELECT typeof(t) FROM times")
       assert.equal(live.is_guarded(conn) and "" or nil, (conn:fetchval "SELECT t FROM times"))
-      assert.equal("", conn:fetchval("SELECT t FROM times", {}, { dates = "raw" }))
+      assert.equal("", conn:fetchval("SELECT t FROM times", dqlite.options { dates = "raw" }))
     end)
   end)
 
@@ -343,7 +344,8 @@ live.each("a value", function(server)
     for _, value in ipairs { 1, 1.5, "one", dqlite.blob "\0", dqlite.null } do
       assert(conn:execute("INSERT INTO plain VALUES (?)", value))
     end
-    local rows = assert(conn:query("SELECT v FROM plain ORDER BY rowid", {}, { row_types = true }))
+    local rows = assert(conn:query("SELECT v FROM plain ORDER BY rowid",
+      dqlite.options { row_types = true }))
     assert.same({ 1, 1.5, "one", "\0", dqlite.null }, conn:fetchcol "SELECT v FROM plain")
     assert.same({ { "INTEGER" }, { "FLOAT" }, { "TEXT" }, { "BLOB" }, { "NULL" } }, rows.row_types)
   end)

@@ -26,7 +26,7 @@ local function write(load, payload)
   while not load.is_over do
     local n = load.rows + 1
     load.rows = n
-    execute(load, "INSERT INTO t VALUES (?, ?)", n, payload)
+    execute(load, "INSERT INTO t VALUES (?, ?)", { n, payload })
     if n % erase_every == 0 then execute(load, "UPDATE t SET v = NULL WHERE v IS NOT NULL") end
   end
 end

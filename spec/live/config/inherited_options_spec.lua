@@ -66,14 +66,12 @@ for form, inherit in pairs(FORMS) do
       for _, null in ipairs { "first", "second" } do
         local opts = inherit { null = null }
         for _, db in ipairs { pool, server:connect() } do
-          assert.equal(null, db:fetchval(NULL, {}, opts))
           assert.equal(null, db:fetchval(NULL, dqlite.options(opts)))
           assert.equal(null, db:pipeline({ { NULL } }, opts)[1][1].a)
           assert.equal(null, db:atomic({ { NULL } }, opts)[1][1].a)
         end
-        assert.is_nil(pool:fetchval(NULL, {}, { max_age = 3600 }))
+        assert.is_nil(pool:fetchval(NULL, {}, dqlite.options { max_age = 3600 }))
         opts = inherit({ null = null }, { max_age = 3600 })
-        assert.equal(null, pool:fetchval(NULL, {}, opts))
         assert.equal(null, pool:fetchval(NULL, dqlite.options(opts)))
       end
     end)

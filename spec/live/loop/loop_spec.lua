@@ -62,11 +62,11 @@ live.each("eight coroutines that write at once", function(server)
   local INSERT = "INSERT INTO t VALUES (?, ?)"
 
   local WAYS = {
-    execute = function(conn, ...) return conn:execute(INSERT, ...) end,
-    RETURNING = function(conn, ...) return conn:fetch(INSERT .. " RETURNING n", ...) end,
+    execute = function(conn, ...) return conn:execute(INSERT, { ... }) end,
+    RETURNING = function(conn, ...) return conn:fetch(INSERT .. " RETURNING n", { ... }) end,
     transaction = function(conn, ...)
       local writer, n = ...
-      return conn:transaction(function() return conn:execute(INSERT, writer, n) end)
+      return conn:transaction(function() return conn:execute(INSERT, { writer, n }) end)
     end,
     executemany = function(conn, ...) return conn:executemany(INSERT, { { ... } }) end,
   }
@@ -180,9 +180,10 @@ live.each("rows that the loop drains in the background", function(server)
     local conn = assert(dqlite.connect(server.address, server:options()))
     assert(conn:begin())
     assert(conn:execute "INSERT INTO t VALUES (1)")
-    local iterator = conn:rows(COUNT, { 100000 }, opts)
+    local iterator = conn:rows(COUNT, { 100000 }, opts and dqlite.options(opts))
     iterator()
-    live.fails("busy", other:execute("INSERT INTO t VALUES (2)", {}, { busy_timeout = 0 }))
+    live.fails("busy", other:execute("INSERT INTO t VALUES (2)",
+      dqlite.options { busy_timeout = 0 }))
     return conn, iterator
   end
 
@@ -217,7 +218,7 @@ live.each("rows that the loop drains in the background", function(server)
   it("leave no lock after a timeout, even before the connection is closed", function()
     local conn = begin_rows()
     eventually("a timeout has ended the connection", function()
-      live.fails("timeout", conn:fetch(COUNT, { 200000 }, { timeout = 0.01 }))
+      live.fails("timeout", conn:fetch(COUNT, { 200000 }, dqlite.options { timeout = 0.01 }))
       return not conn:is_open()
     end)
     assert_free()

@@ -47,7 +47,7 @@ local function ask(shelf, me, turns)
   local right = 0
   for turn = 1, turns do
     local conn = shelf.take()
-    local answer = assert(conn:fetchone("SELECT ? AS me, ? AS turn", me, turn))
+    local answer = assert(conn:fetchone("SELECT ? AS me, ? AS turn", { me, turn }))
     if answer.me == me and answer.turn == turn then right = right + 1 end
     shelf.give(conn)
   end

@@ -115,7 +115,8 @@ live.each("dqlite.luasql on a server", function(server)
     assert.is_true(conn:setautocommit(false))
     assert(other:execute "INSERT INTO t VALUES (1)")
     assert.equal(1, conn:execute "UPDATE t SET a = 2")
-    live.fails("busy", other:execute("INSERT INTO t VALUES (?)", { 3 }, { busy_timeout = 0 }))
+    live.fails("busy", other:execute("INSERT INTO t VALUES (?)", { 3 },
+      dqlite.options { busy_timeout = 0 }))
     assert.is_true(conn:commit())
     assert.same({ 2 }, other:fetchcol "SELECT a FROM t")
   end)
@@ -124,7 +125,7 @@ live.each("dqlite.luasql on a server", function(server)
     for text, kind in pairs { BEGIN = "busy", ["begin transaction;"] = "busy",
       ["BEGIN DEFERRED"] = false } do
       assert(conn:execute(text))
-      local _, err = other:execute("INSERT INTO t VALUES (1)", {}, { busy_timeout = 0 })
+      local _, err = other:execute("INSERT INTO t VALUES (1)", dqlite.options { busy_timeout = 0 })
       assert.equal(kind, err and err.kind or false)
       assert(conn:commit())
     end

@@ -30,8 +30,8 @@ local function start(memory_limit)
     memory_limit = memory_limit }
   leader = nodes:leader()
   write(1, "CREATE TABLE t (a)")
-  write(1, quota.INSERT, DATA_BYTES / 4096 / 2, 4000)
-  write(3, quota.INSERT, DATA_BYTES / 4096 / 6, 4000)
+  write(1, quota.INSERT, { DATA_BYTES / 4096 / 2, 4000 })
+  write(3, quota.INSERT, { DATA_BYTES / 4096 / 6, 4000 })
   nodes:compact_log()
 end
 

@@ -254,7 +254,8 @@ describe("a node that stops", function()
     it("does not abort, although the others have committed its entries", function()
       local pool = assert(dqlite.create_pool(nodes:addresses(), patient()))
       for id = 1, 3 do
-        assert(pool:execute("REPLACE INTO t (rowid) VALUES (?)", { id }, { idempotent = true }))
+        assert(pool:execute("REPLACE INTO t (rowid) VALUES (?)", { id },
+          dqlite.options { idempotent = true }))
       end
       pool:close()
       stop_leader()

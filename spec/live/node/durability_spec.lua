@@ -68,7 +68,7 @@ end
 local function write_alone(leader, followers, sql)
   local conn = leader:connect { database = "d" }
   for _, each in ipairs(followers) do each:kill() end
-  conn:execute(sql, {}, { timeout = 0.3 })
+  conn:execute(sql, {}, dqlite.options { timeout = 0.3 })
   conn:close()
 end
 
@@ -78,7 +78,7 @@ local function depose_with_stale_entries(old, followers)
   for i = 1, 4 do stale[i] = old:connect { database = "stale" .. i } end
   for _, each in ipairs(followers) do each:kill() end
   for _, conn in ipairs(stale) do
-    conn:execute("CREATE TABLE t (v)", {}, { timeout = 0.1 })
+    conn:execute("CREATE TABLE t (v)", dqlite.options { timeout = 0.1 })
     conn:close()
   end
   old:kill()
@@ -179,7 +179,8 @@ describe("a cluster", function()
     old:freeze()
     dqlite.sleep(0.4) -- a heartbeat waits for it
     subprocess.output_of(("(sleep 0.3; kill -CONT %d) >/dev/null 2>&1 &"):format(old.pid))
-    assert.is_nil((conn:execute("INSERT INTO t VALUES ('on one disk')", {}, { timeout = 1.5 })))
+    assert.is_nil((conn:execute("INSERT INTO t VALUES ('on one disk')",
+      dqlite.options { timeout = 1.5 })))
     conn:close()
   end)
 

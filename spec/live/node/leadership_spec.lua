@@ -13,7 +13,7 @@ local watchdog = require "spec.support.watchdog"
 
 local function write(nodes, sql)
   local pool = assert(dqlite.create_pool(nodes:addresses(), patient()))
-  assert(pool:execute(sql, {}, { idempotent = true }))
+  assert(pool:execute(sql, {}, dqlite.options { idempotent = true }))
   pool:close()
 end
 
@@ -168,7 +168,8 @@ describe("a leader", function()
       node:restart()
     end
     local pool = assert(dqlite.create_pool(nodes:addresses(), patient()))
-    assert.equal(0, pool:fetchval("SELECT count(*) FROM t", {}, { consistency = "linearizable" }))
+    assert.equal(0, pool:fetchval("SELECT count(*) FROM t",
+      dqlite.options { consistency = "linearizable" }))
     pool:close()
   end)
 

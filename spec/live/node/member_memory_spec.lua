@@ -75,11 +75,12 @@ describe("the quota of a cluster #quota", function()
     all[3]:crash()
     for i = 1, 2 do all[i].process:stop "TERM" end
     for i = 1, 2 do all[i]:start() end
-    assert.matches("of node " .. all[3].address, refused(pool:execute(INSERT, 100, 4000)).message)
+    assert.matches("of node " .. all[3].address,
+      refused(pool:execute(INSERT, { 100, 4000 })).message)
     eventually("it is removed", function()
       return select(2, all:run("remove", all[3].address)) == 0
     end)
-    eventually("writes resume", function() return pool:execute(INSERT, 100, 4000) end)
+    eventually("writes resume", function() return pool:execute(INSERT, { 100, 4000 }) end)
   end)
 
   it("counts a standby", function()
@@ -105,11 +106,11 @@ describe("the quota of a cluster #quota", function()
     all[3].dir = all.place:fresh "node"
     quota.restart(all[3], "LUA_INIT=" .. subprocess.quote(SLOW_REJOIN))
     all[3]:await_voter()
-    refused(pool:execute(INSERT, 100, 4000))
+    refused(pool:execute(INSERT, { 100, 4000 }))
     local id = show(all[3]).id
     all[3]:crash()
     assert(assert(dqlite.cluster(all.addresses, patient())):assign(id, "spare"))
-    eventually("writes resume", function() return pool:execute(INSERT, 100, 4000) end)
+    eventually("writes resume", function() return pool:execute(INSERT, { 100, 4000 }) end)
   end)
 
   it("follows the limits of cgroups, also of an ancestor", function()
@@ -135,7 +136,7 @@ describe("the quota of a cluster #quota", function()
     all = services.plan(3, "DQLITE_MEMORY_LIMIT=0")
     local prefix, set = imitate_cgroup()
     local function insert()
-      eventually("a write", function() return pool:execute(INSERT, 250, 4000) end)
+      eventually("a write", function() return pool:execute(INSERT, { 250, 4000 }) end)
     end
     set("memory.max", "64000000")
     set("memory/memory.limit_in_bytes", "64000000")
@@ -178,23 +179,23 @@ describe("the quota of a cluster #quota", function()
     end
     set_memory "64000000"
     start {}
-    for _ = 1, 8 do assert(pool:execute(INSERT, 250, 4000)) end
+    for _ = 1, 8 do assert(pool:execute(INSERT, { 250, 4000 })) end
     for _, node in ipairs(all) do quota.restart(node, "DQLITE_MEMORY_LIMIT= " .. prefix) end
     replace_all()
-    assert(pool:execute(INSERT, 250, 4000))
+    assert(pool:execute(INSERT, { 250, 4000 }))
     assert(pool:execute "UPDATE t SET a = randomblob(4000)")
     assert.equal(0, show((all:by_role())).quota_enforced)
 
     assert(pool:script "DELETE FROM t; VACUUM")
     quota.fill(pool)
     assert(pool:execute "INSERT /* dqlite_reserve */ INTO t VALUES (zeroblob(500000))")
-    refused(pool:execute(INSERT, 10, 4000))
+    refused(pool:execute(INSERT, { 10, 4000 }))
     for _, node in ipairs(all) do await_binding(node) end
     set_memory "48000000"
     replace_all(true)
-    refused(pool:execute(INSERT, 10, 4000))
+    refused(pool:execute(INSERT, { 10, 4000 }))
     for _, node in ipairs(all) do node.process:stop "TERM" end
     for _, node in ipairs(all) do node:start() end
-    refused(pool:execute(INSERT, 10, 4000))
+    refused(pool:execute(INSERT, { 10, 4000 }))
   end)
 end)

@@ -221,7 +221,7 @@ describe("a node", function()
     local sql = "SELECT count(*) FROM (" .. ENDLESS .. " SELECT n FROM c LIMIT ?)"
     for _ = 1, 3 do
       assert(conn:fetch(sql, { 5 }))
-      fails(nil, "deadline", conn:fetch(sql, { 1e15 }, { timeout = 0.2 }))
+      fails(nil, "deadline", conn:fetch(sql, { 1e15 }, dqlite.options { timeout = 0.2 }))
       conn = assert(dqlite.connect(node.address, patient { database = "test" }))
       assert(conn:fetch(sql, { 5 }))
     end

@@ -219,7 +219,8 @@ describe("a node with TLS", function()
         local drops, never = ffi.new("struct dropping", 1, code), ffi.new "int[1]"
         assert.equal(0, ffi.C.setsockopt(gone:pollfd(), 6, 18, never, 4)) -- TCP_USER_TIMEOUT
         assert.equal(0, ffi.C.setsockopt(gone:pollfd(), 1, 26, drops, ffi.sizeof(drops)))
-        assert.equal("timeout", select(2, gone:fetchval("SELECT 1", {}, { timeout = 1 })).kind)
+        assert.equal("timeout", select(2, gone:fetchval("SELECT 1",
+          dqlite.options { timeout = 1 })).kind)
         eventually("the lock is free", function()
           return other:execute "DELETE FROM t"
         end)
@@ -301,7 +302,7 @@ describe("a node with TLS", function()
     end
     local busy = assert(connect(address, client))
     local count = "SELECT count(*) FROM (" .. live.ROWS .. ")"
-    local _, late = busy:fetchval(count, { 4e6 }, { timeout = 0.1 })
+    local _, late = busy:fetchval(count, { 4e6 }, dqlite.options { timeout = 0.1 })
     assert.equal("timeout", late.kind)
     dqlite.run(function()
       for i = 1, 300 do

@@ -53,7 +53,7 @@ describe("a node with a quota #quota", function()
     one[1]:await_event("limit_exceeded", "exceed the quota")
     assert(conn:execute "UPDATE t SET a = randomblob(length(a))")
     assert(conn:execute "DELETE FROM t WHERE rowid <= 10")
-    assert(conn:execute(INSERT, 10, 4000))
+    assert(conn:execute(INSERT, { 10, 4000 }))
   end)
 
   it("applies nothing of a refused write, however it is sent", function()
@@ -68,7 +68,7 @@ describe("a node with a quota #quota", function()
     refused(conn:executemany("INSERT INTO t VALUES (zeroblob(?))", { { 1 }, { 50000 } }))
     refused(conn:transaction(function() return conn:execute(DELETE) and conn:execute(big) end))
     refused(conn:transaction(function()
-      return conn:execute(DELETE) and conn:execute(INSERT, 1e6, 1e6)
+      return conn:execute(DELETE) and conn:execute(INSERT, { 1e6, 1e6 })
     end))
     refused(conn:script("SAVEPOINT s; " .. big .. "; RELEASE s"))
     refused(conn:execute "CREATE INDEX i ON t (a)")
@@ -119,7 +119,7 @@ describe("a node with a quota #quota", function()
     assert.near(before.quota_used_bytes + before.quota_reserve_bytes - 30000,
       show(one[1]).quota_used_bytes, 30000)
     assert(conn:script "DROP TABLE t; DROP TABLE audit; VACUUM; CREATE TABLE t (a)")
-    assert(conn:execute(INSERT, 700, 4000))
+    assert(conn:execute(INSERT, { 700, 4000 }))
     refused(conn:execute "INSERT /* dqlite_reserve */ INTO t VALUES (zeroblob(4000000))")
   end)
 
@@ -130,14 +130,14 @@ describe("a node with a quota #quota", function()
     for _ = 1, 15 do
       assert(conn:execute "INSERT /* dqlite_reserve */ INTO locks VALUES (zeroblob(200000))")
       assert(conn:execute "DELETE FROM locks")
-      conn:execute(INSERT, 1, 190000)
+      conn:execute(INSERT, { 1, 190000 })
     end
-    refused(conn:execute(INSERT, 1, 190000))
+    refused(conn:execute(INSERT, { 1, 190000 }))
     assert(conn:execute "INSERT /* dqlite_reserve */ INTO locks VALUES (zeroblob(200000))")
     assert(conn:script [[BEGIN; UPDATE t SET a = randomblob(4000) WHERE rowid = 1;
       PRAGMA user_version = 1; COMMIT]])
     assert(conn:script "DELETE FROM locks; DELETE FROM t WHERE rowid <= 100")
-    assert(conn:execute(INSERT, 1, 190000))
+    assert(conn:execute(INSERT, { 1, 190000 }))
   end)
 
   it("gives the pages that locks have freed to all writes once it is below the quota", function()
@@ -146,10 +146,10 @@ describe("a node with a quota #quota", function()
     assert(other:execute "CREATE TABLE t AS SELECT zeroblob(3500000)")
     assert(conn:execute "INSERT /* dqlite_reserve */ INTO t VALUES (zeroblob(1800000))")
     assert(conn:execute "DELETE FROM t")
-    refused(conn:execute(INSERT, 1, 1e6))
+    refused(conn:execute(INSERT, { 1, 1e6 }))
     assert(other:script "DROP TABLE t; VACUUM")
     other:close()
-    assert(conn:execute(INSERT, 1, 1e6))
+    assert(conn:execute(INSERT, { 1, 1e6 }))
   end)
 
   it("lets the database of `luadqlite status` use the reserve", function()
@@ -282,14 +282,14 @@ describe("a node with a quota #quota", function()
   -- In these two, there would be enough memory once the commit has ended.
   it("refuses growth whose commit would not fit in memory", function()
     start(quota.variable_for(120e6))
-    local _, err = conn:execute(INSERT, 115, 1e6)
+    local _, err = conn:execute(INSERT, { 115, 1e6 })
     assert.matches("use smaller transactions", err.message)
-    assert(conn:execute(INSERT, 100, 1e6))
+    assert(conn:execute(INSERT, { 100, 1e6 }))
   end)
 
   it("refuses a VACUUM whose commit would not fit in memory", function()
     start "DQLITE_MEMORY_LIMIT=220000000"
-    for _ = 1, 28 do assert(conn:execute(INSERT, 250, 4000)) end
+    for _ = 1, 28 do assert(conn:execute(INSERT, { 250, 4000 })) end
     vacuum_after_refusal()
   end)
 
@@ -297,10 +297,10 @@ describe("a node with a quota #quota", function()
   describe("and no memory for loading a snapshot after a large commit", function()
     before_each(function()
       start "DQLITE_MEMORY_LIMIT=0"
-      assert(conn:execute(INSERT, 1600, 4000))
+      assert(conn:execute(INSERT, { 1600, 4000 }))
       local other = assert(connect "other")
       assert(other:execute "CREATE TABLE t (a)")
-      for _ = 1, 40 do assert(other:execute(INSERT, 250, 4000)) end
+      for _ = 1, 40 do assert(other:execute(INSERT, { 250, 4000 })) end
       other:close()
       restart "DQLITE_MEMORY_LIMIT=172000000"
     end)
@@ -336,7 +336,7 @@ describe("a node with a quota #quota", function()
     start "DQLITE_MEMORY_LIMIT=220000000"
     for i = 1, 8 do
       local other = assert(connect("d" .. i))
-      assert(other:execute "CREATE TABLE t (a)" and other:execute(INSERT, 33, 1e6 / 8))
+      assert(other:execute "CREATE TABLE t (a)" and other:execute(INSERT, { 33, 1e6 / 8 }))
       other:close()
     end
     fill(conn)
@@ -346,14 +346,14 @@ describe("a node with a quota #quota", function()
     end)
     local before = show(one[1]).quota_used_bytes
     restart()
-    refused(conn:execute(INSERT, 50, 4000))
+    refused(conn:execute(INSERT, { 50, 4000 }))
     assert.near(before, show(one[1]).quota_used_bytes, 140000) -- the node's own database
   end)
 
   describe("and 12 MB of data", function()
     before_each(function()
       start "DQLITE_MEMORY_LIMIT=0"
-      assert(conn:execute(INSERT, 3000, 4000))
+      assert(conn:execute(INSERT, { 3000, 4000 }))
     end)
 
     it("limits a transaction by the free memory, unless transaction_size is set", function()
@@ -385,7 +385,7 @@ describe("a node with a quota #quota", function()
     end)
 
     it("deletes a value that it would no longer accept", function()
-      assert(conn:execute(INSERT, 1, 7e6))
+      assert(conn:execute(INSERT, { 1, 7e6 }))
       restart "DQLITE_MEMORY_LIMIT=160000000"
       assert(conn:execute "DELETE FROM t WHERE rowid = 3001 AND a <> x'00'")
       assert.equal(3000, count())
@@ -404,7 +404,7 @@ describe("a node with a quota #quota", function()
       assert.same({ "SQLITE_TOOBIG", false }, { err.name, err.ambiguous })
       assert.matches("at most 6.0 MB", err.message)
     end
-    refused(conn:execute(INSERT, 500, 1e6))
+    refused(conn:execute(INSERT, { 500, 1e6 }))
     assert.equal(0, count())
     assert.is_true(quota.is_sanitized or one[1]:peak_bytes() < 50e6)
   end)
@@ -425,7 +425,7 @@ describe("a node with a quota #quota", function()
   } do
     it("limits the memory of a statement with " .. title, function()
       start()
-      assert(conn:execute(INSERT, 50, 1))
+      assert(conn:execute(INSERT, { 50, 1 }))
       local _, err = conn:script(sql)
       assert.same({ "SQLITE_TOOBIG", false }, { err.name, err.ambiguous }, tostring(err))
       assert.matches("split it into smaller ones", err.message)
@@ -439,7 +439,7 @@ describe("a node with a quota #quota", function()
     start(quota.variable_for(50e6))
     local before = show(one[1]).memory_bytes
     for _, rows in ipairs { 13000, 100000 } do -- refused at the commit, and before it
-      refused(conn:execute(INSERT, rows, 4000))
+      refused(conn:execute(INSERT, { rows, 4000 }))
       assert.is_true(quota.is_sanitized or show(one[1]).memory_bytes < before + 15e6)
     end
   end)
@@ -447,6 +447,6 @@ describe("a node with a quota #quota", function()
   it("leaves a client's own max_page_count alone", function()
     start()
     assert(conn:execute "PRAGMA max_page_count = 20")
-    assert.equal("database or disk is full", select(2, conn:execute(INSERT, 50, 4000)).message)
+    assert.equal("database or disk is full", select(2, conn:execute(INSERT, { 50, 4000 })).message)
   end)
 end)

@@ -96,7 +96,7 @@ describe("after another connection has changed the schema", function()
         warm(pool)
         assert(other:script(change[1]))
         dqlite.sleep(0.002)
-        assert.same(change[2], pool:fetchone(ALL, {}, { max_age = 0.001 }))
+        assert.same(change[2], pool:fetchone(ALL, {}, dqlite.options { max_age = 0.001 }))
         assert.same(change[2], statement:fetchone())
         assert.same(change[2], mine:fetchone(ALL))
       end

@@ -3,6 +3,7 @@
 local ask = require "spec.support.ask"
 local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"
+local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local faults = require "spec.support.fault_control"
 local finalizers = require "spec.support.finalizers"
@@ -58,7 +59,7 @@ describe("while a snapshot hangs, #quota", function()
     if count > 1 then nodes:assign(node, "standby") end
     conn = keep(nodes:leader():connect { direct = true })
     assert(conn:execute "CREATE TABLE t (a)")
-    assert(conn:execute(quota.INSERT, 500, 4000))
+    assert(conn:execute(quota.INSERT, { 500, 4000 }))
     return node
   end
 
@@ -120,7 +121,8 @@ describe("while a snapshot hangs, #quota", function()
       local node = start(count, SHORT)
       hang(node)
       overdraw()
-      assert_waits(0.45, function() assert(conn:execute(SMALL, {}, { busy_timeout = 1 })) end)
+      assert_waits(0.45, function() assert(conn:execute(SMALL, {},
+        dqlite.options { busy_timeout = 1 })) end)
       assert_proceeds(function() assert.equal(500, conn:fetchval "SELECT count(*) FROM t") end)
       node:set_fault "plan"
       assert_proceeds()

@@ -51,8 +51,8 @@ live.each("a cached read", function(server)
     for name in pairs(require "dqlite.config.options".ANY_CALL) do
       for _, option in ipairs(examples[name]) do
         for _, value in ipairs(values) do
-          local expected = assert(pool:fetch(text, { value }, { [name] = option }))
-          local opts = { max_age = 3600, stale = 3600, [name] = option }
+          local expected = assert(pool:fetch(text, { value }, dqlite.options { [name] = option }))
+          local opts = dqlite.options { max_age = 3600, stale = 3600, [name] = option }
           local first, before = pool:fetch(text, { value }, opts), queries()
           assert.same(expected, first)
           assert.equal(getmetatable(expected), getmetatable(first))
@@ -66,9 +66,9 @@ live.each("a cached read", function(server)
   it("applies its limits and checks its options even if a result is cached", function()
     local text = "SELECT * FROM t"
     assert(pool:fetch(text, LONG))
-    live.fails("policy", pool:fetch(text, {}, { max_age = 3600, max_rows = 1 }))
+    live.fails("policy", pool:fetch(text, {}, dqlite.options { max_age = 3600, max_rows = 1 }))
     for _, name in ipairs { "arrays", "reuse" } do
-      local opts = { max_age = 3600, [name] = true }
+      local opts = dqlite.options { max_age = 3600, [name] = true }
       assert.error_matches(function() pool:fetch(text, {}, opts) end, "applies only to rows")
     end
   end)
@@ -100,8 +100,9 @@ live.each("a cached read", function(server)
   it("does not answer calls whose options ask for another form", function()
     local text = "SELECT b FROM t WHERE a = 1"
     assert(pool:query(text, {}, LONG))
-    local typed = { max_age = 3600, row_types = true }
-    assert.same(pool:query(text, {}, { row_types = true }), pool:query(text, {}, typed))
+    local typed = dqlite.options { max_age = 3600, row_types = true }
+    assert.same(pool:query(text, {},
+      dqlite.options { row_types = true }), pool:query(text, {}, typed))
     assert.same(pool:query(text), pool:query(text, {}, LONG))
   end)
 
@@ -146,7 +147,7 @@ live.each("a cached read", function(server)
       local seen
       repeat
         local began = core.now()
-        seen = pool:fetchval("SELECT b FROM t WHERE a = 1", {}, { max_age = 0.01 })
+        seen = pool:fetchval("SELECT b FROM t WHERE a = 1", dqlite.options { max_age = 0.01 })
         assert.is_true(seen == n or began - written <= 0.01, began - written)
       until seen == n
     end
@@ -294,10 +295,13 @@ live.each("a cached read", function(server)
     pool.cache.dedicated:close()
     pool.cluster.reach = reach
     assert.equal("one",
-      pool:fetchval("SELECT b FROM t WHERE a = 1", {}, { max_age = 1, stale = live.FOREVER }))
-    live.fails("no_leader", pool:fetchval("SELECT b FROM t WHERE a = 1", {}, { max_age = 1 }))
+      pool:fetchval("SELECT b FROM t WHERE a = 1",
+        dqlite.options { max_age = 1, stale = live.FOREVER }))
+    live.fails("no_leader", pool:fetchval("SELECT b FROM t WHERE a = 1",
+      dqlite.options { max_age = 1 }))
     pool.cluster.reach = nil
-    assert.equal("one", pool:fetchval("SELECT b FROM t WHERE a = 1", {}, { max_age = 1 }), where)
+    assert.equal("one", pool:fetchval("SELECT b FROM t WHERE a = 1",
+      dqlite.options { max_age = 1 }), where)
   end)
 
   it("raises for a write, without running it", function()
@@ -319,13 +323,12 @@ live.each("a cached read", function(server)
   end)
 
   it("raises for invalid options", function()
-    local aged = { max_age = 1 }
+    local aged = dqlite.options { max_age = 1 }
     assert.matches("max_age", live.raises(function() pool:execute("DELETE FROM t", {}, aged) end))
     assert.matches("max_age", live.raises(function() other:fetchval("SELECT 1", {}, aged) end))
     assert.matches("'stale'",
-      live.raises(function() pool:fetchval("SELECT 1", {}, { stale = 1 }) end))
-    aged.maxage = 1
+      live.raises(function() pool:fetchval("SELECT 1", dqlite.options { stale = 1 }) end))
     assert.matches("unknown option 'maxage'",
-      live.raises(function() pool:fetchval("SELECT 1", {}, aged) end))
+      live.raises(function() dqlite.options { max_age = 1, maxage = 1 } end))
   end)
 end)

@@ -52,7 +52,7 @@ local function writer(key) return function(conn) conn:execute(WRITE, key) end en
 
 add("OR FAIL", function(pool, key, opts)
   local text = "INSERT OR FAIL INTO log (rowid, key) VALUES (NULL, ?), (1, 'taken')"
-  local _, err = pool:execute(text, { key }, opts)
+  local _, err = pool:execute(text, { key }, dqlite.options(opts))
   if err.kind == "constraint" then return true end -- it promises that the first row was kept
   return nil, err
 end)
@@ -250,7 +250,7 @@ live.each("after two faults, the error tells what was applied", function(server)
 
   -- As a write, this waits for those that the node has already received.
   local function take_count(key)
-    local opts = { busy_timeout = live.FOREVER }
+    local opts = dqlite.options { busy_timeout = live.FOREVER }
     return assert(observer:execute("DELETE FROM log WHERE key = ?", { key }, opts)).rows_affected
   end
 

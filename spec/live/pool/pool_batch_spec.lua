@@ -57,7 +57,8 @@ describe("writes that find all connections in use", function()
     local before = pool:stats()
     local results = begin_batch(function(i)
       if i % 3 == 0 then return pool:fetchval(INSERT .. " RETURNING -a", i) end
-      return pool:execute(INSERT, { i % 3 == 1 and i or i - 1 }, { idempotent = true })
+      return pool:execute(INSERT, { i % 3 == 1 and i or i - 1 },
+        dqlite.options { idempotent = true })
     end)()
     for i = 1, MANY, 3 do
       local id = other:fetchval("SELECT id FROM t WHERE a = ?", i)
@@ -144,8 +145,8 @@ describe("writes that find all connections in use", function()
     open { nodes = 1 }
     local results = begin_batch(function(i)
       local list = dqlite.list { i }
-      return pool:execute("INSERT INTO t (a) SELECT ?1 WHERE ?1 IN (?2)", i == 2 and list or i,
-        i % 2 == 0 and list or i)
+      return pool:execute("INSERT INTO t (a) SELECT ?1 WHERE ?1 IN (?2)",
+        { i == 2 and list or i, i % 2 == 0 and list or i })
     end)()
     assert.equal("value", results[2][2].kind)
     assert.equal(MANY - 1, count())
@@ -181,7 +182,7 @@ describe("writes that find all connections in use", function()
     assert(pool:fetch(INSERT .. " RETURNING a", 0))
     local results = begin_batch(function(i)
       return pool:execute("INSERT OR IGNORE INTO t (a) VALUES (?)", { i },
-        i % 2 == 0 and { idempotent = true } or nil)
+        i % 2 == 0 and dqlite.options { idempotent = true } or nil)
     end, function()
       nodes.nodes[1].proxy:lose_answer()
       live.hide_pause() -- otherwise the response to a ping might be lost instead

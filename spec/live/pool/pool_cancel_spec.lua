@@ -80,7 +80,7 @@ live.each("a coroutine that is closed", function(server)
 
   local uses = {
     function() pool:fetchval "SELECT 1" end,
-    function() pool:fetchval("SELECT 1", {}, { timeout = live.FOREVER }) end,
+    function() pool:fetchval("SELECT 1", dqlite.options { timeout = live.FOREVER }) end,
     function() pool:pipeline { { "SELECT 1" } } end,
     function() pool:with(function(conn) conn:ping() end) end,
     function() pool:transaction(function(conn) conn:ping() end) end,
@@ -121,7 +121,8 @@ live.each("a coroutine that is closed", function(server)
   end)
 
   it("frees its slot at once for a waiting coroutine #slow", function()
-    local function read(on) return on:fetchval("SELECT 2", {}, { timeout = watchdog.SECONDS }) end
+    local function read(on) return on:fetchval("SELECT 2",
+      dqlite.options { timeout = watchdog.SECONDS }) end
     open { acquire_timeout = watchdog.SECONDS }
     for i, use in ipairs(uses) do
       die()

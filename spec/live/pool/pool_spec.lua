@@ -28,14 +28,14 @@ live.each("a pool", function(server)
     open { max_size = 2 }
     assert.same({}, pool:execute "CREATE TABLE t (a INTEGER, b TEXT)")
     assert.same({ rows_affected = 1, last_insert_id = 1 },
-      pool:execute("INSERT INTO t VALUES (?, ?)", 1, "one"))
+      pool:execute("INSERT INTO t VALUES (?, ?)", { 1, "one" }))
     assert.equal(2, pool:executemany("INSERT INTO t VALUES (?, ?)",
       { { 2, "two" }, { 3, "three" } }).rows_affected)
     assert.same({ { a = 1, b = "one" } }, pool:fetch "SELECT * FROM t WHERE a = 1")
     assert.same({ { 1, "one" } }, pool:fetchall "SELECT a, b FROM t WHERE a = 1")
     assert.same({ a = 2, b = "two" }, pool:fetchone("SELECT a, b FROM t WHERE a = :a", { a = 2 }))
     assert.equal("three", pool:fetchval("SELECT b FROM t WHERE a = ?", { 3 },
-      { timeout = watchdog.SECONDS }))
+      dqlite.options { timeout = watchdog.SECONDS }))
     assert.same({ 1, 2, 3 }, pool:fetchcol "SELECT a FROM t ORDER BY a")
     assert.same({ "a" }, pool:query "SELECT a FROM t".columns)
     assert.equal(3, pool:pipeline({ { "SELECT count(*) AS n FROM t" } })[1][1].n)

@@ -23,7 +23,7 @@ local WRITERS = {
 -- Each returns 0.
 local READS = {
   read,
-  function(pool) return pool:fetchval(READ, {}, { max_age = 60 }) end,
+  function(pool) return pool:fetchval(READ, {}, dqlite.options { max_age = 60 }) end,
   function(pool) return pool:fetchval "PRAGMA user_version" end,
   function(pool) return assert(pool:pipeline { { READ }, { READ } })[2][1].n end,
   function(pool) return assert(pool:atomic { { READ }, { READ } })[2][1].n end,

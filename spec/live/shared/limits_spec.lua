@@ -20,7 +20,7 @@ local function expire(dict)
   assert(pool:execute "DROP TRIGGER dqlite_dict_update")
   for _, key in ipairs(pool:dict(dict):get_keys(0)) do
     assert(pool:execute([[UPDATE /* dqlite_reserve */ dqlite_dict SET expires = 1e9
-      WHERE dict = ? AND key = ?]], dict, key))
+      WHERE dict = ? AND key = ?]], { dict, key }))
   end
   assert(pool:execute(trigger))
 end

@@ -330,7 +330,8 @@ describe("dqlite.migrate", function()
     for _, fn in ipairs {
       function(conn) return conn:executemany('UPDATE users SET mail = "email" || ?', { { 1 } }) end,
       function(conn) return conn:prepare 'UPDATE users SET mail = "email" || :n' end,
-      function(conn) return conn:fetch('SELECT "email" || ?', { 1 }, { timeout = 50 }) end,
+      function(conn) return conn:fetch('SELECT "email" || ?', { 1 },
+        dqlite.options { timeout = 50 }) end,
     } do
       assert.matches("single quotes", select(2, dqlite.migrate(pool, { USERS, fn })).message)
     end

@@ -5,8 +5,6 @@ local fake = require "spec.support.fake"
 local null = require "dqlite".null
 local paths = require "spec.support.paths"
 
-local unpack = table.unpack or rawget(_G, "unpack")
-
 local function marks(n)
   return ("?, "):rep(n - 1) .. "?"
 end
@@ -55,7 +53,7 @@ describe("more than 255 parameters", function()
     for _, n in ipairs { 256, 300, 512 } do
       paths.each(function(path)
         local conn, server = fake.open "1.11.1"
-        local answer, err = path.run(conn, with_params(path, n), unpack(numbers(n)))
+        local answer, err = path.run(conn, with_params(path, n), numbers(n))
         assert.is_nil(answer, path.name)
         assert.equal("unsupported", err.kind, path.name)
         assert.matches(n .. " parameters", err.message)
@@ -70,7 +68,7 @@ describe("more than 255 parameters", function()
       paths.each(function(path)
         local conn, server = fake.open(version)
         for _ = 1, 4 do
-          assert(path.run(conn, with_params(path, 300), unpack(numbers(300))))
+          assert(path.run(conn, with_params(path, 300), numbers(300)))
         end
         local asked = 0
         for _, request in ipairs(server.sent) do
@@ -117,9 +115,9 @@ describe("a wrong number of parameters", function()
         local conn, server = fake.open(version)
         local text = with_params(path, 2)
         refused_unsent(conn, server, "2 parameters", path, text, 1)
-        refused_unsent(conn, server, "2 parameters", path, text, 1, 2, 3)
+        refused_unsent(conn, server, "2 parameters", path, text, { 1, 2, 3 })
         refused_unsent(conn, server, "2 parameters", path, text)
-        for _ = 1, 3 do assert(path.run(conn, text, 1, 2)) end
+        for _ = 1, 3 do assert(path.run(conn, text, { 1, 2 })) end
         server:log()
         refused_unsent(conn, server, "2 parameters", path, text, 1)
       end, "params")
@@ -128,7 +126,7 @@ describe("a wrong number of parameters", function()
 
   it("is refused without a request where RETURNING needs the server's version", function()
     local conn, server = fake.open "1.11.1"
-    local rows, err = conn:fetch("DELETE FROM t WHERE a = ? RETURNING a", 1, 2)
+    local rows, err = conn:fetch("DELETE FROM t WHERE a = ? RETURNING a", { 1, 2 })
     assert.is_nil(rows)
     assert.equal("value", err.kind)
     assert.equal(0, server.bytes())
@@ -140,7 +138,7 @@ describe("a wrong number of parameters", function()
     conn:transaction(function()
       assert.is_nil(conn:execute "DELETE FROM t")
       local before = server.bytes()
-      local rows, err = conn:fetch("SELECT ?", 1, 2)
+      local rows, err = conn:fetch("SELECT ?", { 1, 2 })
       assert.is_nil(rows)
       assert.equal("value", err.kind)
       assert.equal(before, server.bytes())
@@ -207,7 +205,7 @@ describe("a NUL", function()
   it("in a TEXT is refused on every path; the error names dqlite.blob", function()
     paths.each(function(path)
       local conn, server = fake.open()
-      refused_unsent(conn, server, "dqlite.blob", path, with_params(path, 2), 1, "a\0b")
+      refused_unsent(conn, server, "dqlite.blob", path, with_params(path, 2), { 1, "a\0b" })
     end, "params")
   end)
 

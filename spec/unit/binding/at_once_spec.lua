@@ -58,7 +58,7 @@ describe("a call in one step", function()
     for i = 1, 3 do assert(conn:fetchall("SELECT a, b FROM t WHERE a = ?", { i })) end
     assert.equal(3, server.sent[#server.sent].params[1])
     local list, err = conn:fetchall("SELECT a, b FROM t WHERE a = ?", { 1 },
-      { max_result_bytes = 8 })
+      dqlite.options { max_result_bytes = 8 })
     assert.same({ nil, "policy" }, { list, err.kind })
     assert(conn:fetchall("SELECT a, b FROM t WHERE a = ?", { 1 }))
   end)
@@ -67,7 +67,7 @@ describe("a call in one step", function()
     local conn, server = open(A_ROW)
     for _ = 1, 2 do assert(conn:fetchval("SELECT a, b FROM t WHERE a = ?", 1)) end
     local before = server.bytes()
-    local value, err = conn:fetchval("SELECT a, b FROM t WHERE a = ?", 1, 2)
+    local value, err = conn:fetchval("SELECT a, b FROM t WHERE a = ?", { 1, 2 })
     assert.same({ nil, "value" }, { value, err.kind })
     assert.has_error(function() conn:fetchval("SELECT a, b FROM t WHERE a = ?", print) end)
     assert.equal(before, server.bytes())

@@ -103,7 +103,7 @@ describe("a star", function()
     local conn, server = open()
     for _, text in ipairs { "SELECT * FROM t WHERE a = ?", RETURNING .. ", ?" } do
       for _, name in ipairs { "fetch", "execute", "query" } do
-        local answer, err = conn[name](conn, text, 1, 2)
+        local answer, err = conn[name](conn, text, { 1, 2 })
         assert.is_nil(answer)
         assert.equal("value", err.kind)
       end

@@ -1,4 +1,5 @@
 -- The deadline of a call, whatever arrives, and closing a cluster while a connection is opened.
+local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local paths = require "spec.support.paths"
 local raises = require "spec.support.raises"
@@ -54,7 +55,7 @@ describe("a deadline on a simulated clock", function()
     for _, seconds in ipairs { TIMEOUT / 4, TIMEOUT * 4 } do
       it(("is the call's own %g s after an idle period: %s"):format(seconds, path.name), function()
         local conn, server = fake.open(nil, { timeout = TIMEOUT })
-        local text, opts = path.rows and ALL or DELETE, { timeout = seconds }
+        local text, opts = path.rows and ALL or DELETE, dqlite.options { timeout = seconds }
         local target = path.prepared and assert(conn:prepare(text)) or conn
         local args = { paths.arguments(path, text) }
         if path.method ~= "executemany" and path.params and path.method ~= "pipeline" then

@@ -1,4 +1,5 @@
 -- Results of several frames: faults in them, and abandoned ones.
+local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local paths = require "spec.support.paths"
 local state_of = require "dqlite.util.class".state_of
@@ -91,9 +92,11 @@ describe("a limit", function()
         for most = 1, 4 do
           local conn, server = open { QUERY_SQL = frames_of(counts) }
           if most >= 3 then
-            assert.equal(3, #assert(WAYS[name](conn, ALL, {}, { max_rows = most })), name)
+            local opts = dqlite.options { max_rows = most }
+            assert.equal(3, #assert(WAYS[name](conn, ALL, {}, opts)), name)
           else
-            exceeds("max_rows", conn, server, WAYS[name](conn, ALL, {}, { max_rows = most }))
+            local opts = dqlite.options { max_rows = most }
+            exceeds("max_rows", conn, server, WAYS[name](conn, ALL, {}, opts))
           end
         end
       end
@@ -105,9 +108,9 @@ describe("a limit", function()
       for _, name in ipairs(WHOLE) do
         local conn, server = open { QUERY_SQL = frames }
         local opts = { max_result_bytes = size }
-        assert.equal(3, #assert(WAYS[name](conn, ALL, {}, opts)), name)
+        assert.equal(3, #assert(WAYS[name](conn, ALL, {}, dqlite.options(opts))), name)
         opts.max_result_bytes = size - 1
-        exceeds("max_result_bytes", conn, server, WAYS[name](conn, ALL, {}, opts))
+        exceeds("max_result_bytes", conn, server, WAYS[name](conn, ALL, {}, dqlite.options(opts)))
       end
     end)
   end

@@ -36,7 +36,7 @@ describe("rows", function()
 
   it("come with columns, types and counts", function()
     local conn = open { QUERY_SQL = three_rows }
-    local result = assert(conn:query("SELECT", {}, { row_types = true }))
+    local result = assert(conn:query("SELECT", dqlite.options { row_types = true }))
     assert.same({ "a", "b" }, result.columns)
     assert.same({ "INTEGER", "TEXT" }, result.types)
     assert.same({ { "INTEGER", "TEXT" }, { "INTEGER", "NULL" }, { "INTEGER", "TEXT" } },
@@ -99,8 +99,8 @@ describe("rows", function()
     assert.equal("none", rows[2].b)
     assert.equal(array, getmetatable(rows))
     assert.equal("none", conn:fetchall("SELECT")[2][2])
-    assert.is_nil(conn:fetch("SELECT", {}, { null = null })[2].c)
-    assert.equal(null, conn:fetch("SELECT", {}, { null = null })[2].b)
+    assert.is_nil(conn:fetch("SELECT", dqlite.options { null = null })[2].c)
+    assert.equal(null, conn:fetch("SELECT", dqlite.options { null = null })[2].b)
   end)
 
   it("represent both forms of NULL in typed columns", function()
@@ -111,14 +111,14 @@ describe("rows", function()
     assert.same({ b = false, f = "2024-01-02" }, conn:fetchone "SELECT")
     assert.same({ { null, false, null, "2024-01-02" } }, conn:fetchall "SELECT")
     assert.same({ { "", false, null, "2024-01-02" } },
-      conn:fetchall("SELECT", {}, { dates = "raw" }))
+      conn:fetchall("SELECT", dqlite.options { dates = "raw" }))
   end)
 
   it("return wrapped blobs, which can be written back", function()
     local conn = open { QUERY_SQL = { fake.rows { columns = { "a" },
       { "x\0", types = { "BLOB" } } } } }
     assert.equal("x\0", conn:fetchval "SELECT")
-    assert.equal(dqlite.blob "x\0", conn:fetchval("SELECT", {}, { blobs = "wrap" }))
+    assert.equal(dqlite.blob "x\0", conn:fetchval("SELECT", dqlite.options { blobs = "wrap" }))
     assert.equal("x\0", conn:fetchval "SELECT")
   end)
 
@@ -176,8 +176,8 @@ end)
 describe("limits", function()
   it("on the number of rows are exact", function()
     local conn = open { QUERY_SQL = three_rows }
-    assert.equal(3, #conn:fetch("SELECT", {}, { max_rows = 3 }))
-    local rows, err = conn:fetch("SELECT", {}, { max_rows = 2 })
+    assert.equal(3, #conn:fetch("SELECT", dqlite.options { max_rows = 3 }))
+    local rows, err = conn:fetch("SELECT", dqlite.options { max_rows = 2 })
     assert.is_nil(rows)
     assert.equal("policy", err.kind)
     assert.matches("max_rows", err.message)
@@ -186,7 +186,7 @@ describe("limits", function()
 
   it("on bytes drain the result and keep the connection", function()
     local conn = open { QUERY_SQL = three_rows }
-    local rows, err = conn:fetch("SELECT", {}, { max_result_bytes = 100 })
+    local rows, err = conn:fetch("SELECT", dqlite.options { max_result_bytes = 100 })
     assert.is_nil(rows)
     assert.equal("policy", err.kind)
     assert.equal(3, #conn:fetch "SELECT")

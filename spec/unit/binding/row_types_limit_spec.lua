@@ -1,4 +1,5 @@
 -- With row_types, an empty frame after exactly max_rows rows was once counted as one row too many.
+local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 
 describe("a result of exactly max_rows rows", function()
@@ -9,7 +10,7 @@ describe("a result of exactly max_rows rows", function()
 
   local function query(max)
     local conn = fake.open_scripted { QUERY_SQL = frames }
-    return conn:query("SELECT a", {}, { max_rows = max, row_types = true })
+    return conn:query("SELECT a", dqlite.options { max_rows = max, row_types = true })
   end
 
   it("is complete with its row types", function()

@@ -1,6 +1,7 @@
 -- dqlite does not queue writers (docs/internals/server-hazards.md, "Transactions and writes"). The
 -- client repeats a statement after BUSY where nothing has happened yet: autocommit statements and
 -- BEGIN.
+local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local paths = require "spec.support.paths"
 
@@ -75,7 +76,7 @@ describe("BUSY outside of a transaction", function()
     local conn, server = fake.open(nil, opts)
     server:on("DELETE FROM t", function() return BUSY end)
     local started = server.time
-    local result, err = conn:execute("DELETE FROM t", {}, call_opts)
+    local result, err = conn:execute("DELETE FROM t", {}, call_opts and dqlite.options(call_opts))
     assert.is_nil(result)
     assert.same({ "busy", 5, false, true, false },
       { err.kind, err.code, err.fatal, err.retryable, err.ambiguous })

@@ -8,7 +8,8 @@ local virtual_loop = require "spec.support.virtual_loop"
 local READ, WRITE = "SELECT a FROM t", "DELETE FROM t"
 local ROLLS_BACK = "UPDATE OR ROLLBACK t SET a = 1"
 local BARRIER = "PRAGMA user_version = 1"
-local LINEARIZABLE, LEADER = { consistency = "linearizable" }, { consistency = "leader" }
+local LINEARIZABLE = dqlite.options { consistency = "linearizable" }
+local LEADER = dqlite.options { consistency = "leader" }
 local CONFIRMS, GUARDED = 0x464E4F43, "\243\217" -- src/core/extensions.h
 
 local NODES = {
@@ -132,7 +133,7 @@ for name, kind in pairs(NODES) do
         expect(0, nil, fn)
         expect(1, nil, fn, LINEARIZABLE)
         expect(1, "linearizable", fn)
-        expect(1, "linearizable", fn, { timeout = 1 })
+        expect(1, "linearizable", fn, dqlite.options { timeout = 1 })
         expect(0, "linearizable", fn, LEADER)
       end)
     end
@@ -160,15 +161,16 @@ for name, kind in pairs(NODES) do
 
     it("of the pool does not affect writes or cached reads", function()
       expect(0, "linearizable", function(pool)
-        assert(pool:execute(WRITE, {}, { timeout = 1 }))
+        assert(pool:execute(WRITE, {}, dqlite.options { timeout = 1 }))
         local sets = { { 1 }, { 2 } } -- through an iterator, since the fake node has no groups
         assert(pool:executemany("INSERT INTO t VALUES (?)",
           function() return table.remove(sets) end))
         assert(pool:pipeline { { WRITE } })
         assert(pool:script(WRITE))
-        local cached = assert(pool:fetch(READ, {}, { max_age = 1 }))
-        assert.equal(cached, pool:fetch(READ, {}, { max_age = 1, consistency = "leader" }))
-        read(pool, { max_age = 1, max_rows = 1 })
+        local cached = assert(pool:fetch(READ, {}, dqlite.options { max_age = 1 }))
+        assert.equal(cached, pool:fetch(READ, {},
+          dqlite.options { max_age = 1, consistency = "leader" }))
+        read(pool, dqlite.options { max_age = 1, max_rows = 1 })
         assert.is_false((pcall(pool.execute, pool, WRITE, {}, LINEARIZABLE)))
       end)
     end)

@@ -1,3 +1,4 @@
+local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local finalizers = require "spec.support.finalizers"
 local guarded = require "spec.support.fake.guarded"
@@ -26,7 +27,7 @@ describe("prepare", function()
       assert.same({ { 1 }, columns = { "a" }, types = { "INTEGER" } }, read:query(1))
       assert.same({}, read:execute(1))
       local n = 0
-      for row in read:rows({ 1 }, { arrays = true }) do
+      for row in read:rows({ 1 }, dqlite.options { arrays = true }) do
         n = n + row[1]
       end
       assert.equal(1, n)
@@ -227,7 +228,7 @@ describe("a prepared statement", function()
       local before = server.bytes()
       for _, call in ipairs {
         function() return read:fetch() end,
-        function() return read:fetch(1, 2) end,
+        function() return read:fetch { 1, 2 } end,
         function() return read:fetch { a = 1 } end,
         function() return read:fetchval "a\0b" end,
         function() return write:execute() end,

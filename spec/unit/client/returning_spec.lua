@@ -1,5 +1,6 @@
 -- docs/internals/server-hazards.md, "Requests that kill or wedge a server": RETURNING must be sent
 -- as QUERY, before 1.15 only inside a transaction, and not at all to 1.15 up to 1.18.1.
+local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local paths = require "spec.support.paths"
 
@@ -186,7 +187,7 @@ describe("RETURNING with more rows than allowed", function()
           server:apply(text)
           return { fake.rows { columns = { "a" }, { 1 }, { 2 }, { 3 }, { 4 }, { 5 } } }
         end)
-        local rows, err = conn:fetch(text, {}, opts)
+        local rows, err = conn:fetch(text, {}, opts and dqlite.options(opts))
         assert.is_nil(rows)
         assert.equal("policy", err.kind)
         assert.is_false(err.retryable and #server.applied > 0)
@@ -207,7 +208,7 @@ describe("RETURNING with as many rows as allowed", function()
         server:on("EXPLAIN CREATE TEMP TABLE t (a)", {
           fake.rows { columns = { "opcode" }, { "Init" }, { "Halt" }, { "Goto" } },
         })
-        assert.same({ { a = 1 } }, conn:fetch(PLAIN, {}, opts))
+        assert.same({ { a = 1 } }, conn:fetch(PLAIN, {}, opts and dqlite.options(opts)))
       end
     end)
   end)

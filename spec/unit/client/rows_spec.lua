@@ -1,3 +1,4 @@
+local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local null = require "dqlite".null
 local paths = require "spec.support.paths"
@@ -39,16 +40,16 @@ describe("rows", function()
     assert.same({ { a = 1, b = "x" }, { a = 2 }, { a = 3, b = "y" }, { a = 4 },
       { a = 5, b = "z" } }, collect(conn:rows(ALL)))
     assert.same({ { 1, "x" }, { 2, null }, { 3, "y" }, { 4, null }, { 5, "z" } },
-      collect(conn:rows(ALL, {}, { arrays = true })))
+      collect(conn:rows(ALL, {}, dqlite.options { arrays = true })))
     local seen, one = {}, nil
-    for row in conn:rows(ALL, {}, { reuse = true }) do
+    for row in conn:rows(ALL, {}, dqlite.options { reuse = true }) do
       seen[#seen + 1] = tostring(row.a) .. tostring(row.b)
       assert.equal(one or row, row)
       one = row
     end
     assert.same({ "1x", "2nil", "3y", "4nil", "5z" }, seen)
     seen = {}
-    for row in conn:rows(ALL, {}, { reuse = true, arrays = true, null = false }) do
+    for row in conn:rows(ALL, {}, dqlite.options { reuse = true, arrays = true, null = false }) do
       seen[#seen + 1] = tostring(row[1]) .. tostring(row[2])
       assert.equal(2, #row)
     end
@@ -94,11 +95,12 @@ describe("rows", function()
   it("accept the parameters and options of fetch", function()
     local conn, server = fake.open()
     for row in conn:rows("SELECT a FROM t WHERE b = ?", 7) do assert.same({ a = 1 }, row) end
-    for row in conn:rows("SELECT a FROM t WHERE b = :b", { b = 7 }, { arrays = true }) do
+    for row in conn:rows("SELECT a FROM t WHERE b = :b", { b = 7 },
+      dqlite.options { arrays = true }) do
       assert.same({ 1 }, row)
     end
     assert.equal(7, server.sent[#server.sent].params[1])
-    assert_raises("unknown option 'x'", function() conn:rows(ALL, {}, { x = 1 }) end)
+    assert_raises("unknown option 'x'", function() conn:rows(ALL, {}, dqlite.options { x = 1 }) end)
     assert_raises("must be a string, not a nil", function() conn:rows() end)
     assert_raises("a function is not an SQL value", function() conn:rows("SELECT ?", print) end)
     assert.equal("value", raised(conn.rows, conn, "SELECT ?").kind)
@@ -116,7 +118,7 @@ describe("rows", function()
     local conn = open()
     local statement = assert(conn:prepare(ALL))
     assert.equal(5, #collect(statement:rows()))
-    assert.equal(5, #collect(statement:rows({}, { arrays = true })))
+    assert.equal(5, #collect(statement:rows({}, dqlite.options { arrays = true })))
   end)
 end)
 
@@ -225,7 +227,7 @@ describe("a call while rows are read", function()
     local next_row = conn:rows(ALL)
     next_row()
     assert.is_nil(conn:fetch "")
-    assert.is_nil(conn:fetch("SELECT ?", 1, 2))
+    assert.is_nil(conn:fetch("SELECT ?", { 1, 2 }))
     local ok, row = pcall(next_row)
     assert.is_truthy(not ok and row.kind == "closed" or ok and row.a == 2)
     assert.equal(1, conn:fetchval "SELECT 1")

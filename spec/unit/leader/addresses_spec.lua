@@ -245,7 +245,8 @@ describe("a pool whose cluster grows", function()
   local USES = {
     reads = function(pool) assert(pool:fetchval "SELECT 1") end,
     transactions = function(pool) assert(pool:transaction(function() return true end)) end,
-    ["cached reads"] = function(pool) assert(pool:fetchval("SELECT 1", {}, { max_age = 0.1 })) end,
+    ["cached reads"] = function(pool) assert(pool:fetchval("SELECT 1",
+      dqlite.options { max_age = 0.1 })) end,
   }
 
   local function grown()
@@ -294,7 +295,7 @@ describe("the cache of a pool", function()
     for _, leader in ipairs { a, a, a, b } do
       form({ a, b, c }, leader)
       reaches(leader, cluster)
-      assert.equal(leader.label, pool:fetchval("SELECT label", {}, { max_age = 0.1 }))
+      assert.equal(leader.label, pool:fetchval("SELECT label", dqlite.options { max_age = 0.1 }))
       search.loop.sleep(0.2)
     end
     pool:close()

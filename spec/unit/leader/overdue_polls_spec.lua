@@ -12,7 +12,7 @@ local function start_call(timeout)
   search.join(nodes[1], nodes[2], nodes[3])
   pool = assert(dqlite.create_pool({ leader.address }, { loop = search.loop, max_size = 1 }))
   leader.answers.EXEC_SQL, leader.answers.PREPARE = {}, {}
-  return search.spawn(pool.execute, pool, "DELETE FROM t", {}, { timeout = timeout })
+  return search.spawn(pool.execute, pool, "DELETE FROM t", {}, dqlite.options { timeout = timeout })
 end
 
 local function finish(call)

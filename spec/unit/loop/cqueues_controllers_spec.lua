@@ -194,7 +194,8 @@ describe("several controllers", function()
       step_until("the server is asked", is_asked)
       second:close()
       second = beside_luv.new()
-      assert.equal(1, run(pool.fetchval, pool, "SELECT 1", {}, { timeout = watchdog.SECONDS }))
+      assert.equal(1,
+        run(pool.fetchval, pool, "SELECT 1", dqlite.options { timeout = watchdog.SECONDS }))
     end
     here.hang_up()
     run(pool.close, pool)

@@ -116,7 +116,7 @@ describe("connections under cqueues", function()
     run(function()
       local conn = connect { timeout = clock.HOUR }
       local began = core.now()
-      local result, err = conn:fetchall(ALL, {}, { timeout = 0.02 })
+      local result, err = conn:fetchall(ALL, {}, dqlite.options { timeout = 0.02 })
       local took = core.now() - began
       assert.is_nil(result)
       assert.equal("timeout", err.kind)

@@ -62,7 +62,7 @@ local function hang(conn, opts)
   local call = {}
   host:spawn(function()
     call.thread = coroutine.running()
-    call.result, call.err = conn:execute(SILENT, {}, opts)
+    call.result, call.err = conn:execute(SILENT, opts and dqlite.options(opts))
     call.over = true
   end)
   till("it waits for an answer", function() return conn:events() == "r" end)

@@ -27,7 +27,7 @@ describe("a program that computes past a call's deadline still gets its answer",
   -- Starts a call, and returns once the server has its request or the call has ended.
   local function begin(timeout)
     local conn = assert(dqlite.connect(server.address))
-    local task = dqlite.spawn(conn.fetchval, conn, ALL, {}, { timeout = timeout })
+    local task = dqlite.spawn(conn.fetchval, conn, ALL, {}, dqlite.options { timeout = timeout })
     repeat dqlite.sleep(0) until peer or task.ok ~= nil
     return conn, task
   end

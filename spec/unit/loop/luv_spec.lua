@@ -163,7 +163,7 @@ describe("connections under luv", function()
     dqlite.run(function()
       local conn = connect { timeout = clock.HOUR }
       local started = core.now()
-      local result, err = conn:fetchall(ALL, {}, { timeout = 0.02 })
+      local result, err = conn:fetchall(ALL, {}, dqlite.options { timeout = 0.02 })
       local took = core.now() - started
       assert.is_nil(result)
       assert.equal("timeout", err.kind)

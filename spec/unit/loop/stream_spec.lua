@@ -178,7 +178,7 @@ local function answer_in_parts(bytes, n)
 end
 
 local function assert_fails(kind, ambiguous, conn, opts)
-  local done, err = conn:execute("DELETE FROM t", {}, opts)
+  local done, err = conn:execute("DELETE FROM t", opts and dqlite.options(opts))
   assert.is_nil(done)
   assert.same({ kind, ambiguous, true }, { err.kind, err.ambiguous, err.fatal })
   assert.is_false(conn:is_open())
@@ -229,7 +229,7 @@ describe("a call over a real socket", function()
         clock.let_time_out()
         return { ONE }
       end
-      assert.equal(1, conn:fetchval("SELECT a FROM t", {}, { timeout = clock.HOUR }))
+      assert.equal(1, conn:fetchval("SELECT a FROM t", dqlite.options { timeout = clock.HOUR }))
     end))
 
   it("ends when another coroutine closes the connection", with_connection(function(conn)

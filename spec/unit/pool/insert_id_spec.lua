@@ -48,7 +48,7 @@ describe("a pool keeps last_insert_id in a failover", function()
         assert(execute(pool))
         node.answers.table_list = { fake.failure(NOT_LEADER, "not leader") }
         local began = world.loop.now() -- a virtual clock
-        assert.same({ rows_affected = 1 }, route[1](pool, { timeout = 1 }))
+        assert.same({ rows_affected = 1 }, route[1](pool, dqlite.options { timeout = 1 }))
         assert.is_true(world.loop.now() - began < 1.1)
         pool:close(0)
       end)

@@ -65,7 +65,8 @@ describe("in a long queue,", function()
       for i = 1, 2000 do
         world:spawn(function()
           local began, text = world.time, i % 2 == 0 and "SELECT 1" or "DELETE FROM t"
-          if not pool:execute(text, {}, { timeout = 3 }) then failures = failures + 1 end
+          if not pool:execute(text, {},
+            dqlite.options { timeout = 3 }) then failures = failures + 1 end
           latest = math.max(latest, world.time - began)
         end)
       end

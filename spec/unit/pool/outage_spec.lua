@@ -74,7 +74,9 @@ local function run(kind, opts, fn)
   end)
 end
 
-local function read(pool, opts) return pool:fetchval("SELECT 1", opts and {}, opts) end
+local function read(pool, opts)
+  return pool:fetchval("SELECT 1", opts and dqlite.options(opts))
+end
 local function plain_read(pool) return pool:fetchval "SELECT 1" end
 local function one() return 1 end
 
@@ -219,7 +221,7 @@ describe("a pool without a leader", function()
       go_down {}
       pool.cache:invalidate()
       sleep(0.1)
-      assert.equal(1, pool:fetchval("SELECT 2", {}, opts)) -- on a new connection: a new version
+      assert.equal(1, pool:fetchval("SELECT 2", dqlite.options(opts))) -- a new version
       go_down(HANG)
       local took, value = timed(read, pool, opts)
       assert.equal(1, value)

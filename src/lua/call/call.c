@@ -277,7 +277,10 @@ static int call_begin(lua_State *L)
   if (s->options.max_deadline > 0 &&
       s->options.max_deadline < s->call.deadline)
     s->call.deadline = s->options.max_deadline;
-  if (!can_use_fast_path(L, s)) return dql_want(L, DQL_WANT_BEGIN);
+  /* Only entries of lists may have several values; Lua refuses them here. */
+  bool has_several = lua_gettop(L) > 3 && !has_options(L, lua_gettop(L));
+  if (has_several || !can_use_fast_path(L, s))
+    return dql_want(L, DQL_WANT_BEGIN);
   dql_enter(s, now);
   s->call.is_single = true;
   int pushed = run(L, s);

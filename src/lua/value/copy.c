@@ -31,37 +31,22 @@ static int copy(lua_State *L)
   return 1;
 }
 
+/* copy_arguments(statement, ...) -> the same values, with copies in place of
+ * the tables among the arguments */
 static int copy_arguments(lua_State *L)
 {
   int n = lua_gettop(L);
   for (int i = 2; i <= n; i++) {
     if (!lua_istable(L, i)) continue;
-    if (i == 2 || dql_is_options(L, i)) {
-      push_copy(L, i);
-    } else {
-      lua_pushvalue(L, lua_upvalueindex(1));
-      lua_pushvalue(L, i);
-      lua_call(L, 1, 1);
-    }
+    push_copy(L, i);
     lua_replace(L, i);
   }
   return n;
 }
 
-/* argument_copier(copy_options) -> a function that takes a statement and its
- * arguments, and returns them with copies in place of the tables. It leaves
- * plain tables of options to `copy_options`, since they may inherit fields. */
-static int argument_copier(lua_State *L)
-{
-  luaL_checktype(L, 1, LUA_TFUNCTION);
-  lua_settop(L, 1);
-  lua_pushcclosure(L, copy_arguments, 1);
-  return 1;
-}
-
 void dql_register_copy(lua_State *L)
 {
   static const luaL_Reg functions[] = {
-      {"copy", copy}, {"argument_copier", argument_copier}, {NULL, NULL}};
+      {"copy", copy}, {"copy_arguments", copy_arguments}, {NULL, NULL}};
   dql_setfuncs(L, functions);
 }

@@ -101,7 +101,7 @@ static const char *problem_kind(lua_State *L, const struct source *from,
   return "value";
 }
 
-/* ---- parameters passed as separate arguments ---- */
+/* ---- a single value, or the values of an entry { sql, a, b } ---- */
 
 static struct dqc_value *allocate_values(lua_State *L,
                                          struct dql_params *params)

@@ -10,7 +10,7 @@ local pool = assert(dqlite.create_pool({ select(2, ...) },
 for line in io.lines() do
   local timeout, sql = line:match "^(%S+) (.*)$"
   local method = sql:find "^SELECT" and pool.fetchval or pool.execute
-  local value, err = method(pool, sql, {}, { timeout = tonumber(timeout) })
+  local value, err = method(pool, sql, {}, dqlite.options { timeout = tonumber(timeout) })
   print(cjson.encode { value = value, error = err and tostring(err) })
   io.stdout:flush()
 end
