@@ -140,6 +140,7 @@ static void count_number(struct dqc_sql *sql, struct dqc_bytes token)
 int dqc_param_count(struct dqc_sql *sql, struct dqc_bytes text,
                     struct dqc_bytes token)
 {
+  sql->named_uses += token.len > 1;
   if (token.ptr[0] != '?') return count_name(sql, text, token);
   count_number(sql, token);
   return DQC_DONE;

@@ -92,6 +92,7 @@ struct dqc_sql {
   /* Has a parameter that SQLite rejects, such as ?0 or ?32767. */
   bool misnumbered;
   size_t names; /* number of parameters that have a name */
+  size_t named_uses; /* occurrences of parameters other than a plain ? */
   /* One struct dqc_sql_name per named parameter, ordered by number. */
   struct dqc_buf name_list;
   struct dqc_buf name_index; /* hash table: name -> index in name_list */

@@ -1,5 +1,6 @@
 -- A hook for a function that libdqlite does not call is ignored without a word, since the versions
 -- differ. These specs notice when that happens by mistake.
+local preload = require "spec.support.preload"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 require "dqlite.node" -- loads libdqlite
@@ -40,6 +41,60 @@ describe("the private copy of libdqlite", function()
 
   it("imports no alternative to them", function()
     for name in ALTERNATIVES:gmatch "%S+" do assert.is_nil(imports[name], name) end
+  end)
+end)
+
+describe("the hooks in SQLite's tables", function()
+  local OBSTACLE = 'print(require "dqlite.node.library".obstacle)'
+  local FAILED = "the limits on JSON and searches do not work with this SQLite\n"
+
+  -- Puts code in front of each call of sqlite3_exec.
+  local EXEC = [[
+    #include <dlfcn.h>
+    #include <sqlite3.h>
+    #include <stdio.h>
+    #include <string.h>
+    static void nothing(sqlite3_context *context, int n, sqlite3_value **values) {}
+    int sqlite3_exec(sqlite3 *db, const char *sql, int (*row)(void *, int, char **, char **),
+      void *data, char **error)
+    {
+      #define REAL(name) ((__typeof__(&name))dlsym(dlopen("libsqlite3.so.0", RTLD_NOW), #name))
+      %s;
+      return REAL(sqlite3_exec)(db, sql, row, data, error);
+    }]]
+
+  it("pass their self-test", function()
+    assert.equal("nil\n", preload(EXEC:format "", OBSTACLE))
+  end)
+
+  it("fail it if a function is not the one that they have hooked", function()
+    local define = 'REAL(sqlite3_create_function)(db, "json_set", -1, 1, 0, nothing, 0, 0)'
+    assert.equal(FAILED, preload(EXEC:format(define), OBSTACLE))
+  end)
+
+  for name, tag in pairs { json_each = "", json_tree = "", fts3 = " #fts4", fts5 = " #fts5" } do
+    it("fail it if they cannot find the module " .. name .. tag, function()
+      assert.equal(FAILED, preload(EXEC:format(('if (strstr(sql, "%s")) row = 0'):format(name)),
+        OBSTACLE))
+    end)
+  end
+
+  it("pass it if SQLite lacks a module", function()
+    local drop = 'REAL(sqlite3_drop_modules)(db, (const char *[]){"json_each", "json_tree", 0})'
+    assert.equal("nil\n", preload(EXEC:format(drop), OBSTACLE))
+  end)
+
+  it("do not keep the node from turning off SQLite's statistics", function()
+    if not read_imports() then return pending "needs the private copy" end
+    assert.equal("nil\n", preload(EXEC:format 'if (REAL(sqlite3_memory_used)()) puts("counted")',
+      OBSTACLE))
+  end)
+
+  it("leave the program's own connections unlimited", function()
+    local file = require "spec.support.round_trip.plain".open ":memory:"
+    local sql = "SELECT length(json_set('{}', '$%s', 1))"
+    assert.same({ 6007 }, file:list(sql:format((".a"):rep(1001))))
+    file:close()
   end)
 end)
 

@@ -30,6 +30,7 @@ enum { CALLS, OTHERS, LISTS };
 struct library {
   uintptr_t base; /* is added to the addresses in the file */
   uintptr_t start, end; /* in memory */
+  uintptr_t data; /* the start of the last writable segment */
   uintptr_t relro, relro_end; /* read-only since it was loaded */
   const ElfW(Dyn) * dynamic;
   const ElfW(Sym) * symbols;
@@ -58,6 +59,7 @@ static int visit(struct dl_phdr_info *info, size_t size, void *data)
     if (part->p_type == PT_LOAD && start < library.start)
       library.start = start;
     if (part->p_type == PT_LOAD && end > library.end) library.end = end;
+    if (part->p_type == PT_LOAD && part->p_flags & PF_W) library.data = start;
     if (part->p_type == PT_DYNAMIC) library.dynamic = (const void *)start;
     if (part->p_type == PT_GNU_RELRO) {
       library.relro = start;
@@ -243,4 +245,26 @@ int dqn_install_hooks(const void *library, const struct dqn_hook *hooks)
 int dqn_replace_exports(const void *library, const struct dqn_hook *hooks)
 {
   return install(library, hooks, (struct cursor){.is_for_exports = true});
+}
+
+/* ---- other pointers ---- */
+
+struct dqn_mapping dqn_mapping_of(const void *address)
+{
+  struct library library;
+  if (!open_library(address, &library)) return (struct dqn_mapping){0};
+  return (struct dqn_mapping){library.start, library.data, library.end};
+}
+
+int dqn_replace_pointer(const void *pointer, void *replacement)
+{
+  struct library library;
+  uintptr_t at = (uintptr_t)pointer;
+  if (!open_library(pointer, &library)) return ENOENT;
+  if (at < library.data && (at < library.relro || at >= library.relro_end))
+    return EFAULT;
+  int error = protect(&library, PROT_READ | PROT_WRITE);
+  if (error) return error;
+  __atomic_store_n((void **)at, replacement, __ATOMIC_RELEASE);
+  return protect(&library, PROT_READ);
 }

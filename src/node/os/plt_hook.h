@@ -5,6 +5,7 @@
 #define DQN_PLT_HOOK_H
 
 #include <stddef.h>
+#include <stdint.h>
 
 #pragma GCC visibility push(hidden)
 
@@ -48,6 +49,18 @@ int dqn_install_hooks(const void *library, const struct dqn_hook *hooks);
 
 /* The same for the library's calls of functions that it exports itself. */
 int dqn_replace_exports(const void *library, const struct dqn_hook *hooks);
+
+/* A library in memory. Its variables begin at `data`. */
+struct dqn_mapping {
+  uintptr_t start, data, end;
+};
+
+/* Returns zeros if there is no such library. */
+struct dqn_mapping dqn_mapping_of(const void *library);
+
+/* Changes a pointer in a library's variables or constants. Returns 0 or an
+ * errno. */
+int dqn_replace_pointer(const void *pointer, void *replacement);
 
 #pragma GCC visibility pop
 

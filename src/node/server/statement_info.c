@@ -10,6 +10,7 @@
 #include "core/le.h"
 #include "core/sql.h"
 #include "core/token.h"
+#include "node/sql/inputs.h"
 
 struct dqn_prepared_statement {
   char *text; /* whole if it is groupable; NULL if the id is unused */
@@ -67,8 +68,10 @@ static struct dqn_statement_info examine_text(struct dqc_bytes body,
       is_in_list && sql.kind == DQC_SQL_READ && !sql.more && !sql.explain;
   info.need = is_list_read ? DQN_GROUPABLE : need_of(&sql, text);
   info.yields_rows = is_list_read || sql.returning;
+  bool is_large =
+      text.len == limit || sql.named_uses > DQN_MAX_NAMED_PARAMETERS;
   dqc_sql_free(&sql);
-  if (info.need == DQN_GROUPABLE && text.len == limit) info.need = DQN_LOCKS;
+  if (info.need == DQN_GROUPABLE && is_large) info.need = DQN_LOCKS;
   if (info.need == DQN_GROUPABLE) info.sql = start;
   return info;
 }

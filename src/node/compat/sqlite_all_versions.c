@@ -1,0 +1,196 @@
+/* Hazard: "A long JSON path, deep JSONB or a long full-text query", in
+ * docs/internals/server-hazards.md. Seen in SQLite 3.40 and 3.46.
+ *
+ * SQLite lets a program replace a built-in function or module, but not call the
+ * original afterwards. So these hooks go into SQLite's own tables, which also
+ * preserves the flags and the cache of each function. The whole process shares
+ * those tables, but only the threads of nodes check their inputs. */
+#include <errno.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "node/sql/inputs.h"
+
+#define MAX_FUNCTIONS 64
+
+typedef void sql_function(sqlite3_context *, int, sqlite3_value **);
+
+/* The first fields of FuncDef (sqliteInt.h) and sqlite3_context (vdbeInt.h) */
+struct definition {
+  int8_t n_arguments;
+  uint32_t flags;
+  uintptr_t user_data; /* a few flags, for the JSON functions */
+  void *next;
+  sql_function *call;
+  void *finalize, *value, *inverse;
+  const char *name;
+  void *next_in_bucket;
+};
+
+struct context {
+  void *result;
+  const struct definition *definition;
+};
+
+static __thread bool was_called; /* for the self-test */
+
+static const struct dqn_input_error *check(enum dqn_input input, int n,
+                                           sqlite3_value **values)
+{
+  if (dqn_thread_node) return dqn_check_input(input, n, values);
+  was_called = true;
+  return NULL;
+}
+
+/* ---- functions ---- */
+
+/* SQLite defines its JSON functions in one array, and this one has its order. */
+static struct function {
+  sql_function *original;
+  enum dqn_input input;
+} functions[MAX_FUNCTIONS];
+static const struct definition *first_definition;
+
+static void call(sqlite3_context *context, int n, sqlite3_value **values)
+{
+  const struct function *function =
+      &functions[((struct context *)context)->definition - first_definition];
+  const struct dqn_input_error *error = check(function->input, n, values);
+  if (error) {
+    sqlite3_result_error(context, error->message, -1);
+    sqlite3_result_error_code(context, error->code);
+  } else {
+    function->original(context, n, values);
+  }
+}
+
+static bool is_json_function(const struct definition *definition,
+                             const struct dqn_mapping *sqlite)
+{
+  const char *name = definition->name;
+  return definition->flags & SQLITE_DETERMINISTIC && definition->call &&
+         definition->user_data <= UINT8_MAX &&
+         (uintptr_t)name >= sqlite->start && (uintptr_t)name < sqlite->data &&
+         (!strncmp(name, "json", 4) || !strncmp(name, "->", 2));
+}
+
+static enum dqn_input input_of(const char *name)
+{
+  if (strstr(name, "_patch")) return DQN_JSON_PATCH;
+  if (strstr(name, "_set") || strstr(name, "_insert") ||
+      strstr(name, "_replace"))
+    return DQN_JSON_SET;
+  return strstr(name, "_remove") ? DQN_JSON_REMOVE : DQN_JSON_READ;
+}
+
+/* The two functions that validate JSONB check its depth themselves. */
+static void hook_function(struct definition *definition)
+{
+  const char *name = definition->name;
+  struct function function = {definition->call, input_of(name)};
+  bool validates = strstr(name, "_valid") || strstr(name, "_error_position");
+  bool has_own_limit =
+      function.input == DQN_JSON_SET || function.input == DQN_JSON_PATCH;
+  if (!has_own_limit && (validates || !dqn_has_jsonb())) return;
+  functions[definition - first_definition] = function;
+  __atomic_store_n(&definition->call, call, __ATOMIC_RELEASE);
+}
+
+static void hook_functions(void)
+{
+  struct dqn_mapping sqlite = dqn_mapping_of(sqlite3_sourceid());
+  uintptr_t at = sqlite.data & ~(sizeof(void *) - 1);
+  for (; at + sizeof(struct definition) <= sqlite.end; at += sizeof(void *)) {
+    struct definition *definition = (struct definition *)at;
+    if (!is_json_function(definition, &sqlite)) continue;
+    if (!first_definition) first_definition = definition;
+    size_t offset = at - (uintptr_t)first_definition;
+    if (offset % sizeof *definition == 0 &&
+        offset / sizeof *definition < MAX_FUNCTIONS)
+      hook_function(definition);
+  }
+}
+
+/* ---- modules ---- */
+
+/* FTS3 and FTS4 are one module. */
+static struct module {
+  const char *setup, *query;
+  enum dqn_input input;
+  const sqlite3_module *methods;
+  int (*original)(sqlite3_vtab_cursor *, int, const char *, int,
+                  sqlite3_value **);
+} modules[] = {
+    {"CREATE VIRTUAL TABLE fts5 USING fts5 (x)", "SELECT 1 FROM fts5",
+     .input = DQN_SEARCH},
+    {"CREATE VIRTUAL TABLE fts3 USING fts3 (x)", "SELECT 1 FROM fts3",
+     .input = DQN_SEARCH},
+    {"SELECT json(1)", "SELECT 1 FROM json_each(1)", .input = DQN_JSON_READ},
+    {"SELECT json(1)", "SELECT 1 FROM json_tree(1)", .input = DQN_JSON_TREE},
+};
+
+static int filter(sqlite3_vtab_cursor *cursor, int plan, const char *plan_text,
+                  int n, sqlite3_value **values)
+{
+  sqlite3_vtab *table = cursor->pVtab;
+  const struct module *module = modules;
+  while (module->methods != table->pModule) module++;
+  const struct dqn_input_error *error = check(module->input, n, values);
+  if (!error) return module->original(cursor, plan, plan_text, n, values);
+  sqlite3_free(table->zErrMsg);
+  table->zErrMsg = sqlite3_mprintf("%s", error->message);
+  return error->code;
+}
+
+/* For the rows of EXPLAIN, whose column p4 has the address of a virtual table */
+static int hook_module(void *data, int n, char **row, char **names)
+{
+  struct module *module = data;
+  unsigned long long address;
+  (void)names;
+  if (n < 6 || !row[5] || sscanf(row[5], "vtab:%llx", &address) != 1 ||
+      module->methods)
+    return 0;
+  module->methods = ((sqlite3_vtab *)(uintptr_t)address)->pModule;
+  module->original = module->methods->xFilter;
+  return dqn_replace_pointer(&module->methods->xFilter, filter);
+}
+
+/* ---- the self-test ---- */
+
+static bool is_missing(sqlite3 *db, const char *sql)
+{
+  return sqlite3_exec(db, sql, NULL, NULL, NULL) == SQLITE_ERROR;
+}
+
+static bool reaches_hook(sqlite3 *db, const char *sql)
+{
+  was_called = false;
+  return !sqlite3_exec(db, sql, NULL, NULL, NULL) && was_called;
+}
+
+static bool hook_all(sqlite3 *db)
+{
+  for (size_t i = 0; i < sizeof modules / sizeof *modules; i++) {
+    char explain[64];
+    if (is_missing(db, modules[i].setup)) continue;
+    snprintf(explain, sizeof explain, "EXPLAIN %s", modules[i].query);
+    sqlite3_exec(db, explain, hook_module, &modules[i], NULL);
+    if (!reaches_hook(db, modules[i].query)) return false;
+  }
+  hook_functions();
+  return is_missing(db, "SELECT json(1)") ||
+         reaches_hook(db, "SELECT json_set(1)");
+}
+
+/* Returns ENOTSUP if a hook has not taken effect. */
+static int install(const void *library)
+{
+  (void)library;
+  sqlite3 *db = NULL;
+  bool is_hooked = !sqlite3_open(":memory:", &db) && hook_all(db);
+  sqlite3_close(db);
+  return is_hooked ? 0 : ENOTSUP;
+}
+
+const struct dqn_compat dqn_sqlite_all_versions = {.install = install};

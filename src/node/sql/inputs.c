@@ -1,0 +1,236 @@
+/* Limits on parameters, search queries and JSON (inputs.h). Runs in the thread
+ * of the statement. */
+#define _GNU_SOURCE /* strnlen */
+
+#include "node/sql/inputs.h"
+
+#include <string.h>
+
+#include "core/sql.h"
+
+#define MAX_SEARCH_WORDS 1024
+#define MAX_SEARCH_BYTES 16384
+#define MAX_JSON_LEVELS 1000 /* SQLite's own limit for JSON text, since 3.42 */
+#define MAX_PATCH_WORK 2000000000 /* members times bytes */
+
+/* Arguments of this total size are harmless. Those beyond a limit are larger,
+ * unless they are malformed. */
+#define SMALL_BYTES 2000
+
+static const struct dqn_input_error
+    long_search = {SQLITE_TOOBIG, "a full-text query can have at most 1024 "
+                                  "words and 16384 bytes"},
+    long_path = {SQLITE_TOOBIG, "a JSON path can have at most 1000 levels"},
+    deep_jsonb = {SQLITE_TOOBIG, "a JSONB value can have at most 1000 levels"},
+    malformed_jsonb = {SQLITE_ERROR, "malformed JSON"},
+    wide_patch = {SQLITE_TOOBIG,
+                  "the members of a JSON patch, times the bytes of the patch "
+                  "and its target, can be at most 2 billion"};
+
+/* These two leave the type of a value as it is. A number counts as empty. */
+static size_t size_of(sqlite3_value *value)
+{
+  int type = sqlite3_value_type(value);
+  bool has_bytes = type == SQLITE_TEXT || type == SQLITE_BLOB;
+  return has_bytes ? (size_t)sqlite3_value_bytes(value) : 0;
+}
+
+static struct dqc_bytes bytes_of(sqlite3_value *value)
+{
+  if (size_of(value) == 0) return (struct dqc_bytes){NULL, 0};
+  const uint8_t *bytes = sqlite3_value_type(value) == SQLITE_BLOB
+                             ? sqlite3_value_blob(value)
+                             : sqlite3_value_text(value);
+  return (struct dqc_bytes){bytes, bytes ? size_of(value) : 0};
+}
+
+/* ---- parameters ---- */
+
+/* SQLite searches a list for each name, which takes seconds for 30,000.
+ * libdqlite prepares in the loop thread, so the node would lose its leadership.
+ * The first call of a request gets the text of all its statements. */
+int dqn_check_parameters(struct dqn_client *client, const char *sql)
+{
+  const size_t harmless_bytes = (size_t)2 * DQN_MAX_NAMED_PARAMETERS;
+  if (client->request.has_checked_parameters ||
+      strnlen(sql, harmless_bytes) < harmless_bytes)
+    return SQLITE_OK;
+  struct dqc_bytes text = {(const uint8_t *)sql, strlen(sql)};
+  struct dqc_sql scan;
+  int rc = SQLITE_OK;
+  dqc_sql_init(&scan, dqc_alloc_default);
+  for (; !rc && text.len > 0; text.ptr += scan.next, text.len -= scan.next) {
+    if (dqc_sql_scan(&scan, text))
+      rc = dqn_refuse(client, SQLITE_NOMEM, "out of memory");
+    else if (scan.named_uses > DQN_MAX_NAMED_PARAMETERS)
+      rc = dqn_refuse(client, SQLITE_TOOBIG,
+                      "a statement can have at most 10000 named or numbered "
+                      "parameters: use plain ? instead");
+  }
+  dqc_sql_free(&scan);
+  client->request.has_checked_parameters = !rc;
+  return rc;
+}
+
+/* ---- full-text search ---- */
+
+static bool is_in_word(uint8_t byte)
+{
+  return byte > 127 || (byte >= '0' && byte <= '9') ||
+         ((byte | 32) >= 'a' && (byte | 32) <= 'z');
+}
+
+static bool is_operator(const uint8_t *word, size_t size)
+{
+  if (size == 2) return !memcmp(word, "OR", 2);
+  return size == 3 && (!memcmp(word, "AND", 3) || !memcmp(word, "NOT", 3));
+}
+
+/* A query is parsed and run by recursion, and takes time in proportion to the
+ * square of its words. */
+static bool is_long_search(struct dqc_bytes query)
+{
+  size_t words = 0, start = 0;
+  if (query.len > MAX_SEARCH_BYTES) return true;
+  for (size_t at = 0; at <= query.len; at++) {
+    if (at < query.len && is_in_word(query.ptr[at])) continue;
+    words += at > start && !is_operator(query.ptr + start, at - start);
+    start = at + 1;
+  }
+  return words > MAX_SEARCH_WORDS;
+}
+
+/* ---- JSON text ---- */
+
+/* SQLite creates each missing level by a recursive call. Its versions differ on
+ * where a quoted key with a backslash ends, so from there on every dot counts.
+ * It always does for json_tree, which looks up the path once for each dot. */
+static size_t count_levels(struct dqc_bytes path, bool counts_all)
+{
+  size_t levels = 0;
+  bool is_quoted = false;
+  for (size_t at = 1; at < path.len; at++) {
+    uint8_t byte = path.ptr[at];
+    counts_all |= byte == '\\';
+    if (byte == '"') is_quoted = !is_quoted && path.ptr[at - 1] == '.';
+    levels += (byte == '.' || byte == '[') && (!is_quoted || counts_all);
+  }
+  return levels;
+}
+
+/* Counts the members outside arrays, since a patch does not merge arrays. After
+ * a comment of JSON5, every colon counts. */
+static size_t count_members(struct dqc_bytes json)
+{
+  size_t members = 0, arrays = 0;
+  uint8_t quote = 0;
+  bool has_comment = false;
+  for (size_t at = 0; at < json.len; at++) {
+    uint8_t byte = json.ptr[at];
+    if (has_comment) {
+      members += byte == ':';
+    } else if (quote) {
+      at += byte == '\\';
+      if (byte == quote) quote = 0;
+    } else {
+      if (byte == '"' || byte == '\'') quote = byte;
+      has_comment = byte == '/';
+      arrays = arrays + (byte == '[') - (byte == ']');
+      members += byte == ':' && arrays == 0;
+    }
+  }
+  return members;
+}
+
+/* ---- JSONB (https://sqlite.org/jsonb.html) ---- */
+
+enum { JSONB_ARRAY = 11, JSONB_OBJECT = 12, JSONB_LONGEST_SIZE = 15 };
+
+/* Moves `at` past a header. Returns the end of that element, or 0 if it lies
+ * beyond the end of `blob`. */
+static inline size_t read_header(struct dqc_bytes blob, size_t *at)
+{
+  uint64_t size = blob.ptr[(*at)++] >> 4;
+  if (size >= 12) {
+    size_t width = (size_t)1 << (size - 12);
+    if (width > blob.len - *at) return 0;
+    for (size = 0; width > 0; width--) size = size << 8 | blob.ptr[(*at)++];
+  }
+  return size <= blob.len - *at ? *at + (size_t)size : 0;
+}
+
+/* SQLite looks only at the first header, and reads other blobs as text. */
+static bool is_jsonb(sqlite3_value *value)
+{
+  if (sqlite3_value_type(value) != SQLITE_BLOB || !dqn_has_jsonb())
+    return false;
+  struct dqc_bytes blob = bytes_of(value);
+  size_t at = 0;
+  return blob.len > 0 && (blob.ptr[0] & 15) <= JSONB_OBJECT &&
+         read_header(blob, &at) == blob.len;
+}
+
+/* An element that extends beyond its parent could hide further levels. So could
+ * a header of nine bytes, which SQLite never writes, and 3.46 garbles when it
+ * edits one. Also counts the keys and values outside arrays. */
+static const struct dqn_input_error *
+check_jsonb(struct dqc_bytes blob, bool is_edited, size_t *elements)
+{
+  size_t ends[MAX_JSON_LEVELS + 1], depth = 0, array_end = 0, count = 0;
+  ends[0] = blob.len;
+  for (size_t at = 0; at < blob.len;) {
+    while (at == ends[depth]) depth--;
+    int type = blob.ptr[at] & 15;
+    if (is_edited && blob.ptr[at] >> 4 == JSONB_LONGEST_SIZE)
+      return &malformed_jsonb;
+    count += at >= array_end;
+    size_t end = read_header((struct dqc_bytes){blob.ptr, ends[depth]}, &at);
+    if (!end) return &malformed_jsonb;
+    if (type != JSONB_ARRAY && type != JSONB_OBJECT) {
+      at = end;
+      continue;
+    }
+    if (depth == MAX_JSON_LEVELS) return &deep_jsonb;
+    ends[++depth] = end;
+    if (type == JSONB_ARRAY && end > array_end) array_end = end;
+  }
+  *elements = count;
+  return NULL;
+}
+
+/* ---- arguments ---- */
+
+/* For each member of a patch, SQLite may search and move the whole target. */
+static const struct dqn_input_error *
+check_value(sqlite3_value *value, enum dqn_input input, int i, uint64_t bytes)
+{
+  bool is_patch = input == DQN_JSON_PATCH && i == 1;
+  bool is_tree = input == DQN_JSON_TREE;
+  size_t elements = 0;
+  if (input == DQN_SEARCH)
+    return is_long_search(bytes_of(value)) ? &long_search : NULL;
+  if ((input == DQN_JSON_SET || is_tree) && i % 2 == 1) {
+    size_t levels = count_levels(bytes_of(value), is_tree);
+    return levels > MAX_JSON_LEVELS ? &long_path : NULL;
+  }
+  if (is_jsonb(value)) {
+    const struct dqn_input_error *error =
+        check_jsonb(bytes_of(value), input >= DQN_JSON_SET, &elements);
+    if (error) return error;
+  } else if (is_patch) {
+    elements = 2 * count_members(bytes_of(value));
+  }
+  return is_patch && elements / 2 * bytes > MAX_PATCH_WORK ? &wide_patch
+                                                           : NULL;
+}
+
+const struct dqn_input_error *dqn_check_input(enum dqn_input input, int n,
+                                              sqlite3_value **values)
+{
+  const struct dqn_input_error *error = NULL;
+  uint64_t bytes = 0;
+  for (int i = 0; i < n; i++) bytes += size_of(values[i]);
+  for (int i = 0; i < n && bytes > SMALL_BYTES && !error; i++)
+    error = check_value(values[i], input, i, bytes);
+  return error;
+}
