@@ -1,15 +1,20 @@
 --- Finds out whether a connection of this Lua state holds the write lock of a database.
 -- @module dqlite.client.write_lock
 
+local running = require "dqlite.loop".running
+
 local pairs, setmetatable = pairs, setmetatable
 
 local write_lock = {}
 
 -- The channels that may be in a transaction -> the name of the database
 local databases = setmetatable({}, { __mode = "k" })
+-- The same channels -> the `conn` and the `owner` coroutine of their latest transaction
+local transactions, WEAK = setmetatable({}, { __mode = "k" }), { __mode = "v" }
 
 --- Registers a connection that has begun a transaction.
 function write_lock.track(conn)
+  transactions[conn.channel] = setmetatable({ conn = conn, owner = running() }, WEAK)
   databases[conn.channel] = conn.database
 end
 
@@ -36,6 +41,22 @@ function write_lock.holder(pool, address)
     end
   end
   return holder
+end
+
+--- Returns a value that identifies an open transaction in the pool's database, if there is one
+-- that may write.
+-- @tparam table pool
+-- @tparam thread|false owner the coroutine that must have begun it; false for any
+function write_lock.transaction_of(pool, owner)
+  for channel, name in pairs(databases) do
+    local begun = transactions[channel]
+    local level = begun.conn and begun.conn.level
+    if (not owner or begun.owner == owner) and name == pool.settings.database and channel.stream
+      and channel.core:transaction() and is_in_cluster(channel, pool)
+      and not (level and level.read_only) then
+      return begun
+    end
+  end
 end
 
 return write_lock

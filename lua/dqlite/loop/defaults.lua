@@ -50,5 +50,8 @@ return function(loop)
   rawset(loop, "can_run_background", loop.can_run_background or function()
     return loop.start and not loop.is_blocking
   end)
+  rawset(loop, "wait_detached", loop.wait_detached or function(cond, seconds)
+    cond:wait(loop.now() + seconds)
+  end)
   return loop
 end

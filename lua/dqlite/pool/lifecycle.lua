@@ -17,6 +17,7 @@ local new_slots = require "dqlite.pool.slots".new
 local outages = require "dqlite.pool.outage"
 local multiplex = require "dqlite.pool.multiplex"
 local queues = require "dqlite.pool.queue"
+local renewals = require "dqlite.shared.renewal"
 
 local math, error, pairs, pcall, setmetatable = math, error, pairs, pcall, setmetatable
 
@@ -129,7 +130,7 @@ function lifecycle.open(Pool, cluster, settings, options, manager)
   }, Pool)
   pool.queue = queues.new(pool)
   pool.slots = new_slots(options.max_size, pool.queue)
-  pool.lock_holders = lock_holders.new(pool)
+  pool.lock_holders, pool.renewals = lock_holders.new(pool), renewals.new(pool)
   pool.maintain = maintainer_of(pool)
   if options.min_size == 0 or loops.may_start_later(settings.loop) then return pool end
   if not loops.can_wait(loops.select(settings.loop)) then return pool end -- as inside `require`

@@ -15,9 +15,10 @@ local setmetatable, type = setmetatable, type
 
 local watch = {}
 
-local OPTIONS = { interval = check.seconds }
+local OPTIONS = { interval = check.seconds, timeout = check.seconds }
 local FRESH_SECONDS = 1e-6 -- a `max_age` that forces a check with the leader
 local WAKE_SECONDS = 0.5 -- how often a sleeping watch checks whether it must end
+local MIN_READ_SECONDS = 1 -- the least timeout of a read, however short `timeout` is
 local MAX_MISSING_SECONDS = 300 -- how long a watch that has returned rows waits for a missing table
 
 local function copy(fields)
@@ -86,6 +87,7 @@ end
 -- or column has been missing for less than MAX_MISSING_SECONDS. Otherwise raises it, unless the
 -- watch is ending anyway.
 local function on_error(self, err)
+  if err.kind == "timeout" then self.read_seconds = 2 * self.read_seconds end -- it may be slow
   if reason_to_end(self.pool) or err.retryable then return end
   if self.rows and is_missing(err) then
     local now = self.pool.loop.now()
@@ -103,8 +105,9 @@ end
 
 -- If the query ran less than `interval` ago, sleeps for the rest of it. Otherwise waits for a
 -- commit notification or the next poll. Polls are aligned to multiples of the interval, so that
--- several watches share one request to the leader. Returns false if the watch must end.
-local function wait(self)
+-- several watches share one request to the leader. Returns false if the watch must end, or if
+-- `limit` comes before the query may run again.
+local function wait(self, limit)
   local pool, interval = self.pool, self.interval
   if reason_to_end(pool) then return false end
   pool:bind() -- the pool may have moved to another loop since the last rows
@@ -113,16 +116,27 @@ local function wait(self)
   local is_quiet = now >= next_run and self.generation
   local deadline = now >= next_run and now - now % interval + interval or next_run
   repeat
+    local wake_at = math.min(deadline, limit, pool.renewals:send_due())
     if is_quiet then
-      if pool.listener:wait(self.generation, deadline) then deadline = now end
+      if pool.listener:wait(self.generation, wake_at) then deadline = now end
     else
-      local broken = loops.pause(loop, math.max(0, math.min(deadline - now, WAKE_SECONDS)))
+      local broken = loops.pause(loop, math.max(0, math.min(wake_at - loop.now(), WAKE_SECONDS)))
       if broken then errors.misuse(broken) end
     end
     if reason_to_end(pool) then return false end
     now = loop.now()
-  until now >= deadline
-  return true
+  until now >= math.min(deadline, limit)
+  return now >= next_run
+end
+
+local function read_options(self, limit)
+  local pool = self.pool
+  local seconds = math.max(limit - pool.loop.now(), self.read_seconds)
+  local opts = options.new { max_age = self.max_age, idempotent = true,
+    timeout = math.min(seconds, pool.settings.timeout),
+    consistency = not self.rows and pool.settings.consistency or nil }
+  until_commit[opts] = true
+  return opts
 end
 
 -- Returns the next result that differs from the last. The pool returns the same table as long as
@@ -130,12 +144,10 @@ end
 -- result is linearizable, and so bypasses the cache.
 local function next_rows(self)
   local pool = self.pool
-  while self.max_age == FRESH_SECONDS or wait(self) do
-    local opts = options.new { max_age = self.max_age, idempotent = true,
-      consistency = not self.rows and pool.settings.consistency or nil }
-    until_commit[opts] = true
+  local limit = pool.loop.now() + self.timeout
+  while self.max_age == FRESH_SECONDS or wait(self, limit) do
     local generation, began = pool.listener.generation, pool.loop.now()
-    local rows, err = pool:fetch(self.text, self.params, opts)
+    local rows, err = pool:fetch(self.text, self.params, read_options(self, limit))
     self.max_age, self.generation = self.interval / 2, rows and generation
     if rows and rows ~= self.rows then
       local has_changed = not is_same(rows, self.rows)
@@ -144,8 +156,10 @@ local function next_rows(self)
     elseif not rows then
       on_error(self, err)
     end
+    if pool.loop.now() >= limit then break end
   end
   local level, reason = reason_to_end(pool)
+  if not level then return self.rows ~= nil and copy_rows(pool, self.rows), "timeout" end
   log(self, level, "has ended", reason)
 end
 
@@ -168,6 +182,8 @@ function watch.rows(pool, text, params, opts)
     text = text,
     params = copy(params or {}),
     interval = opts and opts.interval or 0.5,
+    timeout = opts and opts.timeout or math.huge,
+    read_seconds = MIN_READ_SECONDS, -- the time that a read gets at least
     max_age = FRESH_SECONDS, -- how old a cached result the next read accepts
     rows = nil, -- the last result
     ran_at = -math.huge, -- when the query last ran

@@ -10,7 +10,7 @@ local function start(rows_at)
   local loop = { now = function() return time end, sleep = function(s) time = time + s end }
   require "dqlite.loop".select(loop)
   local pool = { loop = loop, bind = function() end, is_open = function() return true end }
-  pool.settings = {}
+  pool.settings, pool.renewals = { timeout = 30 }, { send_due = function() return math.huge end }
   pool.listener = { generation = 0, wait = function(_, _, deadline) time = deadline end }
   function pool.fetchval() end
   function pool.fetch() return rows_at(time), MISSING end

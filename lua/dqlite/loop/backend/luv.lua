@@ -70,7 +70,7 @@ local timer, idle = nil, nil -- the timer handle and the idle handle
 local timer_due = math.huge -- the time at which the timer fires
 local users = 0 -- number of open streams; the handles stay open while there are any
 local open_streams = setmetatable({}, { __mode = "k" }) -- as keys
-local detached = {} -- maps the timers of `sleep_detached` to their conditions
+local detached = {} -- maps the timers of `wait_detached` to their conditions
 local on_timer, on_idle
 
 -- Creates the timer and the idle handle if they do not exist. Allocating them may run a finalizer
@@ -286,17 +286,20 @@ function luv.refusal()
   return scheduler:refusal()
 end
 
---- Sleeps without keeping the loop alive.
-function luv.sleep_detached(seconds)
-  local woken, handle = luv.cond(), handles.new(uv.new_timer)
+--- Waits for a condition, for at most `seconds`, without keeping the loop alive.
+function luv.wait_detached(woken, seconds)
+  local handle = handles.new(uv.new_timer)
   handle:unref()
   detached[handle] = woken
-  handle:start(math.ceil(seconds * 1000), 0, callback(function()
-    detached[handle] = nil
-    close(handle)
-    woken:signal()
-  end))
+  handle:start(math.ceil(seconds * 1000), 0, callback(function() woken:signal() end))
   woken:wait()
+  detached[handle] = nil
+  close(handle)
+end
+
+--- Sleeps without keeping the loop alive.
+function luv.sleep_detached(seconds)
+  luv.wait_detached(luv.cond(), seconds)
 end
 
 -- `background_count` is the number of unfinished background jobs. `in_run` is true during luv.run.
