@@ -1,7 +1,7 @@
 # Benchmarks. The Makefile includes this file.
 
 .PHONY: bench bench-failover bench-nginx bench-size bench-writes bench-instructions
-.PHONY: bench-mixed bench-record bench-charts
+.PHONY: bench-mixed bench-lock-waiters bench-record bench-charts
 lua54 := eval "$$($(MAKE) -s env LUA=lua5.4)" && lua5.4
 
 ## make bench              compare this client with C and Go; BENCH=--help lists the options
@@ -41,6 +41,10 @@ bench-record: built $(addprefix $(BUILD)/bench/,c go delay reroute.so)
 	@$(SETUP) test all bench
 	@$(lua54) bench/record.lua $(BUILD)
 	@$(MAKE) -s bench-charts
+
+## make bench-lock-waiters measure the CPU time of 30 and of 300 callers that wait for one lock
+bench-lock-waiters: built
+	@$(lua54) bench/lock_waiters.lua $(BENCH)
 
 ## make bench-charts       redraw the charts in docs/images/ from the recorded results
 bench-charts: built

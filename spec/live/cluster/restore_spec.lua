@@ -124,7 +124,8 @@ describe("cluster:restore", function()
       local before, lock = copy_of(name), assert(pool:lock("job", { ttl = 3600 }))
       assert(pool:dict "settings":set("job", 1))
       assert(pool:execute [[INSERT INTO dqlite_dict
-        VALUES ('dqlite.turns', 'job', 0, 'number', 0, 1e12, 1)]])
+        VALUES ('dqlite.turns', 'job', 0, 'number', 0, 1e12, 1),
+          ('dqlite.waiters:job', 1, 0, 'number', 0, 1e12, 1)]])
       assert(object:restore(name, copy_of(name), { replace = true }))
       assert.same({ "settings" }, pool:fetchcol "SELECT dict FROM dqlite_dict")
       assert.same({ nil, "lost" }, { lock:transaction(error) })

@@ -1,0 +1,52 @@
+--- Lets a crowd wait for a lock cheaply. A caller that is behind another adds itself to a
+-- dictionary of that lock's waiters, and pauses according to how many are ahead of it there. That
+-- count is only a hint: it never decides who gets the lock.
+-- @module dqlite.shared.lock_waiters
+
+local dict_table = require "dqlite.shared.dict_table"
+local limits = require "dqlite.shared.limits"
+
+local min, max = math.min, math.max
+
+local TURN_SECONDS = 0.025 -- the pause for each waiter that is ahead
+local MAX_PAUSE_SECONDS = 5 -- also how often an entry is rewritten
+local EARLY_SECONDS = 2 -- the longest pause of a caller that has waited for less
+local ENTRY_SECONDS = 12 -- after which the entry of a caller that has died stops counting
+
+local ADD = limits.with_reserve(dict_table.sql [[
+REPLACE INTO dqlite_dict VALUES (?1, ?2, NOW - ?3, 'number', 0, NOW + ?4, ?2)]])
+local COUNT_AHEAD = dict_table.sql [[SELECT count(*) FROM dqlite_dict WHERE dict = ?1 AND LIVE
+  AND value < (SELECT value FROM dqlite_dict WHERE dict = ?1 AND key = ?2)]]
+
+---@class dqlite.shared.lock_waiters
+local waiters = { PREFIX = "dqlite.waiters:" }
+
+--- A caller's entry. Its key is the caller's mark, and its value is when it began to wait.
+---@class dqlite.WaiterEntry
+---@field dict string|userdata
+---@field written_at number?
+
+---@param name string the lock's
+---@return dqlite.WaiterEntry
+function waiters.new_entry(name)
+  return { dict = dict_table.string(waiters.PREFIX .. name) }
+end
+
+--- Returns when a caller should try again. Those ahead of it may all give up, so a long pause is
+-- at most as long as it has waited.
+---@param entry dqlite.WaiterEntry
+---@param lock table
+---@param began number when the caller began to wait
+---@param opts table those of the statements
+---@return number time on the loop's clock
+function waiters.next_attempt(entry, lock, began, opts)
+  local pool, now = lock.pool, lock.loop.now()
+  if not entry.written_at or now >= entry.written_at + MAX_PAUSE_SECONDS then
+    entry.written_at = now
+    pool:execute(ADD, { entry.dict, lock.mark, now - began, ENTRY_SECONDS }, opts)
+  end
+  local ahead = pool:fetchval(COUNT_AHEAD, { entry.dict, lock.mark }, opts) or 0
+  return now + min(TURN_SECONDS * ahead, max(now - began, EARLY_SECONDS), MAX_PAUSE_SECONDS)
+end
+
+return waiters
