@@ -153,7 +153,7 @@ end
 -- first. Its options have already been applied, so they are dropped.
 local function run_after_preflight(conn, name, stmt, ...)
   local info = request.info(conn, stmt)
-  local params = options.split(info.params, ...)
+  local params = options.split(info.params, options.gather(...))
   if params and (params ~= ... or select("#", ...) > 1) then
     return run_after_preflight(conn, name, stmt, params)
   end
@@ -172,7 +172,7 @@ end
 -- @tparam number want what C needs from Lua, such as a wait for the socket (src/lua/call/want.h)
 -- @param first the first value that C returned with `want`
 -- @param second the second such value
--- @param ... the statement, and its arguments, from options.copy_arguments
+-- @param ... the statement, and its arguments, from core.keep_arguments
 -- @return the result, or nil and the error
 function calls.resume(conn, name, want, first, second, ...)
   while want == READ or want == WRITE do -- the common case: just wait for the socket
@@ -193,7 +193,7 @@ end
 function calls.perform(conn, name, ...)
   local want, first, second = call[name](conn.core, ...)
   if not want then return first end
-  return calls.resume(conn, name, want, first, second, options.copy_arguments(...))
+  return calls.resume(conn, name, want, first, second, core.keep_arguments(want, ...))
 end
 
 return calls

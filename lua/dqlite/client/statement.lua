@@ -134,14 +134,14 @@ end
 -- @treturn dqlite.error|nil the error
 
 for _, name in ipairs(calls.NAMES) do
-  local call, resume = core.call[name], calls.resume
+  local call, resume, keep_arguments = core.call[name], calls.resume, core.keep_arguments
   Statement[name] = function(self, ...)
     local state = states[self] or state_of(self)
     local conn, stmt = state.conn, state.stmt
     if not stmt then parts_of(self) end
     local want, first, second = call(conn.core, stmt, ...)
     if not want then return first end
-    return resume(conn, name, want, first, second, copy_arguments(stmt, ...))
+    return resume(conn, name, want, first, second, keep_arguments(want, stmt, ...))
   end
 end
 

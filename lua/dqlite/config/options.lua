@@ -199,8 +199,8 @@ function options.split(count, ...)
     or options.ONE_BY_ONE)
 end
 
---- For the facades, whose originals take parameters one by one: returns the same arguments, but
--- with several values in a table.
+--- Returns the same arguments, but with several values in a table. Separate values come from the
+-- facades, whose originals accept them, and from core.keep_arguments.
 function options.gather(...)
   local n = select("#", ...)
   if n < 2 or type((...)) == "table" then return ... end

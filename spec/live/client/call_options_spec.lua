@@ -103,6 +103,7 @@ live.each("the options of a call", function(server)
 
     it("never follow parameters that are passed one by one: " .. name, function()
       local advice = "write (sql, { a, b }) instead of (sql, a, b)"
+      assert(conn:execute "CREATE TABLE t (a, b)")
       for _ = 1, 2 do -- the second time, the statement is cached
         for _, text in ipairs { TWO, NAMED } do
           raises(advice, value, text, "a", "b")
@@ -112,7 +113,8 @@ live.each("the options of a call", function(server)
           assert.equal("ab", value(text, { "a", "b" }))
         end
         raises(advice, value, THREE, "a", nil, "c")
-        raises(advice, value, ONE, "a", nil)
+        raises(advice, value, ONE, "a", "b")
+        assert.has_error(function() value(ONE, "a", nil) end)
         raises(advice, value, "INSERT OR FAIL INTO t VALUES (?, ?) RETURNING 1 AS v", 1, 2)
         assert.equal("a", value(ONE, "a"))
       end

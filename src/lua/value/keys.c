@@ -85,3 +85,20 @@ const char *dql_keys_of(lua_State *L, int list,
   }
   return NULL;
 }
+
+#define MAX_SEQUENCE 32
+
+int dql_push_sequence(lua_State *L, int list)
+{
+  int n = 0;
+  dql_checkstack(L, MAX_SEQUENCE + LUA_MINSTACK);
+  for (lua_pushnil(L); lua_next(L, list); lua_insert(L, -2)) {
+    n++;
+    if (n > MAX_SEQUENCE || lua_type(L, -2) != LUA_TNUMBER ||
+        lua_tonumber(L, -2) != n) {
+      lua_pop(L, n + 1);
+      return 0;
+    }
+  }
+  return n;
+}

@@ -27,6 +27,11 @@ const char *dql_keys_of(lua_State *L, int list,
                         const struct dql_numbering *numbering, int names,
                         struct dql_keys *keys);
 
+/* The usual table of parameters is a short sequence: it has only the keys 1 to
+ * n. Pushes the values of such a table and returns n. For any other table, and
+ * for some sequences, pushes nothing and returns 0. */
+int dql_push_sequence(lua_State *L, int list);
+
 #pragma GCC visibility pop
 
 #endif

@@ -101,7 +101,7 @@ static const char *problem_kind(lua_State *L, const struct source *from,
   return "value";
 }
 
-/* ---- a single value, or the values of an entry { sql, a, b } ---- */
+/* ---- values on the stack ---- */
 
 static struct dqc_value *allocate_values(lua_State *L,
                                          struct dql_params *params)
@@ -332,7 +332,16 @@ const char *dql_params_of(lua_State *L, int first, int last,
   dql_checkstack(L, 20);
   params->has_lists = false;
   params->rewritten = NULL;
-  if (last != first || !lua_istable(L, last)) {
+  bool is_table = last == first && lua_istable(L, last);
+  if (is_table && signature.count > 0) {
+    int n = dql_push_sequence(L, first);
+    is_table = (size_t)n != signature.count;
+    if (!is_table) {
+      last = lua_gettop(L);
+      from.first = last - n + 1;
+    }
+  }
+  if (!is_table) {
     const char *kind = from_arguments(L, &from, last, params);
     if (kind || !params->has_lists) return kind;
     return expand_lists(L, &from, signature.text, params);

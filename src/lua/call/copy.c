@@ -1,0 +1,78 @@
+/* Copies the tables among a call's arguments. The application may change its
+ * own while the call waits, and a retry reads the arguments again. The values
+ * in them are immutable. */
+#include "lua/module.h"
+
+#include "lua/call/want.h"
+#include "lua/value/keys.h"
+#include "lua/value/params.h"
+
+/* A sparse table can report any length. */
+#define MAX_PREALLOCATED 1024
+
+/* Calls no metamethods. Only the result of dqlite.options keeps its
+ * metatable. */
+static void push_copy(lua_State *L, int index)
+{
+  size_t length = (size_t)lua_rawlen(L, index);
+  lua_createtable(L, length < MAX_PREALLOCATED ? (int)length : 0, 0);
+  for (lua_pushnil(L); lua_next(L, index);) {
+    lua_pushvalue(L, -2);
+    lua_insert(L, -2);
+    lua_rawset(L, -4);
+  }
+  if (dql_is_options(L, index) && lua_getmetatable(L, index))
+    lua_setmetatable(L, -2);
+}
+
+/* copy(value) -> a copy of a table, or any other value itself */
+static int copy(lua_State *L)
+{
+  lua_settop(L, 1);
+  if (lua_istable(L, 1)) push_copy(L, 1);
+  return 1;
+}
+
+static int copy_from(lua_State *L, int statement)
+{
+  int n = lua_gettop(L);
+  for (int i = statement + 1; i <= n; i++) {
+    if (!lua_istable(L, i)) continue;
+    push_copy(L, i);
+    lua_replace(L, i);
+  }
+  return n - statement + 1;
+}
+
+/* copy_arguments(statement, ...) -> the same values, with copies in place of
+ * the tables among the arguments */
+static int copy_arguments(lua_State *L)
+{
+  return copy_from(L, 1);
+}
+
+/* keep_arguments(want, statement, ...) -> statement, ...
+ * Like copy_arguments, for a call that C has begun and that returned `want`.
+ * If the statement was encoded, its parameters are valid, and a sequence of
+ * them is returned as separate values, which spares a table. */
+static int keep_arguments(lua_State *L)
+{
+  lua_Integer want = lua_tointeger(L, 1);
+  bool is_encoded = want <= DQL_WANT_WRITE;
+  if (is_encoded && lua_gettop(L) == 3 && lua_istable(L, 3)) {
+    lua_pushvalue(L, 2);
+    int n = dql_push_sequence(L, 3);
+    if (n > 0) return n + 1;
+    lua_pop(L, 1);
+  }
+  return copy_from(L, 2);
+}
+
+void dql_register_copy(lua_State *L)
+{
+  static const luaL_Reg functions[] = {{"copy", copy},
+                                       {"copy_arguments", copy_arguments},
+                                       {"keep_arguments", keep_arguments},
+                                       {NULL, NULL}};
+  dql_setfuncs(L, functions);
+}
