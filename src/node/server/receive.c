@@ -6,6 +6,7 @@
 
 #include <stdbool.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "core/le.h"
 #include "node/raft/lease.h"
@@ -17,10 +18,13 @@
 #include "node/server/rights.h"
 #include "node/server/validate.h"
 #include "node/sql/authorizer.h"
+#include "node/sql/budget.h"
 #include "node/sql/catalog.h"
+#include "node/sql/quota.h"
 #include "node/storage/disk.h"
 
 #define PROMOTION_PING_MS 1000
+#define MEMORY_WAIT_MS 4000 /* longer than writes are throttled */
 #define SMALL_DUMP_PAGES 256 /* less than the page cache of a connection */
 
 /* Requests that the node injects. The first is CLUSTER with roles. */
@@ -177,6 +181,26 @@ static bool is_large_dump(const struct dqn_connection *connection)
   return database && dqn_load(&database->pages) > SMALL_DUMP_PAGES;
 }
 
+/* A large request stays in its socket while others take turns with the memory.
+ * One in a transaction does not wait, since they may need its lock. If it has no
+ * memory in the end, validate.c refuses it. */
+static bool waits_for_memory(struct dqn_connection *connection, int64_t bytes)
+{
+  struct dqn_client *client = connection->client;
+  int64_t *admitted_at = &client->node->large_request_at;
+  if (bytes <= DQN_UNCOUNTED_BYTES || bytes > dqn_value_limit(client->node) ||
+      !client->db || !sqlite3_get_autocommit(client->db))
+    return false;
+  int64_t now = dqn_now();
+  if (!connection->held_at) connection->held_at = now;
+  if (dqn_reserve_request(client, bytes, true))
+    *admitted_at = now;
+  else if (now < MAX(connection->held_at, *admitted_at) + MEMORY_WAIT_MS)
+    return true;
+  connection->held_at = 0;
+  return false;
+}
+
 static size_t on_header_bytes(struct dqn_connection *connection,
                               struct dqc_bytes input)
 {
@@ -184,7 +208,9 @@ static size_t on_header_bytes(struct dqn_connection *connection,
   struct dqn_client *client = connection->client;
   if (!admit(connection, input)) return 0;
   bool needs_copy = is_large_dump(connection);
-  if (needs_copy && !dqn_admit_dump(client->node)) {
+  if (needs_copy ? !dqn_admit_dump(client->node)
+                 : waits_for_memory(connection, dqc_load32(input.ptr) *
+                                                    (int64_t)DQC_WORD)) {
     hold_input(connection);
     return 0;
   }

@@ -15,6 +15,7 @@
 struct dqn_prepared_statement {
   char *text; /* whole if it is groupable; NULL if the id is unused */
   struct dqn_statement_info info;
+  int64_t bytes;
 };
 
 /* ---- texts ---- */
@@ -86,6 +87,7 @@ bool dqn_is_prepared(const struct dqn_prepared *prepared, uint32_t id)
 void dqn_forget_statement(struct dqn_prepared *prepared, uint32_t id)
 {
   free(prepared->list[id].text);
+  prepared->bytes -= prepared->list[id].bytes;
   prepared->list[id] = (struct dqn_prepared_statement){0};
 }
 
@@ -94,11 +96,11 @@ void dqn_forget_statements(struct dqn_prepared *prepared)
   for (uint32_t id = 0; id < prepared->n; id++)
     dqn_forget_statement(prepared, id);
   free(prepared->list);
-  *prepared = (struct dqn_prepared){NULL, 0};
+  *prepared = (struct dqn_prepared){0};
 }
 
 static int add_statement(struct dqn_prepared *prepared, uint32_t id,
-                         struct dqc_bytes body)
+                         struct dqc_bytes body, int64_t bytes)
 {
   struct dqn_statement_info info = examine_text(body, false);
   if (id >= prepared->n) {
@@ -107,26 +109,27 @@ static int add_statement(struct dqn_prepared *prepared, uint32_t id,
         realloc(prepared->list, n * sizeof *list);
     if (!list) return -1;
     memset(list + prepared->n, 0, (n - prepared->n) * sizeof *list);
-    *prepared = (struct dqn_prepared){list, n};
+    *prepared = (struct dqn_prepared){list, n, prepared->bytes};
   }
   char *text = strndup((const char *)body.ptr + DQC_WORD,
                        info.sql ? body.len - DQC_WORD : DQN_SQL_SIZE);
   if (!text) return -1;
   if (info.sql) info.sql = text;
   dqn_forget_statement(prepared, id);
-  prepared->list[id] = (struct dqn_prepared_statement){text, info};
+  prepared->list[id] = (struct dqn_prepared_statement){text, info, bytes};
+  prepared->bytes += bytes;
   return 0;
 }
 
 int dqn_note_prepared(struct dqn_prepared *prepared,
                       const struct dqc_frame *request,
-                      const struct dqc_frame *response)
+                      const struct dqc_frame *response, int64_t bytes)
 {
   if (response->type == DQC_RESPONSE_DB) dqn_forget_statements(prepared);
   if (response->type != DQC_RESPONSE_STMT) return 0;
   return add_statement(
       prepared, dqc_load32(response->body.ptr + DQN_STATEMENT_ID_OFFSET),
-      request->body);
+      request->body, bytes);
 }
 
 /* ---- requests ---- */

@@ -33,13 +33,14 @@ struct dqn_statement_info {
 struct dqn_prepared {
   struct dqn_prepared_statement *list;
   size_t n;
+  int64_t bytes; /* of SQLite's memory */
 };
 
-/* Notes the statement that a response announces. Returns 0, or -1 if there is
- * no memory. */
+/* Notes the statement that a response announces, and its size. Returns 0, or -1
+ * if there is no memory. */
 int dqn_note_prepared(struct dqn_prepared *prepared,
                       const struct dqc_frame *request,
-                      const struct dqc_frame *response);
+                      const struct dqc_frame *response, int64_t bytes);
 
 bool dqn_is_prepared(const struct dqn_prepared *prepared, uint32_t id);
 

@@ -8,6 +8,7 @@
 #include "core/refusal.h"
 #include "node/server/group_commit.h"
 #include "node/server/rights.h"
+#include "node/sql/budget.h"
 #include "node/sql/quota.h"
 
 /* libdqlite crashes if it is asked for a statement that has been finalized. An
@@ -30,6 +31,16 @@ static bool is_known(const struct dqc_frame *request)
          dqc_layout_of(DQC_TO_SERVER, request->type, request->schema);
 }
 
+static int check_size(struct dqn_client *client, int64_t bytes)
+{
+  if (bytes <= DQN_UNCOUNTED_BYTES) return 0;
+  if (bytes - DQN_SMALL_REQUEST_BYTES > dqn_value_limit(client->node))
+    return dqn_refuse_large_value(client);
+  return dqn_reserve_request(client, bytes, false)
+             ? 0
+             : dqn_refuse_for_memory(client, false);
+}
+
 static int check_type(struct dqn_client *client,
                       const struct dqc_frame *request)
 {
@@ -38,10 +49,8 @@ static int check_type(struct dqn_client *client,
     return dqn_refuse(client, DQN_MALFORMED_REQUEST,
                       "this node does not support this request type");
   client->request.is_discarded =
-      request->body.len > DQN_SMALL_REQUEST_BYTES &&
-      (int64_t)(request->body.len - DQN_SMALL_REQUEST_BYTES) >
-          dqn_value_limit(client->node);
-  if (client->request.is_discarded) return dqn_refuse_large_value(client);
+      check_size(client, (int64_t)request->body.len);
+  if (client->request.is_discarded) return client->request.refusal_code;
   DQN_FOR_EACH_COMPAT (compat, on_request) {
     if (!rc) rc = compat->on_request(client, request);
   }

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "core/extensions.h"
+#include "node/sql/budget.h"
 #include "node/sql/columns.h"
 #include "node/sql/limits.h"
 #include "node/sql/loadable.h"

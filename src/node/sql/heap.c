@@ -8,55 +8,30 @@
 #include <stdbool.h>
 #include <stdlib.h>
 
-/* Tracking every allocation would make bulk writes a tenth slower. So that begins
- * only with a large one, or once those of medium size, such as pages, add up to a
- * fraction of the limit. */
-#define SMALL_BYTES 1024
-#define LARGE_BYTES (256 << 10)
-#define LIMIT_PER_UNTRACKED 8
+#include "node/sql/budget.h"
 
-static __thread struct {
-  int64_t limit;
-  int64_t bytes_left; /* until the tracking begins, and then until the limit */
-  bool is_tracked, is_exceeded;
-} heap = {.limit = INT64_MAX};
+static __thread struct dqn_client *limited; /* whose statement is running */
 
-static int n_tracked; /* threads; atomic, and faster to read than `heap` */
-
-static void set_tracked(bool is_tracked)
+/* Counts a request. Returns false if it has to be tracked. That is slower, so it
+ * begins only when a statement has allocated more than most do. */
+static inline bool take_untracked(size_t size)
 {
-  if (is_tracked == heap.is_tracked) return;
-  heap.is_tracked = is_tracked;
-  __atomic_add_fetch(&n_tracked, is_tracked ? 1 : -1, __ATOMIC_RELAXED);
-}
-
-void dqn_track_heap(void)
-{
-  if (heap.is_tracked || heap.limit == INT64_MAX) return;
-  heap.bytes_left = heap.limit;
-  set_tracked(true);
+  return !limited || (limited->heap.untracked_left -= (int64_t)size) >= 0;
 }
 
 static void *reallocate_tracked(void *old, size_t size)
 {
-  dqn_track_heap();
-  int64_t left = heap.bytes_left + (int64_t)malloc_usable_size(old);
-  if ((int64_t)size > left) {
-    heap.is_exceeded = true;
+  struct dqn_heap *heap = &limited->heap;
+  int64_t old_size = (int64_t)malloc_usable_size(old);
+  int64_t more = (int64_t)size - old_size;
+  if (more > 0 && heap->growth + more >= DQN_UNCOUNTED_BYTES &&
+      !dqn_reserve_heap(limited, more)) {
+    heap->is_exceeded = true;
     return NULL;
   }
   void *memory = realloc(old, size);
-  if (memory) heap.bytes_left = left - (int64_t)malloc_usable_size(memory);
+  if (memory) heap->growth += (int64_t)malloc_usable_size(memory) - old_size;
   return memory;
-}
-
-/* Counts a request. Returns false if it has to be tracked. */
-static inline bool take_untracked(size_t size)
-{
-  if ((size < SMALL_BYTES && !dqn_load(&n_tracked)) || heap.limit == INT64_MAX)
-    return true;
-  return !heap.is_tracked && size < LARGE_BYTES &&
-         (heap.bytes_left -= (int64_t)size) >= 0;
 }
 
 static void *allocate(size_t size)
@@ -72,8 +47,8 @@ static void *reallocate(void *old, size_t size)
 
 static void release(void *memory)
 {
-  if (dqn_load(&n_tracked) && heap.is_tracked)
-    heap.bytes_left += (int64_t)malloc_usable_size(memory);
+  if (limited && limited->heap.untracked_left < 0)
+    limited->heap.growth -= (int64_t)malloc_usable_size(memory);
   free(memory);
 }
 
@@ -94,22 +69,28 @@ int dqn_install_heap_limit(void)
   return dqn_install_hooks(sqlite3_sourceid(), hooks);
 }
 
-void dqn_limit_heap(int64_t bytes)
+void dqn_limit_heap(struct dqn_client *client, bool is_new_statement)
 {
-  set_tracked(false);
-  heap.limit = bytes;
-  heap.is_exceeded = false;
-  heap.bytes_left = bytes / LIMIT_PER_UNTRACKED;
+  limited = client->node->memory ? client : NULL;
+  if (!is_new_statement) return;
+  client->heap.untracked_left = DQN_UNCOUNTED_BYTES;
+  client->heap.growth = 0;
+  client->heap.is_exceeded = false;
+  client->heap.was_in_transaction = !sqlite3_get_autocommit(client->db);
+}
+
+void dqn_lift_heap_limit(void)
+{
+  limited = NULL;
 }
 
 void dqn_end_heap_limit(struct dqn_client *client, int rc)
 {
-  if (heap.is_exceeded && (rc == SQLITE_NOMEM || rc == SQLITE_IOERR_NOMEM)) {
-    client->peak_bytes = heap.limit;
-    dqn_refuse_for_limit(client, SQLITE_TOOBIG,
-                         "the statement needs more memory than the nodes have "
-                         "free: split it into smaller ones, or give the nodes "
-                         "more memory");
-  }
-  dqn_limit_heap(INT64_MAX);
+  limited = NULL;
+  if (!client->heap.is_exceeded ||
+      (rc != SQLITE_NOMEM && rc != SQLITE_IOERR_NOMEM))
+    return;
+  client->peak_bytes = INT64_MAX;
+  dqn_refuse_for_memory(client, client->heap.was_in_transaction &&
+                                    sqlite3_get_autocommit(client->db));
 }

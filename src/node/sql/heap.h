@@ -1,4 +1,4 @@
-/* Limits what SQLite allocates to compile a statement or to run a write.
+/* Limits what SQLite allocates to compile or run a statement.
  * sqlite3_hard_heap_limit64 would also make replication fail, so this limit
  * applies only to the calling thread. */
 #ifndef DQN_HEAP_H
@@ -11,11 +11,12 @@
 /* Replaces SQLite's imports of the allocator. Returns 0 or an errno. */
 int dqn_install_heap_limit(void);
 
-/* Lets SQLite's memory grow by about this much, or freely with INT64_MAX. */
-void dqn_limit_heap(int64_t bytes);
+/* Makes SQLite's allocations fail unless the budget has room for them
+ * (budget.h). Those of a query add up over its steps. */
+void dqn_limit_heap(struct dqn_client *client, bool is_new_statement);
 
-/* Makes small allocations count from the start, as a parse tree needs. */
-void dqn_track_heap(void);
+/* Lets the rest of the statement allocate freely. */
+void dqn_lift_heap_limit(void);
 
 /* Ends the limit. If it has caused the result `rc`, refuses the statement. */
 void dqn_end_heap_limit(struct dqn_client *client, int rc);

@@ -13,6 +13,7 @@
 #include "core/size.h"
 #include "node/io/inline_work.h"
 #include "node/io/stream.h"
+#include "node/sql/budget.h"
 #include "node/sql/loadable.h"
 #include "node/sql/quota.h"
 #include "node/sql/schema.h"
@@ -77,13 +78,6 @@ static int check_client(struct dqn_client *client, int64_t elapsed_ms)
 
 /* ---- the size of a transaction ---- */
 
-int64_t dqn_cached_bytes(sqlite3 *db)
-{
-  int bytes = 0, peak;
-  sqlite3_db_status(db, SQLITE_DBSTATUS_CACHE_USED, &bytes, &peak, 0);
-  return (uint32_t)bytes; /* SQLite's number may have overflowed */
-}
-
 /* A DROP rewrites the pages that it frees if the client has turned
  * secure_delete on, or if it has to delete the rows for a foreign key. */
 static const char *advice_on_size(const struct dqn_client *client)
@@ -119,7 +113,7 @@ static int refuse_size(struct dqn_client *client, bool is_for_memory)
  * others are evicted before the cache is measured. */
 static bool has_changed_more(const struct dqn_client *client, int64_t bytes)
 {
-  if (!bytes || dqn_cached_bytes(client->db) <= bytes) return false;
+  if (bytes <= 0 || dqn_cached_bytes(client->db) <= bytes) return false;
   sqlite3_db_release_memory(client->db);
   return dqn_cached_bytes(client->db) > bytes;
 }
@@ -128,26 +122,32 @@ int dqn_check_transaction_size(struct dqn_client *client)
 {
   const struct dqn_node *node = client->node;
   int64_t limit = node->limits.transaction_bytes, for_memory = INT64_MAX;
-  if (limit < 0) {
-    int64_t bytes = dqn_cached_bytes(client->db);
-    if (bytes <= DQN_MIN_REWRITE_BYTES) return SQLITE_OK;
+  int64_t bytes = dqn_cached_bytes(client->db);
+  if (limit < 0 && bytes > DQN_MIN_REWRITE_BYTES) {
     if (bytes > client->peak_bytes) client->peak_bytes = bytes;
     limit = dqn_is_set(&node->has_other_voters) ? MAX_REPLICATED_BYTES
                                                 : MAX_SOLE_VOTER_BYTES;
     for_memory = dqn_change_limit(node);
   }
-  if (!has_changed_more(client, for_memory < limit ? for_memory : limit))
+  if (has_changed_more(client, for_memory < limit ? for_memory : limit))
+    return refuse_size(client, for_memory < limit);
+  if (bytes <= DQN_UNCOUNTED_BYTES || dqn_reserve_changes(client))
     return SQLITE_OK;
-  return refuse_size(client, for_memory < limit);
+  return dqn_refuse_for_memory(client, true);
 }
 
 int dqn_check_commit_size(struct dqn_client *client, int64_t pages,
                           int64_t new_pages)
 {
-  bool fits = client->node->limits.transaction_bytes >= 0 ||
-              dqn_commit_fits(client->node, pages * DQN_PAGE_BYTES,
-                              new_pages * DQN_PAGE_BYTES);
-  return fits ? SQLITE_OK : refuse_size(client, true);
+  int64_t bytes = pages * DQN_PAGE_BYTES, growth = new_pages * DQN_PAGE_BYTES;
+  if (bytes <= DQN_UNCOUNTED_BYTES) return SQLITE_OK;
+  int64_t others = dqn_count_commit(client, bytes);
+  if (client->node->limits.transaction_bytes >= 0 ||
+      dqn_commit_fits(client->node, bytes, growth, others))
+    return SQLITE_OK;
+  return dqn_commit_fits(client->node, bytes, growth, 0)
+             ? dqn_refuse_for_memory(client, true)
+             : refuse_size(client, true);
 }
 
 /* ---- time ---- */

@@ -30,10 +30,6 @@ int dqn_check_transaction_size(struct dqn_client *client);
 int dqn_check_commit_size(struct dqn_client *client, int64_t pages,
                           int64_t new_pages);
 
-/* Returns an upper bound for the bytes that the open transaction has
- * changed. */
-int64_t dqn_cached_bytes(sqlite3 *db);
-
 /* What a client does while the node works for it. One that has left sends
  * nothing more, but may still read. */
 enum dqn_client_state {

@@ -45,11 +45,11 @@ int64_t dqn_rewrite_limit(const struct dqn_node *node);
 int64_t dqn_change_limit(const struct dqn_node *node);
 
 /* True if the nodes have the memory for a commit of this size, whose growth has
- * been reserved. */
+ * been reserved, beside what other clients have `reserved` (budget.h). */
 bool dqn_commit_fits(const struct dqn_node *node, int64_t bytes,
-                     int64_t growth);
+                     int64_t growth, int64_t reserved);
 
-/* Returns how much SQLite may allocate for one statement, or INT64_MAX. */
+/* Returns the memory that all clients share (budget.h), or INT64_MAX. */
 int64_t dqn_heap_limit(const struct dqn_node *node);
 
 /* Returns the option max_wal_size or its default; 0 if there is no limit. */
