@@ -24,12 +24,20 @@ CREATE TABLE IF NOT EXISTS main.dqlite_migrations (
   applied_at TEXT NOT NULL -- UTC
 )]]
 local TABLES = [[SELECT count(*) FILTER (WHERE name = 'dqlite_migrations') AS histories,
+  count(*) FILTER (WHERE name = 'dqlite_migration_names') AS names,
   min(name) FILTER (WHERE lower(substr(name, 1, 7)) NOT IN ('dqlite_', 'sqlite_')) AS own
 FROM main.sqlite_schema WHERE type = 'table']]
 local READ = [[SELECT version, name, checksum, applied_at FROM main.dqlite_migrations
 ORDER BY length(version), version]]
 local RECORD = [[INSERT INTO main.dqlite_migrations VALUES (?1, ?2, ?3, datetime('now'))
 ON CONFLICT DO UPDATE SET name = ?2, checksum = ?3]]
+-- The names of functions that were applied without one. Their rows in dqlite_migrations never
+-- change, since a program whose list still lacks the name would refuse to start.
+local CREATE_NAMES = [[CREATE TABLE IF NOT EXISTS main.dqlite_migration_names (
+  version TEXT PRIMARY KEY NOT NULL, name TEXT NOT NULL, applied_at TEXT NOT NULL)]]
+local READ_NAMES = [[SELECT version, given.name
+FROM main.dqlite_migration_names AS given JOIN main.dqlite_migrations USING (version, applied_at)]]
+local RECORD_NAME = "REPLACE INTO main.dqlite_migration_names VALUES (?, ?, ?)"
 -- The pool's own options must not limit or change the result.
 local READ_OPTIONS = options.new { null = core.null, max_rows = 1e9, max_result_bytes = 2 ^ 28 }
 history.READ_OPTIONS = READ_OPTIONS
@@ -42,12 +50,18 @@ local function by_version(list)
   return found
 end
 
-local function read_records(conn)
+local function read_records(conn, has_names)
   local records, err = conn:fetch(READ, {}, READ_OPTIONS)
-  for _, record in ipairs(records or {}) do
+  local names = records and {}
+  if records and has_names then names, err = conn:fetch(READ_NAMES, {}, READ_OPTIONS) end
+  if not names then return nil, err end
+  local given = by_version(names)
+  for _, record in ipairs(records) do
     if record.checksum == core.null then record.checksum = nil end
+    record.was_unnamed = not record.checksum and record.name == "migration " .. record.version
+    if record.was_unnamed then record.name = (given[record.version] or record).name end
   end
-  return records, err
+  return records
 end
 
 --- Reads the history of a database.
@@ -60,7 +74,7 @@ function history.read(conn, list)
   local tables, err = conn:fetchone(TABLES, {}, READ_OPTIONS)
   if not tables then return nil, err end
   local records, exists = {}, tables.histories > 0
-  if exists then records, err = read_records(conn) end
+  if exists then records, err = read_records(conn, tables.names > 0) end
   if not records then return nil, err end
   return setmetatable({
     list = list,
@@ -216,6 +230,16 @@ function History:newly_named()
   return found
 end
 
+local function write_record(conn, migration, old)
+  local version, name, checksum = migration.version, migration.name, migration.checksum
+  if checksum or not (old and old.was_unnamed) then
+    return conn:execute(RECORD, { version, name, checksum or core.null })
+  end
+  local done, err = conn:execute(CREATE_NAMES)
+  if not done then return nil, err end
+  return conn:execute(RECORD_NAME, { version, name, old.applied_at })
+end
+
 --- Records migrations as applied, in the transaction that has read the history. Returns the
 -- history, or nil and the error.
 -- @tparam table conn
@@ -224,7 +248,7 @@ function History:save(conn, migrations)
   local done, err = conn:execute(CREATE)
   for _, each in ipairs(migrations) do
     if not done then return nil, err end
-    done, err = conn:execute(RECORD, { each.version, each.name, each.checksum or core.null })
+    done, err = write_record(conn, each, self.applied[each.version])
     if not self.applied[each.version] then self.records[#self.records + 1] = each end
     self.applied[each.version] = each
   end

@@ -212,6 +212,10 @@ local function read_entry(i, entry)
     errors.misuse(("migration %d must be an SQL string or a function, not a %s"):format(i,
       type(body)))
   end
+  if type(body) == "function" and not name then -- nothing else would show that it has moved
+    errors.misuse(("migration %d is a function, so it needs a name: write"
+      .. ' { name = "add_users", function(conn) ... end }'):format(i))
+  end
   return body, name
 end
 

@@ -202,6 +202,9 @@ describe("the data of the last release", function()
 
     it("applies only the new migration of a list", function()
       assert.equal(4, dqlite.migrate(open "from list", samples.migration_list()))
+      assert.equal("migration 4", -- so the last release's program still starts
+        pool:fetchval "SELECT name FROM dqlite_migrations WHERE version = '4'")
+      assert_refused("was applied as", migrate_list, 4, { name = "renamed", function() end })
       assert.equal(5, migrate_list(5, NEW))
       assert.equal(APPLIED .. ",new", pool:fetchval(RUNS))
     end)

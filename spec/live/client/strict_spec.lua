@@ -81,13 +81,14 @@ live.each("a strict object", function(server)
   end)
 
   it("can be migrated, and raises if a migration fails", function()
-    local list = { "CREATE TABLE u (a)", function(conn) conn:execute "DROP TABLE u" end }
+    local list = { "CREATE TABLE u (a)",
+      { name = "b", function(conn) conn:execute "DROP TABLE u" end } }
     assert.equal(2, dqlite.migrate(db, list, { baseline = "none" }))
     list[3] = "DROP TABLE missing"
     raises(line(), "sql", function() dqlite.migrate(db, list) end)
-    list[3] = function(conn) return #conn:fetch "SELECT a FROM missing" end
+    list[3] = { name = "c", function(conn) return #conn:fetch "SELECT a FROM missing" end }
     raises(line(), "sql", function() dqlite.migrate(db, list) end)
-    list[3] = function() return false, "no" end
+    list[3] = { name = "c", function() return false, "no" end }
     assert.same({ false, "no" }, { pcall(dqlite.migrate, db, list) })
     assert.equal(2, db:fetchval "PRAGMA user_version")
   end)

@@ -141,7 +141,7 @@ live.each("the outcome of a transaction", function(server)
     assert(pool:transaction(check(LONG.timeout), LONG))
     assert(pool:once("id", check(LONG.timeout), LONG))
     assert(pool:execute "DROP TABLE t")
-    assert(dqlite.migrate(pool, { check(LONG.timeout) },
+    assert(dqlite.migrate(pool, { { name = "check", check(LONG.timeout) } },
       { timeout = LONG.timeout, baseline = "none" }))
     pool:with(check(usual))
     assert.equal(1, pool:stats().connects)

@@ -149,7 +149,8 @@ end, {})
 add_reacting("once", function(db, fn, key) return db:once(key, fn) end, {})
 add_reacting("lock:transaction", function(_, fn, _, held) return held:transaction(fn) end,
   { before = lock, writes = 2 })
-add_reacting("a migration", function(db, fn) return dqlite.migrate(db, { fn }) end,
+add_reacting("a migration",
+  function(db, fn) return dqlite.migrate(db, { { name = "react", fn } }) end,
   { before = forget_migrations })
 
 -- ---- the faults ----

@@ -39,16 +39,16 @@ describe("dqlite.migrate", function()
     assert(pool:script "DROP TABLE IF EXISTS dqlite_migrations; DROP VIEW IF EXISTS kinds")
   end
 
+  local function named(fn, name) return { name = name or "step", fn } end
+
   it("applies what is missing, in order", function()
     local list = {}
     assert.equal(0, dqlite.migrate(pool, list))
     list[1] = "CREATE TABLE a (n); CREATE TABLE b (n)"
-    list[2] = function(conn)
-      assert(conn:execute "INSERT INTO a VALUES (1)")
-    end
+    list[2] = named(function(conn) assert(conn:execute "INSERT INTO a VALUES (1)") end)
     assert.equal(2, dqlite.migrate(pool, list))
     assert.equal(1, select("#", dqlite.migrate(pool, list)))
-    list[3] = function(conn) return conn:execute "UPDATE a SET n = n + 1" end
+    list[3] = named(function(conn) return conn:execute "UPDATE a SET n = n + 1" end, "add")
     assert.equal(3, dqlite.migrate(pool, list))
     assert.same({ "a", "b" }, tables())
     assert.same({ 2 }, pool:fetchcol "SELECT n FROM a")
@@ -75,14 +75,14 @@ describe("dqlite.migrate", function()
     for i, each in ipairs(statements) do list[i] = { each } end
     return {
       text = text,
-      calls = function(conn)
+      calls = named(function(conn)
         for _, each in ipairs(statements) do conn:query(each) end
-      end,
-      ["inner transaction"] = function(conn)
+      end),
+      ["inner transaction"] = named(function(conn)
         return conn:transaction(function() return conn:script(text) end)
-      end,
-      pipeline = function(conn) return conn:pipeline(list) end,
-      atomic = function(conn) return conn:atomic(list) end,
+      end),
+      pipeline = named(function(conn) return conn:pipeline(list) end),
+      atomic = named(function(conn) return conn:atomic(list) end),
     }
   end
 
@@ -118,7 +118,7 @@ describe("dqlite.migrate", function()
       BOOKINGS:format "ON DELETE CASCADE",
       "DELETE FROM rooms WHERE id = 1",
       "INSERT INTO bookings VALUES (2)",
-      function(conn) return conn:execute "DELETE FROM rooms" end,
+      named(function(conn) return conn:execute "DELETE FROM rooms" end),
     }
     assert.equal(4, dqlite.migrate(pool, list))
     assert.same({}, pool:fetchcol "SELECT room FROM bookings")
@@ -160,7 +160,7 @@ describe("dqlite.migrate", function()
   it("does not end with a new reference to a missing table", function()
     local first = BOOKINGS:format "ON DELETE CASCADE"
     try_each_way(first .. "; DELETE FROM bookings", RENAME_FIRST, function(err, name)
-      assert.matches("^migration 2: bookings would refer to the missing table old", err.message)
+      assert.matches("^[%w_ ]*2[%w_]*: bookings would refer to the missing table old", err.message)
       assert.truthy(pool:execute "INSERT INTO bookings VALUES (1)", name)
     end)
     try_each_way(first, RENAME_FIRST, function(err, name)
@@ -333,7 +333,7 @@ describe("dqlite.migrate", function()
       function(conn) return conn:fetch('SELECT "email" || ?', { 1 },
         dqlite.options { timeout = 50 }) end,
     } do
-      assert.matches("single quotes", select(2, dqlite.migrate(pool, { USERS, fn })).message)
+      assert.matches("single quotes", select(2, dqlite.migrate(pool, { USERS, named(fn) })).message)
     end
     assert.equal("email", pool:transaction(function(tx) return tx:fetchval 'SELECT "email"' end))
   end)
@@ -361,15 +361,15 @@ describe("dqlite.migrate", function()
     local version, err = dqlite.migrate(pool, list)
     assert.is_nil(version)
     assert.matches("^migration 2, line 2: no such table: c in database '.+'$", err.message)
-    list[2] = function(conn)
+    list[2] = named(function(conn)
       conn:execute "CREATE TABLE b (n)"
       return nil, "not today"
-    end
+    end)
     assert.same({ nil, "not today" }, { dqlite.migrate(pool, list) })
-    list[2] = function(conn)
+    list[2] = named(function(conn)
       conn:execute "CREATE TABLE b (n)"
       error("mine", 0)
-    end
+    end)
     assert.has_error(function() dqlite.migrate(pool, list) end, "mine")
     assert.same({ "a" }, tables())
     assert.equal(1, pool:fetchval "PRAGMA user_version")
@@ -387,19 +387,19 @@ describe("dqlite.migrate", function()
     end
 
     it("fails if a function ignores that `atomic` failed on " .. cause, function()
-      local version, err = dqlite.migrate(pool, { first, ignore_failure })
+      local version, err = dqlite.migrate(pool, { first, named(ignore_failure) })
       assert.is_nil(version)
       assert.equal(2, err.index)
-      assert.is_false((pcall(dqlite.migrate, pool:strict(), { first, ignore_failure })))
+      assert.is_false((pcall(dqlite.migrate, pool:strict(), { first, named(ignore_failure) })))
       assert.same({ 1 }, pool:fetchcol "SELECT n FROM a")
       assert.is_true(pool:transaction(ignore_failure)) -- not a migration
     end)
 
     it("rolls back only the nested transaction in which `atomic` failed on " .. cause, function()
-      assert.equal(2, dqlite.migrate(pool, { first, function(conn)
+      assert.equal(2, dqlite.migrate(pool, { first, named(function(conn)
         conn:transaction(ignore_failure)
         conn:execute "INSERT INTO a VALUES (3)"
-      end }))
+      end) }))
       assert.same({ 1, 3 }, pool:fetchcol "SELECT n FROM a ORDER BY n")
     end)
   end
@@ -479,13 +479,17 @@ describe("dqlite.migrate", function()
       raises("without gaps", function() dqlite.migrate(pool, list) end)
       raises("without gaps", function() dqlite.migrate(pool:strict(), list) end)
     end
+    for _, each in ipairs { pool, pool:strict() } do
+      raises('migration 2 is a function, so it needs a name: write { name = "add_users", function',
+        function() dqlite.migrate(each, { "CREATE TABLE a (n)", print }) end)
+    end
     raises("must be written", function() dqlite.migrate(pool, { { "name", print } }) end)
-    local named = { name = "a", print }
-    raises("two migrations have the name a", function() dqlite.migrate(pool, { named, named }) end)
+    local twice = { name = "a", print }
+    raises("two migrations have the name a", function() dqlite.migrate(pool, { twice, twice }) end)
     raises("not both", function() dqlite.migrate(pool, {}, { dir = "x" }) end)
     raises("unknown option", function() dqlite.migrate(pool, {}, { path = "x" }) end)
     local function commit(conn) return conn:execute "COMMIT" end
-    assert.error_matches(function() dqlite.migrate(pool, { commit }) end, "COMMIT cannot run")
+    assert.error_matches(function() dqlite.migrate(pool, { named(commit) }) end, "COMMIT cannot run")
     assert.same({}, tables())
   end)
 
@@ -496,10 +500,10 @@ describe("dqlite.migrate", function()
       require "spec.support.patient" { loop = "blocking", database = arg[1] }))
     local list = { "CREATE TABLE applied (n)" }
     for i = 2, 10 do
-      list[i] = function(conn)
+      list[i] = { name = "add_" .. i, function(conn)
         dqlite.sleep(0.05)
         return conn:execute("INSERT INTO applied VALUES (?)", i)
-      end
+      end }
     end
     print((assert(dqlite.migrate(pool, list))))]]
 
