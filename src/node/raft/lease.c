@@ -185,8 +185,7 @@ bool dqn_lease_on_answer(struct dqn_node *node, uint64_t id,
   if (voter && answer->ping > voter->answered) {
     voter->answered = answer->ping;
     if (answer->ping > lease->revoked)
-      voter->granted =
-          MAX(voter->granted, answer->ping + answer->lease_ms * US_PER_MS);
+      voter->granted = answer->ping + answer->lease_ms * US_PER_MS;
     note_round_trip(lease, answer->ping);
     count_answers(lease);
   }
