@@ -144,8 +144,31 @@ describe("a database whose restore is unfinished", function()
     assert.equal(ROWS, assert(statements[3]:execute()).rows_affected)
   end)
 
-  it("refuses a VACUUM that could change the restored rowids", function()
+  -- A restore repeats its own VACUUM on a new connection after a failover.
+  it("allows VACUUM only until it has tables, whose rowids that may change #quota", function()
+    local conn = open "connect"
+    assert(conn:script "DROP VIEW w; DROP TABLE t; CREATE TABLE dqlite_restoring (id, step)")
+    assert(conn:execute "VACUUM")
     is_busy(INTERRUPTED, interrupt():execute "VACUUM")
+  end)
+
+  it("keeps a watch waiting", function()
+    local refusals = 0
+    local pool = assert(object:pool { database = name, on_event = function(event)
+      if event.name == "query_end" and event.error then refusals = refusals + 1 end
+    end })
+    opened[#opened + 1] = pool
+    local next_rows =
+      pool:watch("SELECT count(*) AS n FROM w", {}, { interval = 0.01, timeout = 0.1 })
+    assert.same({ { n = ROWS } }, next_rows())
+    interrupt()
+    eventually("the watch is refused", function()
+      assert.same({ { { n = ROWS } }, "timeout" }, { next_rows() })
+      return refusals > 0
+    end)
+    assert(object:restore(name, path))
+    assert(pool:execute "DELETE FROM t")
+    eventually("the watch goes on", function() return next_rows()[1].n == 0 end)
   end)
 
   it("keeps the snapshot of an open transaction, which then cannot write", function()

@@ -488,8 +488,8 @@ describe("dqlite.migrate", function()
     raises("two migrations have the name a", function() dqlite.migrate(pool, { twice, twice }) end)
     raises("not both", function() dqlite.migrate(pool, {}, { dir = "x" }) end)
     raises("unknown option", function() dqlite.migrate(pool, {}, { path = "x" }) end)
-    local function commit(conn) return conn:execute "COMMIT" end
-    assert.error_matches(function() dqlite.migrate(pool, { named(commit) }) end, "COMMIT cannot run")
+    local commit = named(function(conn) return conn:execute "COMMIT" end)
+    assert.error_matches(function() dqlite.migrate(pool, { commit }) end, "COMMIT cannot run")
     assert.same({}, tables())
   end)
 
