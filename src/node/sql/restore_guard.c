@@ -43,9 +43,8 @@ static bool is_like(const char *name, const char *pattern)
 
 /* Returns the name of what the action uses, or NULL if a restore cannot matter.
  * Clients read sqlite_schema and the header when they connect. */
-static const char *object_of(int action, const char *a, const char *b)
+static const char *object_of(int action, const char *a)
 {
-  if (action == SQLITE_ALTER_TABLE) return b;
   if (action == SQLITE_PRAGMA)
     return is_like(a, "table!_%") || is_like(a, "index!_%") ||
                    is_like(a, "%!_check") || is_like(a, "%key!_list")
@@ -74,10 +73,10 @@ static bool is_harmless(const struct dqn_client *client, int action,
 /* SQLite reports each column that a statement reads, and at least one other
  * action. So the columns that follow each other share one search for the mark. */
 int dqn_guard_restore(struct dqn_client *client, int action, const char *a,
-                      const char *b, const char *database)
+                      const char *database)
 {
   if (action != SQLITE_READ) client->has_found_no_restore = false;
-  const char *name = object_of(action, a, b);
+  const char *name = object_of(action, a);
   if (!name || client->has_found_no_restore ||
       (database && strcmp(database, "temp") == 0))
     return SQLITE_OK;

@@ -16,7 +16,7 @@ void dqn_set_restorer(struct dqn_client *client, bool is_restorer);
 /* Takes the authorizer's arguments. Returns SQLITE_DENY if the action has to
  * wait for the end of a restore, or else SQLITE_OK. */
 int dqn_guard_restore(struct dqn_client *client, int action, const char *a,
-                      const char *b, const char *database);
+                      const char *database);
 
 /* Call this when a statement has failed for good. If a restore is the cause,
  * the client gets SQLITE_BUSY instead of SQLite's error. */
