@@ -14,6 +14,9 @@ parser:option("--waiters", "Sizes of the crowd. Default: 30 300."):args "+":conv
 parser:option("--hold", "Seconds for which each holds the lock.", "0.01", tonumber)
 local options = parser:parse()
 
+---@param address string
+---@param node table its process
+---@param count integer the number of waiters
 local function measure(address, node, count)
   local pools, tasks, statements = {}, {}, 0
   for i = 1, count do pools[i] = assert(dqlite.create_pool(address, { database = "bench" })) end

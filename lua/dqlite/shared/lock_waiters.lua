@@ -22,30 +22,30 @@ local COUNT_AHEAD = dict_table.sql [[SELECT count(*) FROM dqlite_dict WHERE dict
 local waiters = { PREFIX = "dqlite.waiters:" }
 
 --- A caller's entry. Its key is the caller's mark, and its value is when it began to wait.
----@class dqlite.WaiterEntry
+---@class dqlite.WaiterListing
 ---@field dict string|userdata
 ---@field written_at number?
 
 ---@param name string the lock's
----@return dqlite.WaiterEntry
-function waiters.new_entry(name)
+---@return dqlite.WaiterListing
+function waiters.new_listing(name)
   return { dict = dict_table.string(waiters.PREFIX .. name) }
 end
 
 --- Returns when a caller should try again. Those ahead of it may all give up, so a long pause is
 -- at most as long as it has waited.
----@param entry dqlite.WaiterEntry
+---@param listing dqlite.WaiterListing
 ---@param lock table
 ---@param began number when the caller began to wait
 ---@param opts table those of the statements
 ---@return number time on the loop's clock
-function waiters.next_attempt(entry, lock, began, opts)
+function waiters.next_attempt(listing, lock, began, opts)
   local pool, now = lock.pool, lock.loop.now()
-  if not entry.written_at or now >= entry.written_at + MAX_PAUSE_SECONDS then
-    entry.written_at = now
-    pool:execute(ADD, { entry.dict, lock.mark, now - began, ENTRY_SECONDS }, opts)
+  if not listing.written_at or now >= listing.written_at + MAX_PAUSE_SECONDS then
+    listing.written_at = now
+    pool:execute(ADD, { listing.dict, lock.mark, now - began, ENTRY_SECONDS }, opts)
   end
-  local ahead = pool:fetchval(COUNT_AHEAD, { entry.dict, lock.mark }, opts) or 0
+  local ahead = pool:fetchval(COUNT_AHEAD, { listing.dict, lock.mark }, opts) or 0
   return now + min(TURN_SECONDS * ahead, max(now - began, EARLY_SECONDS), MAX_PAUSE_SECONDS)
 end
 
