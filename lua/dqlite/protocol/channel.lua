@@ -73,6 +73,7 @@ function channels.new(loop, address, settings, name)
     new_leader = nil, -- the address of the new leader, if `failover` has found one
     core = core.session(settings.max_message_size),
     stream = false, -- the socket stream; false before `dial` and after `close`
+    sock = false, -- the stream's core socket, if it has one
     core_does_io = false, -- true if C reads and writes the socket, and `stream` only waits on it
     owner = false, -- the coroutine whose call is in progress
     busy_with = false, -- an operation such as "executemany" that is rejecting nested calls
@@ -122,7 +123,7 @@ function Channel:dial(deadline)
   end
   if stream.core_socket and not self.dialler then
     self.core:attach(stream:core_socket())
-    self.core_does_io = stream.await ~= nil
+    self.sock, self.core_does_io = stream:core_socket() or false, stream.await ~= nil
   end
   return true
 end
@@ -213,6 +214,7 @@ end
 -- @return what the method returns
 function Channel:wait(stream, method, deadline, overdue_at)
   local failover, session = self.failover, self.core
+  if not (failover or self.sock) then return stream[method](stream, session, deadline) end
   if not failover then return liveness.wait(self, stream, method, deadline) end
   overdue_at = overdue_at or self.loop.now() + failover.OVERDUE_SECONDS
   if overdue_at >= deadline then return stream[method](stream, session, deadline) end

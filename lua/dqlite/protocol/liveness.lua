@@ -53,8 +53,7 @@ end
 -- for a machine that has vanished, to which the kernel would keep sending for 15 minutes.
 -- @return what the method returns
 function liveness.wait(self, stream, method, deadline)
-  local seconds = liveness.UNREACHABLE_SECONDS
-  local sock = stream.core_socket and stream:core_socket()
+  local seconds, sock = liveness.UNREACHABLE_SECONDS, self.sock
   local check_at = sock and self.loop.now() + seconds / 2 or deadline
   if check_at >= deadline then return stream[method](stream, self.core, deadline) end
   local done, kind, reason = stream[method](stream, self.core, check_at)
