@@ -38,13 +38,17 @@ static bool is_contended(const struct dqn_client *client, int64_t bytes)
          dqn_heap_limit(client->node) / BUDGET_PER_CACHES;
 }
 
+static bool has_write_lock(const struct dqn_client *client)
+{
+  return client->db &&
+         sqlite3_txn_state(client->db, "main") == SQLITE_TXN_WRITE;
+}
+
 /* The option transaction_size replaces the limits of writes. */
 static bool is_exempt(const struct dqn_client *client)
 {
   return client->node->limits.transaction_bytes >= 0 &&
-         (dqn_is_set(&client->is_write) ||
-          (client->db &&
-           sqlite3_txn_state(client->db, "main") == SQLITE_TXN_WRITE));
+         (dqn_is_set(&client->is_write) || has_write_lock(client));
 }
 
 /* A quarter of the budget is added for small users: each gets at most a quarter
@@ -108,18 +112,20 @@ static int64_t measure(struct dqn_client *client)
 {
   struct dqn_heap *heap = &client->heap;
   int64_t pages = client->db ? dqn_cached_bytes(client->db) : 0;
-  if (pages > DQN_UNCOUNTED_BYTES && is_contended(client, pages)) {
+  int64_t statements =
+      heap->statements > DQN_UNCOUNTED_BYTES ? heap->statements : 0;
+  bool is_writing = pages && has_write_lock(client);
+  if (pages > DQN_UNCOUNTED_BYTES &&
+      (is_writing || statements + pages > heap->kept) &&
+      is_contended(client, pages)) {
     sqlite3_db_release_memory(client->db);
     pages = dqn_cached_bytes(client->db);
   }
   if (pages <= DQN_UNCOUNTED_BYTES) pages = 0;
-  int64_t statements =
-      heap->statements > DQN_UNCOUNTED_BYTES ? heap->statements : 0;
   heap->growth -= statements + pages - heap->kept;
   heap->kept = statements + pages;
-  if (!pages || sqlite3_txn_state(client->db, "main") != SQLITE_TXN_WRITE)
-    return heap->kept;
-  return statements + with_copies(client, pages);
+  return statements +
+         (pages && is_writing ? with_copies(client, pages) : pages);
 }
 
 /* Later statements of the transaction, and its COMMIT, are not refused unless
@@ -145,9 +151,10 @@ void dqn_settle_budget(struct dqn_client *client, int64_t statement_bytes)
   int64_t bytes = measure(client);
   if (bytes == before) return;
   set_reserved(client, bytes);
-  /* What one thread has freed lies in its heap, where others cannot reuse it. */
+  /* What one thread has freed lies in its heap, where others cannot reuse it. A
+   * small write frees nothing, though it has reserved copies of its whole cache. */
   int64_t *freed = &client->node->freed_bytes;
-  *freed += MAX(before - bytes, 0);
+  *freed += MAX(before - CHANGE_COPIES * bytes, 0);
   if (*freed < dqn_heap_limit(client->node) / 4) return;
   *freed = 0;
   dqn_release_free_memory();
