@@ -6,6 +6,7 @@ local plain = require "spec.faults.harmful.plain"
 local quota = require "spec.support.quota"
 local selection = require "spec.support.selection"
 local services = require "spec.support.services"
+local uv = require "luv"
 
 local INSERT = quota.INSERT
 local ALONE, SHARED = "than the nodes have free: split", "than other clients have left free: retry"
@@ -90,10 +91,10 @@ describe("the clients of a node #quota", function()
     for title, sql in pairs {
       ["a computed value"] = "SELECT length(hex(randomblob(2e8)))",
       ["an aggregate"] = "SELECT length(group_concat(hex(x.a))) FROM t AS x, t AS y",
-      ["a row of zeros"] = "SELECT zeroblob(5e7), zeroblob(5e7), zeroblob(5e7)",
+      ["a row of zeros"] = "SELECT zeroblob(15e7 + rowid) FROM t LIMIT 1",
       ["a sort in memory"] = "SELECT substr(x.a, 1, 400) FROM t AS x, t AS y ORDER BY random()",
       ["a set that grows row by row"] = [[SELECT 1 FROM
-        (SELECT DISTINCT randomblob(20000) FROM t AS x, t AS y)]],
+        (SELECT DISTINCT randomblob(20000) FROM t AS x, t AS y LIMIT 10000)]],
     } do
       it("with " .. title, function()
         start(256)
@@ -276,11 +277,33 @@ describe("the clients of a node #quota", function()
     end)
   end)
 
+  it("give back the memory of an upload that they abandon", function()
+    start(256)
+    local socket, host, port = uv.new_tcp(), leader.address:match "(.*):(%d+)"
+    socket:connect(host, tonumber(port), function() end)
+    socket:write "\1\0\0\0\0\0\0\0\0\0\24\0\8\0\0\0" -- the header of an EXEC_SQL of 12 MB
+    eventually("the upload has its memory", function()
+      uv.run "nowait"
+      return not conn:fetchval(COMPUTE, 90e6)
+    end)
+    socket:close()
+    uv.run "nowait"
+    await_memory()
+  end)
+
+  it("leave memory that the node returns to the system", function()
+    start(256)
+    local holders = transactions_of(1e6)
+    local before = quota.show(leader).memory_bytes
+    for _, own in ipairs(holders) do assert(own:rollback()) end
+    assert.is_true(quota.is_sanitized or quota.show(leader).memory_bytes < before * 0.7)
+  end)
+
   it("are told whether a refused read has ended their transaction", function()
     start(256)
     assert(conn:begin())
     assert(conn:execute "INSERT INTO t VALUES (1)")
-    refused(STATEMENT, ALONE, conn:fetch("SELECT zeroblob(?)", 2e8))
+    refused(STATEMENT, ALONE, conn:fetch "SELECT zeroblob(2e8 + rowid) FROM t")
     assert.equal(1, conn:fetchval "SELECT count(*) FROM t")
     refused(ROLLED_BACK, ALONE, conn:fetch(COMPUTE .. " FROM t", 2e8))
     conn:rollback()
