@@ -184,8 +184,10 @@ static bool is_large_dump(const struct dqn_connection *connection)
 /* A large request stays in its socket while others take turns with the memory.
  * One in a transaction does not wait, since they may need its lock. If it has no
  * memory in the end, validate.c refuses it. */
-static bool waits_for_memory(struct dqn_connection *connection, int64_t bytes)
+static bool waits_for_memory(struct dqn_connection *connection)
 {
+  int64_t bytes =
+      (int64_t)dqc_load32(connection->stream.input.bytes) * DQC_WORD;
   struct dqn_client *client = connection->client;
   int64_t *admitted_at = &client->node->large_request_at;
   if (bytes <= DQN_UNCOUNTED_BYTES || bytes > dqn_value_limit(client->node) ||
@@ -209,8 +211,7 @@ static size_t on_header_bytes(struct dqn_connection *connection,
   if (!admit(connection, input)) return 0;
   bool needs_copy = is_large_dump(connection);
   if (needs_copy ? !dqn_admit_dump(client->node)
-                 : waits_for_memory(connection, dqc_load32(input.ptr) *
-                                                    (int64_t)DQC_WORD)) {
+                 : waits_for_memory(connection)) {
     hold_input(connection);
     return 0;
   }

@@ -77,11 +77,12 @@ static int64_t with_copies(const struct dqn_client *client, int64_t bytes)
 bool dqn_reserve_request(struct dqn_client *client, int64_t bytes,
                          bool may_wait)
 {
-  int64_t margin = may_wait && is_contended(client, 0)
-                       ? dqn_heap_limit(client->node) / 4
-                       : 0;
-  bool fits = reserve(
-      client, client->heap.kept + bytes + with_copies(client, bytes), margin);
+  bool is_alone = !is_contended(client, 0);
+  int64_t margin =
+      may_wait && !is_alone ? dqn_heap_limit(client->node) / 4 : 0;
+  int64_t needed = client->heap.kept + bytes + with_copies(client, bytes);
+  bool fits = reserve(client, needed, margin) ||
+              (is_alone && client->node->limits.transaction_bytes >= 0);
   client->heap.request = fits ? bytes : 0;
   return fits;
 }
