@@ -59,9 +59,11 @@ end
 -- @tparam string name the name of both
 -- @tparam string by the name of the authority
 -- @tparam[opt] string host the host that it is for, a name or a numeric address
-function Certificates:issue(name, by, host)
+-- @tparam[opt] string extension another one, as for `openssl req -addext`
+function Certificates:issue(name, by, host, extension)
   local more = ("-CA '%s.pem' -CAkey '%s.key' -addext basicConstraints=critical,CA:FALSE"):format(
     by, by)
+  if extension then more = more .. " -addext " .. subprocess.quote(extension) end
   make(self, name, name, more .. (host and for_host(host) or ""))
 end
 

@@ -80,7 +80,9 @@ SSL_CTX *dqt_new_context(const SSL_METHOD *method)
 {
   SSL_CTX *ctx = SSL_CTX_new(method);
   if (!ctx) return NULL;
-  SSL_CTX_set_min_proto_version(ctx, TLS1_2_VERSION);
+  /* The system's openssl.cnf may demand more. */
+  if (SSL_CTX_get_min_proto_version(ctx) < TLS1_2_VERSION)
+    SSL_CTX_set_min_proto_version(ctx, TLS1_2_VERSION);
   SSL_CTX_set_options(ctx, SSL_OP_NO_RENEGOTIATION);
   SSL_CTX_set_mode(ctx, SSL_MODE_RELEASE_BUFFERS);
   /* Trust every certificate in `ca`, even one that is not a root CA, such as
@@ -167,16 +169,18 @@ int dqt_check_own_dates(SSL_CTX *ctx, char subject[DQT_NAME_BYTES])
 }
 
 /* Returns a subject alternative name as text if it is a DNS name or an IP
- * address, otherwise NULL. `room` is the buffer for an IP address. */
-static const char *host_in(const GENERAL_NAME *name,
-                           char room[INET6_ADDRSTRLEN])
+ * address, otherwise NULL. `room` is the buffer for it. */
+static const char *host_in(const GENERAL_NAME *name, char room[DQT_NAME_BYTES])
 {
   int type;
   const ASN1_STRING *value = GENERAL_NAME_get0_value(name, &type);
   if (type != GEN_DNS && type != GEN_IPADD) return NULL;
-  const void *bytes = ASN1_STRING_get0_data(value);
+  const char *bytes = (const char *)ASN1_STRING_get0_data(value);
   int length = ASN1_STRING_length(value);
-  if (type == GEN_DNS) return bytes; /* NUL-terminated by OpenSSL */
+  if (type == GEN_DNS) { /* OpenSSL promises no NUL after it */
+    snprintf(room, DQT_NAME_BYTES, "%.*s", length, bytes);
+    return room;
+  }
   if (length != 4 && length != 16) return NULL;
   return inet_ntop(length == 4 ? AF_INET : AF_INET6, bytes, room,
                    INET6_ADDRSTRLEN);
@@ -209,8 +213,8 @@ void dqt_list_names(const X509 *cert, char room[DQT_NAME_BYTES])
   size_t used = 0;
   int i;
   for (i = 0; i < sk_GENERAL_NAME_num(names) && used < DQT_NAME_BYTES; i++) {
-    char number[INET6_ADDRSTRLEN];
-    const char *host = host_in(sk_GENERAL_NAME_value(names, i), number);
+    char text[DQT_NAME_BYTES];
+    const char *host = host_in(sk_GENERAL_NAME_value(names, i), text);
     if (host)
       used += (size_t)snprintf(room + used, DQT_NAME_BYTES - used, "%s%s",
                                used ? ", " : "", host);

@@ -12,7 +12,7 @@
 #pragma GCC visibility push(hidden)
 
 struct dqt_text {
-  const char *bytes; /* PEM, or NULL */
+  const char *bytes; /* not terminated; may be NULL */
   size_t length;
 };
 
@@ -61,11 +61,12 @@ bool dqt_own_expiry(SSL_CTX *ctx, struct dqt_expiry *expiry);
 int dqt_check_own_dates(SSL_CTX *ctx, char subject[DQT_NAME_BYTES]);
 
 /* Returns the access rights to which a client certificate is restricted
- * (docs/security.md), as text, or NULL if it is unrestricted. */
-const char *dqt_rights(const X509 *cert);
+ * (docs/security.md), as text, whose `bytes` are NULL if it is unrestricted. */
+struct dqt_text dqt_rights(const X509 *cert);
 
-/* Describes `cert`, the peer's certificate, after the handshake. */
-void dqt_identify(const SSL *ssl, const X509 *cert, struct dqt_identity *peer);
+/* Describes `cert`, the peer's certificate, after the handshake. The caller
+ * frees `rights`. Returns false if out of memory. */
+bool dqt_identify(const SSL *ssl, const X509 *cert, struct dqt_identity *peer);
 
 /* True if the certificate has a critical extension that OpenSSL does not
  * support, other than the one that holds our access rights. */

@@ -34,7 +34,7 @@ struct peer {
   struct endpoint *endpoint;
   bool enforces_rights;
   X509 *cert; /* set when the handshake completes */
-  struct dqt_identity identity;
+  struct dqt_identity identity; /* owns its `rights` */
   int fd;
   dqt_revoked_cb *on_revoked;
   int *is_revoked; /* set to 1 if `cert` is revoked; may be NULL */
@@ -200,7 +200,7 @@ static int verify_client(int is_valid, X509_STORE_CTX *check)
               ? X509_V_ERR_CERT_REVOKED
               : X509_V_OK;
   pthread_mutex_unlock(&lock);
-  if (dqt_rights(cert) && !peer->enforces_rights)
+  if (dqt_rights(cert).bytes && !peer->enforces_rights)
     error = X509_V_ERR_UNHANDLED_CRITICAL_EXTENSION;
   X509_STORE_CTX_set_error(check, error);
   return error == X509_V_OK;
@@ -249,7 +249,9 @@ static void *open_tls(struct dqt_endpoint *endpoint, int fd,
 }
 
 /* After an SSL call has returned `rc` without completing, returns the event to
- * wait for (POLLIN or POLLOUT), or -1 if the connection has ended. */
+ * wait for (POLLIN or POLLOUT), or -1 if the connection has ended. The thread's
+ * error queue must have been cleared before that call: SSL_get_error takes
+ * anything in it for a failure, even what an SQLite extension has left. */
 static int wanted_event(SSL *ssl, int rc)
 {
   int error = SSL_get_error(ssl, rc);
@@ -284,8 +286,8 @@ static bool add_peer(SSL *ssl)
   struct peer *peer = SSL_get_app_data(ssl);
   struct endpoint *e = peer->endpoint;
   peer->cert = SSL_get_peer_certificate(ssl);
-  if (!peer->cert) return false;
-  dqt_identify(ssl, peer->cert, &peer->identity);
+  if (!peer->cert || !dqt_identify(ssl, peer->cert, &peer->identity))
+    return false;
   pthread_mutex_lock(&lock);
   if (!dqt_is_revoked(&e->revocations, peer->cert)) {
     peer->next = e->peers;
@@ -300,6 +302,7 @@ static bool add_peer(SSL *ssl)
 
 static int handshake(void *tls, const char **reason)
 {
+  ERR_clear_error();
   int rc = SSL_do_handshake(tls);
   *reason = rc == 1 ? "certificate revoked" : failure_reason(tls);
   if (rc != 1) return wanted_event(tls, rc);
@@ -322,6 +325,7 @@ static void watch(void *tls, int *flag)
 
 static int receive(void *tls, void *bytes, int size)
 {
+  ERR_clear_error();
   int n = SSL_read(tls, bytes, size);
   if (n > 0) return n;
   /* SSL_read may queue replies of its own, for example to key updates.
@@ -334,6 +338,7 @@ static int receive(void *tls, void *bytes, int size)
 
 static int send_bytes(void *tls, const void *bytes, int size)
 {
+  ERR_clear_error();
   int n = SSL_write(tls, bytes, size);
   if (n > 0) return n;
   return wanted_event(tls, n) < 0 ? -1 : 0;
@@ -369,6 +374,7 @@ static void close_tls(void *tls)
   remove_peer(peer);
   pthread_mutex_unlock(&lock);
   X509_free(peer->cert);
+  free(peer->identity.rights);
   free(peer);
   if (socket != SSL_get_wbio(tls) && BIO_up_ref(socket))
     SSL_set0_wbio(tls, socket);

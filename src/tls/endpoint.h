@@ -29,7 +29,7 @@ struct dqt_revocation_summary {
  * only `name` is set, and it proves nothing. */
 struct dqt_identity {
   char name[DQT_NAME_BYTES]; /* printable ASCII; empty without a certificate */
-  const char *rights; /* NULL if it is unrestricted */
+  char *rights; /* NULL if it is unrestricted */
   int64_t expires; /* the earliest Unix time in its chain, or 0 if unknown */
 };
 
