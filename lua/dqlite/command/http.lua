@@ -33,8 +33,10 @@ end
 -- @tparam string address an IP address or "localhost", and a port; without a host, all addresses
 -- @return the server, or nil and a message
 function http.start(address)
-  local numeric = address:gsub("^:", "0.0.0.0:"):gsub("^localhost:", "127.0.0.1:")
-  local server, reason = node_core.http_server(numeric)
+  local is_dual_stack = address:find "^:" and core.unused_port "::" -- fails without IPv6
+  local numeric = address:gsub("^:", is_dual_stack and "[::]:" or "0.0.0.0:")
+    :gsub("^localhost:", "127.0.0.1:")
+  local server, reason = node_core.http_server(numeric, is_dual_stack)
   if not server then return nil, "--http: " .. reason end
   local self = setmetatable({
     server = server,

@@ -212,10 +212,11 @@ static int fail(lua_State *L, const char *message)
   return 2;
 }
 
-/* http_server(numeric address and port) -> server | nil, message */
+/* http_server(numeric address and port, is_dual_stack) -> server | nil, message */
 static int core_http_server(lua_State *L)
 {
   const char *address = luaL_checkstring(L, 1);
+  bool is_dual_stack = lua_toboolean(L, 2);
   struct server *server = dql_newuserdata(L, sizeof *server, 0);
   *server = (struct server){.lock = PTHREAD_MUTEX_INITIALIZER};
   memset(server->sockets, -1, sizeof server->sockets);
@@ -226,6 +227,7 @@ static int core_http_server(lua_State *L)
   if (!at)
     return fail(L, "the address must be an IP address and a port, such as "
                    "127.0.0.1:9080");
+  if (is_dual_stack) at->ai_flags |= AI_V4MAPPED;
   int error = dqn_listen(at, &server->listener);
   freeaddrinfo(at);
   if (error) {

@@ -69,6 +69,8 @@ int dqn_listen(const struct addrinfo *at, int *fd)
   set_option(*fd, SOL_SOCKET, SO_REUSEADDR, 1);
   /* accepted connections inherit it */
   set_option(*fd, IPPROTO_TCP, TCP_NODELAY, 1);
+  if (at->ai_flags & AI_V4MAPPED)
+    set_option(*fd, IPPROTO_IPV6, IPV6_V6ONLY, 0);
   if (bind(*fd, at->ai_addr, at->ai_addrlen) != 0) return errno;
   return listen(*fd, SOMAXCONN) == 0 ? 0 : errno;
 }

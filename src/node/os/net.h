@@ -28,7 +28,8 @@ struct addrinfo *dqn_parse_address(const char *text);
 /* Sets the name of an abstract socket, "@name", and returns its size. */
 socklen_t dqn_abstract_name(const char *text, struct sockaddr_un *name);
 
-/* Listens on an address. Returns 0 or an errno. */
+/* Listens on an address. If its ai_flags have AI_V4MAPPED, :: includes IPv4
+ * even where the system's default is bindv6only. Returns 0 or an errno. */
 int dqn_listen(const struct addrinfo *at, int *fd);
 
 /* Closes a socket. This ends the connection, or frees the port, even if a
