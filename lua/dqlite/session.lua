@@ -16,6 +16,7 @@ local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
 local addresses = require "dqlite.util.address"
 local options = require "dqlite.config.options"
+local turns = require "dqlite.protocol.turns"
 
 local next, pcall, setmetatable, type = next, pcall, setmetatable, type
 
@@ -34,6 +35,13 @@ local function close_with_request(channel)
   end)
 end
 
+-- Sends the end of a TLS handshake at once, since a node does not wait long for it.
+local function dial(channel, deadline)
+  local ok, err = channel:dial(deadline)
+  if not (ok and channel.tls) then return ok, err end
+  return channel:push(deadline)
+end
+
 --- Connects to one node.
 -- @tparam string address as in dqlite.connect
 -- @tparam[opt] ConnectOptions opts only `timeout` (of this and each later call), `loop` and
@@ -50,7 +58,7 @@ function session.connect(address, opts)
     channel, problem = channels.new(channels.loop(settings), address, settings)
   end
   if not channel then return nil, problem end
-  local ok, err = channel:dial(channel.loop.now() + settings.timeout)
+  local ok, err = turns.run(channel, settings.timeout, channel.loop.now() + settings.timeout, dial)
   if not ok then return nil, err end
   if channel.loop.watch_request then close_with_request(channel) end
   return setmetatable({

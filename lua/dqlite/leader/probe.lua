@@ -5,8 +5,9 @@
 local channels = require "dqlite.protocol.channel"
 local handshake = require "dqlite.protocol.handshake"
 local requests = require "dqlite.protocol.requests"
+local turns = require "dqlite.protocol.turns"
 
-local math, setmetatable = math, setmetatable
+local setmetatable = setmetatable
 
 local probes = {}
 
@@ -67,15 +68,19 @@ function Probe:ask(deadline)
   return theirs, failed
 end
 
+local function ask(_, deadline, self)
+  return self:ask(deadline)
+end
+
 -- Returns the node's identity, if it tells one, and an error unless the channel is ready for use.
 local function greet(self, opens, deadline, connect_timeout)
+  local channel, invalid = channel_of(self)
+  if not channel then return nil, invalid end
   if opens then
-    local channel, invalid = channel_of(self)
-    if not channel then return nil, invalid end
     local _, err, theirs = handshake.open(channel, self.settings, deadline, connect_timeout)
     return theirs, err
   end
-  local theirs, err = self:ask(math.min(deadline, self.loop.now() + connect_timeout))
+  local theirs, err = turns.run(channel, connect_timeout, deadline, ask, self)
   return theirs, err or not theirs.leads and handshake.not_leader(self.channel) or nil
 end
 

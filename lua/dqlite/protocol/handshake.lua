@@ -6,6 +6,7 @@ local channels = require "dqlite.protocol.channel"
 local errors = require "dqlite.error"
 local loops = require "dqlite.loop"
 local requests = require "dqlite.protocol.requests"
+local turns = require "dqlite.protocol.turns"
 
 local math = math
 
@@ -75,6 +76,14 @@ local function read_database(channel, settings, deadline)
   return find_tables(channel, settings, deadline)
 end
 
+local function identify(channel, deadline, settings)
+  if not channel.stream then
+    local is_connected, err = channel:dial(deadline)
+    if not is_connected then return nil, err end
+  end
+  return requests.read_identity(channel, deadline, settings)
+end
+
 --- Opens the database if the node is the leader. Otherwise the channel is closed.
 -- @tparam table channel dialled here, unless it is connected already
 -- @tparam table settings from dqlite.config.options
@@ -86,7 +95,6 @@ end
 -- @treturn table|nil the node's identity, if it has told it, even after an error
 function handshake.open(channel, settings, deadline, connect_timeout)
   connect_timeout = connect_timeout or settings.connect_timeout
-  local connect_deadline = math.min(deadline, channel.loop.now() + connect_timeout)
   requests.ask_identity(channel)
   local queued, _, reason = channel.core:open(settings.database)
   if not queued then
@@ -94,9 +102,8 @@ function handshake.open(channel, settings, deadline, connect_timeout)
     return nil, errors.new { kind = "value", message = errors.visible(reason) }
   end
   if not settings.create then requests.send(channel, "QUERY_SQL", TABLES) end
-  local is_connected, is_open, err, theirs = channel.stream, nil, nil, nil
-  if not is_connected then is_connected, err = channel:dial(connect_deadline) end
-  if is_connected then theirs, err = requests.read_identity(channel, connect_deadline, settings) end
+  local theirs, err = turns.run(channel, connect_timeout, deadline, identify, settings)
+  local is_open
   if theirs then is_open, err = read_database(channel, settings, deadline) end
   if not is_open then channel:close() end
   return is_open, err, theirs

@@ -5,7 +5,7 @@
  *   from a client:  INCOMING_HANDSHAKE -> WAITING -> FORWARDING, or handed off
  *   to a node:      DIALED -> OUTGOING_HANDSHAKE -> FORWARDING
  *  */
-#define _GNU_SOURCE /* SOCK_CLOEXEC */
+#define _GNU_SOURCE /* POLLRDHUP, SOCK_CLOEXEC */
 
 #include "node/tls/proxy.h"
 
@@ -324,13 +324,22 @@ static void start_handshake(struct connection *conn, const char *address)
   on_ready(conn);
 }
 
+/* True if the client has given up while it was in the listener's backlog. A
+ * crowd that times out and retries would otherwise leave no time for a
+ * handshake that can still succeed. */
+static bool has_hung_up(int fd)
+{
+  struct pollfd peer = {.fd = fd, .events = POLLRDHUP};
+  return poll(&peer, 1, 0) > 0;
+}
+
 /* Drops the oldest handshake if there are too many, so that silent clients
  * cannot lock the others out. */
 static void on_accept(void *data, int fd)
 {
   struct proxy *proxy = data;
   struct queue *handshakes = &proxy->queues[INCOMING_HANDSHAKE];
-  if (dqn_check_descriptor(fd)) {
+  if (dqn_check_descriptor(fd) || has_hung_up(fd)) {
     dqn_close(&fd);
     return;
   }

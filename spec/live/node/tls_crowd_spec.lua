@@ -1,0 +1,109 @@
+-- More TLS connections open at once than a node shakes hands with, as after a start or a failover.
+-- Tags: #waits
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local leashed = require "spec.support.leashed"
+local patient = require "spec.support.patient"
+local scale = require "spec.support.scale"
+local session = require "dqlite.session"
+local subprocess = require "spec.support.subprocess"
+local tls = require "spec.support.tls"
+local tls_node = require "spec.support.tls_node"
+local uv = require "luv"
+
+local COUNT = scale.count(700)
+
+-- Returns the first message of a TLS client.
+local function client_hello(opts)
+  local listener, hello = uv.new_tcp(), nil
+  assert(listener:bind("127.0.0.1", 0))
+  assert(listener:listen(1, function()
+    local socket = uv.new_tcp()
+    listener:accept(socket)
+    socket:read_start(function(_, bytes)
+      hello = bytes
+      socket:close()
+    end)
+  end))
+  dqlite.run(session.connect, "127.0.0.1:" .. listener:getsockname().port, opts)
+  listener:close()
+  return assert(hello)
+end
+
+-- Sends bytes, and perhaps the end of the stream. `reply` becomes the first bytes, or "".
+local function send(address, bytes, hangs_up)
+  local socket, client = uv.new_tcp(), {}
+  local function on_sent() client.is_sent = true end
+  socket:connect("127.0.0.1", tonumber(address:match "%d+$"), function()
+    socket:write(bytes, not hangs_up and on_sent or nil)
+    if hangs_up then socket:shutdown(on_sent) end
+    socket:read_start(function(_, reply)
+      client.reply = reply or ""
+      socket:close()
+    end)
+  end)
+  while not client.is_sent do uv.run "once" end
+  return client
+end
+
+describe("a crowd of TLS clients", function()
+  local made, node, address
+
+  local function options(more)
+    local opts = patient(more)
+    opts.tls = tls_node.as(made, "client")
+    return opts
+  end
+
+  setup(function()
+    made = tls.usual_certificates()
+    node, address = tls_node.start(made)
+  end)
+  teardown(function()
+    node:kill()
+    made:close()
+  end)
+
+  -- Returns what all calls have returned.
+  local function at_once(fn)
+    local results = {}
+    dqlite.run(function()
+      for i = 1, COUNT do results[i] = dqlite.spawn(fn) end
+      for i, task in ipairs(results) do results[i] = assert(task:wait()) end
+    end)
+    return results
+  end
+
+  it("is served by dqlite.connect", function()
+    at_once(function()
+      local conn, err = dqlite.connect(address, options { direct = true })
+      return conn and conn:close(), err
+    end)
+  end)
+
+  it("finds the leader", function()
+    at_once(function() return dqlite.cluster(address, options()):leader() end)
+  end)
+
+  it("opens raw sessions, and uses them later", function()
+    local sessions = at_once(function() return session.connect(address, options()) end)
+    dqlite.run(function()
+      for _, each in ipairs(sessions) do
+        assert.equal(address, assert(each:request "LEADER").address)
+        each:close()
+      end
+    end)
+  end)
+
+  it("gets no handshake after it has hung up", function()
+    local hello, gone, waiting = client_hello(options()), nil, nil
+    leashed.without({ tonumber(subprocess.output_of("LD_PRELOAD= pgrep -P " .. node.pid)) },
+      function() gone, waiting = send(address, hello, true), send(address, hello, false) end)
+    eventually("both have a reply", function()
+      uv.run "nowait"
+      return gone.reply and waiting.reply
+    end)
+    assert.equal(0, #gone.reply)
+    assert.not_equal("", waiting.reply)
+  end)
+end)
