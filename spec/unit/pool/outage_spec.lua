@@ -279,6 +279,32 @@ describe("a pool without a leader", function()
     end
   end)
 
+  it("serves 200 calls that connect slowly, although nginx's timers fire early", function()
+    run_world("nginx", function()
+      local connect, free_at, held, failures = world.loop.connect, 0, {}, 0
+      function world.loop.connect(address, deadline, hold) -- one at a time, as with TLS
+        local at = math.max(free_at, world.time) + 0.02
+        if at < deadline - 0.015 then free_at = at end
+        sleep(math.min(at, deadline - 0.015) - world.time)
+        if at >= deadline - 0.015 then return nil, "timeout", "no response in time" end
+        return connect(address, deadline, hold)
+      end
+      local pool = assert(dqlite.create_pool(server.ADDRESS,
+        { loop = world.loop, max_size = 200, connect_timeout = 10 }))
+      for _ = 1, 200 do
+        world:spawn(function()
+          local conn = pool:acquire()
+          held[#held + 1], failures = conn, failures + (conn and 0 or 1)
+          sleep(12)
+          if conn then conn:release() end
+        end)
+      end
+      sleep(30)
+      pool:close(0)
+      assert.same({ 200, 0 }, { #held, failures })
+    end)
+  end)
+
   it("waits for a cluster that starts 14 s after the program", function()
     for min_size = 0, 1 do
       run_world("script", function()
