@@ -207,7 +207,7 @@ end
 
 --- See Connection:atomic.
 function atomic.run(conn, list, opts)
-  lifecycle.check_may_nest(conn)
+  lifecycle.check_usable(conn)
   local plan, err = atomic.plan(list, opts, conn.settings, conn)
   if not plan then return lifecycle.reject(conn, err) end
   return atomic.perform(conn, plan)

@@ -9,6 +9,7 @@
 
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
+local examined = require "dqlite.client.statement_info".examined
 local failures = require "dqlite.client.failure"
 local loops = require "dqlite.loop"
 
@@ -28,7 +29,9 @@ local text_of = lifecycle.text_of
 -- ---- beginning a call ----
 
 local FOREIGN_TRANSACTION = "the connection is in another coroutine's transaction: wait for it to"
-  .. " finish, or use a separate connection"
+  .. " finish, or share a pool and write pool:transaction(function(conn) ... end)"
+local ORPHANED_TRANSACTION = "the connection is in another coroutine's transaction, and that"
+  .. " coroutine has ended: run COMMIT or ROLLBACK first"
 
 -- Only the coroutine that runs `fn` may use the connection during transaction(fn). If that
 -- coroutine has died, the connection is closed, which rolls the transaction back.
@@ -52,14 +55,18 @@ function lifecycle.check_usable(conn)
   check_transaction_owner(conn)
 end
 
---- Like `check_usable`, for `transaction` and `atomic`. Their caller expects a commit, so they must
--- not nest in the `begin` of a suspended coroutine, which may yet roll back. Under nginx, however,
--- a later phase or a subrequest may continue such a transaction.
-function lifecycle.check_may_nest(conn)
-  lifecycle.check_usable(conn)
-  local level, channel = conn.level, conn.channel
-  if not (level and channel.stream) or channel.loop.name == "nginx" then return end
-  if coroutines.is_suspended(level.owner) then errors.misuse(FOREIGN_TRANSACTION) end
+--- Raises if a statement would join the transaction of another coroutine, and could be rolled back
+-- with it. An owner that is neither suspended nor dead is running the caller, as a generator.
+-- @param[opt] stmt the statement; anyone may send COMMIT or ROLLBACK
+function lifecycle.check_owner(conn, stmt)
+  local owner, channel = conn.began_by, conn.channel
+  local refusal = owner and (coroutines.is_suspended(owner) and FOREIGN_TRANSACTION
+    or coroutines.is_dead(owner) and ORPHANED_TRANSACTION)
+  if not (refusal and channel.stream and conn.core:transaction()) then return end
+  local text = text_of(conn, stmt)
+  local info = text and examined[text]
+  local is_end = info and not info.problem and (info.kind == "commit" or info.kind == "rollback")
+  if not (is_end or channel:is_in_call()) then errors.misuse(refusal) end
 end
 
 -- Reads and discards the rows that an earlier call left unread.
@@ -114,6 +121,7 @@ end
 -- @treturn table|nil the error
 function lifecycle.begin(conn, stmt, seconds, list)
   lifecycle.check_usable(conn)
+  if conn.began_by then lifecycle.check_owner(conn, stmt) end
   local channel = conn.channel
   local now = channel.loop.now()
   local deadline = lifecycle.cap_deadline(conn, now + (seconds or conn.settings.timeout))
@@ -213,6 +221,7 @@ function lifecycle.leave(conn, err)
   conn.channel:leave()
   session:leave(err ~= nil)
   if conn.channel.monitor and not session:transaction() then conn.channel.monitor:close() end
+  if conn.began_by and not session:transaction() then conn:set_owner(false) end
   raise(err)
 end
 

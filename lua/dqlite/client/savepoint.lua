@@ -3,6 +3,7 @@
 -- which the other functions take: the string "transaction", or the name of the savepoint.
 -- @module dqlite.client.savepoint
 
+local cleanup = require "dqlite.util.cleanup"
 local failures = require "dqlite.client.failure"
 local request = require "dqlite.client.request"
 local write_lock = require "dqlite.client.write_lock"
@@ -147,15 +148,7 @@ local function confirm_failure(conn, err)
   return failed and failed.fatal and failed or err
 end
 
---- Runs a function in a transaction or a savepoint, as a step of a call. Commits if it succeeds
--- before the call's deadline, and otherwise rolls back.
--- @tparam table conn
--- @tparam table mode `begin` and `inside` are the arguments of `open`. `changes_nothing`: no error
--- is ambiguous. `keeps_partial`: commit after an error too, as OR FAIL requires
--- @tparam function work called with `conn`, the scope and `...`; returns a result, or nil and an
--- error
--- @return the result, or nil and the error
-function savepoints.run(conn, mode, work, ...)
+local function run(conn, mode, work, ...)
   local scope, refused = savepoints.open(conn, mode.begin, mode.inside)
   if scope == nil then return nil, refused end
   local result, err = work(conn, scope, ...)
@@ -169,6 +162,18 @@ function savepoints.run(conn, mode, work, ...)
   savepoints.undo(conn, scope)
   if scope ~= TRANSACTION or mode.changes_nothing then return nil, err end
   return nil, confirm_failure(conn, err)
+end
+
+--- Runs a function in a transaction or a savepoint, as a step of a call. Commits if it succeeds
+-- before the call's deadline, and otherwise rolls back.
+-- @tparam table conn
+-- @tparam table mode `begin` and `inside` are the arguments of `open`. `changes_nothing`: no error
+-- is ambiguous. `keeps_partial`: commit after an error too, as OR FAIL requires
+-- @tparam function work called with `conn`, the scope and `...`; returns a result, or nil and an
+-- error
+-- @return the result, or nil and the error
+function savepoints.run(conn, ...)
+  return cleanup.on_close(conn.abandon_transaction, run, conn, ...)
 end
 
 return savepoints

@@ -2,6 +2,7 @@
 -- @module dqlite.client.script
 
 local calls = require "dqlite.client.calls"
+local cleanup = require "dqlite.util.cleanup"
 local errors = require "dqlite.error"
 local lifecycle = require "dqlite.client.lifecycle"
 local options = require "dqlite.config.options"
@@ -87,7 +88,7 @@ function script.run(conn, text, list, opts)
   if wrong then return lifecycle.reject(conn, wrong) end
   local ready, err = lifecycle.begin_with(conn, text, settings)
   if not ready then return lifecycle.reject(conn, err) end
-  return lifecycle.finish(conn, run_all(conn, list))
+  return lifecycle.finish(conn, cleanup.on_close(conn.abandon_transaction, run_all, conn, list))
 end
 
 return script

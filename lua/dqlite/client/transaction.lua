@@ -92,6 +92,15 @@ function Level:finish()
   self.state = "ended"
 end
 
+-- Lua 5.4 closes the fourth value of a generic `for` on every exit, and unlike `<close>` that
+-- compiles in all versions. Only coroutine.close leaves it during BEGIN or inside transaction(fn).
+function Level:__close(err)
+  local conn = self.conn
+  local is_unfinished = self.scoped and conn.level == self
+    or not self.scope and conn.channel:user() == self.owner
+  if is_unfinished and err == nil then conn:abandon_transaction() end
+end
+
 -- True if a nested transaction is running inside the level.
 local function has_nested(level)
   local inner = level.conn.level
@@ -305,14 +314,17 @@ end
 --- See Connection:transaction.
 -- @local
 function transaction.run(conn, fn, opts)
-  lifecycle.check_may_nest(conn)
+  lifecycle.check_usable(conn)
   if type(fn) ~= "function" then
     errors.misuse("a transaction requires a function, not a " .. type(fn))
   end
   local settings = options.transaction(opts)
-  local level, err = enter(new_level(conn, settings.mode, true), settings.mode)
-  if not level then return lifecycle.reject(conn, err) end
-  return leave(conn, level, settings, pcall(fn, conn.public))
+  local level = new_level(conn, settings.mode, true)
+  for _ in type, level, nil, level do -- luacheck: ignore 512 (see Level:__close)
+    local entered, err = enter(level, settings.mode)
+    if not entered then return lifecycle.reject(conn, err) end
+    return leave(conn, level, settings, pcall(fn, conn.public))
+  end
 end
 
 -- ---- the handle that conn:begin returns ----
@@ -344,6 +356,7 @@ end
 -- @local
 function transaction.begin(conn, mode)
   local level = check_no_level(conn, "begin")
+  if conn.began_by then lifecycle.check_owner(conn) end
   local settings = options.transaction { mode = mode }
   local _, surely_open = conn.core:transaction()
   if level or surely_open and conn.channel.stream then
@@ -351,9 +364,11 @@ function transaction.begin(conn, mode)
   end
   level = new_level(conn, settings.mode, false)
   local handle = classes.public(level, Transaction, {})
-  local entered, err = enter(level, settings.mode)
-  if not entered then return nil, err end
-  return handle
+  for _ in type, level, nil, level do -- luacheck: ignore 512 (see Level:__close)
+    local entered, err = enter(level, settings.mode)
+    if not entered then return nil, err end
+    return handle
+  end
 end
 
 --- Commits. If the server rejects the COMMIT, the transaction stays open and must be rolled back.

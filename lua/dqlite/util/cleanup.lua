@@ -2,7 +2,7 @@
 -- call.
 -- @module dqlite.util.cleanup
 
-local getmetatable, setmetatable = getmetatable, setmetatable
+local getmetatable, setmetatable, type = getmetatable, setmetatable, type
 local running = coroutine.running
 local new_proxy = require "dqlite.util.platform".newproxy -- Lua 5.1 has no __gc for tables
 local has_coroutine_close = rawget(coroutine, "close") ~= nil -- from Lua 5.4 on
@@ -32,25 +32,25 @@ function CloseHandler.__close(handler, err)
   if handler.is_open and err == nil then handler.on_close(handler[1]) end
 end
 
-local function call_once(handler)
-  return true, handler.fn(handler[1], handler[2], handler[3], handler[4])
+local function returned(handler, ...)
+  handler.is_open = false
+  return ...
 end
 
 --- Calls `fn`, and calls `on_close` if the coroutine is closed in the meantime, in which case the
 -- code after the call never runs.
 -- @tparam function on_close receives the first argument of `fn`; must not wait
 -- @tparam function fn
--- @param ... up to four arguments for `fn`
--- @return up to three results of `fn`
+-- @param ... the arguments of `fn`
+-- @return the results of `fn`
 function cleanup.on_close(on_close, fn, ...)
   local _, is_main = running()
   if is_main or not has_coroutine_close then return fn(...) end
-  local handler = setmetatable({ is_open = true, on_close = on_close, fn = fn, ... }, CloseHandler)
+  local handler = setmetatable({ is_open = true, on_close = on_close, (...) }, CloseHandler)
   -- This loop runs once. Lua 5.4 closes the fourth value of a generic `for` on every exit, and
   -- unlike `<close>` this syntax also compiles in older versions.
-  for _, first, second, third in call_once, handler, nil, handler do -- luacheck: ignore 512
-    handler.is_open = false
-    return first, second, third
+  for _ in type, handler, nil, handler do -- luacheck: ignore 512
+    return returned(handler, fn(...))
   end
 end
 

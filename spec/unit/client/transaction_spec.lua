@@ -383,50 +383,11 @@ describe("a transaction in a coroutine", function()
     assert.same({ WRITE }, server.applied)
   end)
 
-  describe("from `begin`", function()
-    local conn, server, owner
-
-    local function begin_and(continue)
-      conn, server = open()
-      owner = coroutine.create(function()
-        assert(conn:begin())
-        continue()
-      end)
-      assert(coroutine.resume(owner))
-    end
-
-    local function nest()
-      assert(conn:transaction(write))
-      assert(conn:atomic { { WRITE } })
-    end
-
-    it("takes only plain statements from others while its coroutine is suspended", function()
-      begin_and(function()
-        coroutine.yield()
-        nest()
-      end)
-      for _, db in ipairs { conn, conn:strict() } do
-        raises("another coroutine's transaction", function() db:transaction(write) end)
-        raises("another coroutine's transaction", function() db:atomic { { WRITE } } end)
-      end
-      assert(write(conn))
-      assert(coroutine.resume(owner))
-      assert(conn:commit())
-      assert.same({ WRITE, WRITE, WRITE }, server.applied)
-    end)
-
-    it("can be continued once its coroutine has ended, or by one that it resumes", function()
-      begin_and(function() coroutine.wrap(nest)() end)
-      nest()
-      assert(conn:commit())
-      assert.equal(4, #server.applied)
-    end)
-
-    it("does not hide from others that the connection is lost", function()
-      begin_and(coroutine.yield)
-      state_of(conn).channel:fail("closed", "it was lost")
-      fails(CLOSED, conn:transaction(write))
-    end)
+  it("does not hide from others that the connection is lost", function()
+    local conn = open()
+    assert(coroutine.wrap(function() return conn:begin() end)())
+    state_of(conn).channel:fail("closed", "it was lost")
+    fails(CLOSED, conn:transaction(write))
   end)
 
   -- In Lua 5.1, strict calls run in helper coroutines.

@@ -145,8 +145,7 @@ static bool can_use_fast_path(lua_State *L, const struct dql_session *s)
   if (s->transport.sock && s->transport.sock->fd < 0) return false;
   if (is_inherited(s)) return false;
   if (dqc_session_outstanding(&s->core)) return false;
-  if (s->transaction.scope == DQL_SCOPE_FUNCTION && s->transaction.owner != L)
-    return false;
+  if (s->transaction.owner && s->transaction.owner != L) return false;
   if (s->call.deadline <= s->call.started_at) return false;
   lua_Number idle = s->call.started_at - s->transport.last_activity;
   if (idle > IDLE_CHECK_SECONDS) {
@@ -172,7 +171,7 @@ static bool needs_preflight(const struct dql_session *s, uint32_t flags)
 {
   if (s->call.skips_preflight) return false;
   if (!(flags & DQL_PLAIN) || may_need_barrier(s, flags)) return true;
-  if (s->transaction.scope == DQL_SCOPE_NONE) return false;
+  if (!s->transaction.has_level) return false;
   return s->transaction.state != DQL_TX_OPEN || flags & DQL_CONTROLS ||
          s->transaction.is_inspected ||
          (s->transaction.is_read_only && flags & DQL_WRITES);

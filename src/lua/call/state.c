@@ -372,20 +372,16 @@ static int session_set_internal(lua_State *L)
   return 0;
 }
 
-/* set_scope(kind, is_read_only, is_inspected): records which API opened the current
- * transaction. `kind` is "handle" for a transaction object, "function" for
- * transaction(fn), or nil for neither. With "function", only the calling
- * coroutine may use the connection. */
+/* set_scope(owner, has_level, is_read_only, is_inspected): sets the fields of
+ * struct dql_transaction. The caller must keep the coroutine `owner` alive, or
+ * a new one could get its address. */
 static int session_set_scope(lua_State *L)
 {
   struct dql_session *s = dql_session_of(L);
-  const char *kind = luaL_optstring(L, 2, "");
-  s->transaction.scope = DQL_SCOPE_NONE;
-  if (kind[0] == 'h') s->transaction.scope = DQL_SCOPE_HANDLE;
-  if (kind[0] == 'f') s->transaction.scope = DQL_SCOPE_FUNCTION;
-  s->transaction.owner = L; /* compared, but never dereferenced */
-  s->transaction.is_read_only = lua_toboolean(L, 3);
-  s->transaction.is_inspected = lua_toboolean(L, 4);
+  s->transaction.owner = lua_tothread(L, 2);
+  s->transaction.has_level = lua_toboolean(L, 3);
+  s->transaction.is_read_only = lua_toboolean(L, 4);
+  s->transaction.is_inspected = lua_toboolean(L, 5);
   return 0;
 }
 

@@ -74,19 +74,15 @@ enum dql_transaction_state {
   DQL_TX_OPEN
 };
 
-/* The API through which the program opened the transaction: a transaction
- * object, or transaction(fn). */
-enum dql_scope { DQL_SCOPE_NONE, DQL_SCOPE_HANDLE, DQL_SCOPE_FUNCTION };
-
 /* What the client knows about the connection's transaction. Lua sets it
  * through the methods in call/state.c, and call/result.c updates `state` after
  * each successful BEGIN, COMMIT, etc. */
 struct dql_transaction {
   uint8_t state; /* enum dql_transaction_state */
-  uint8_t scope; /* enum dql_scope */
+  bool has_level; /* it was opened by begin() or transaction(fn) */
   bool is_read_only;
   bool is_inspected; /* every statement needs the preflight checks */
-  const void *owner; /* for DQL_SCOPE_FUNCTION, the coroutine that runs fn */
+  const void *owner; /* if set, Lua checks the calls of other coroutines */
   const void *began_in; /* the coroutine that sent BEGIN (call/lock_wait.c) */
   /* The coroutine that took the write lock or last wrote; NULL if none has.
    * Valid only while a transaction is open. */
