@@ -74,7 +74,9 @@ local function fail(self, err)
   local known = errors.is_error(err) and err or nil
   self.failure = known
   if not known then return nil, err end
-  return nil, tostring(err), known.code, known.name
+  local message = tostring(err)
+  if not known.code then message = message:gsub("max_message_size", "max_packet_size") end
+  return nil, message, known.code, known.name
 end
 
 -- ---- state checks ----

@@ -524,6 +524,12 @@ describe("resty.dqlite, on one node,", function()
         return shared, assert(db:read_result())[1].a, select(2, conn:fetch(sql)).kind]])
     end)
 
+    it("a row above max_packet_size fails with an error that names it", function()
+      assert.matches("a row of the result is larger than max_packet_size", run [[
+        db = support.open { max_packet_size = 65536 }
+        return (select(2, db:query "SELECT zeroblob(100000)"))]][1])
+    end)
+
     it("strings that hold no valid number are refused", function()
       assert.same({ "option 'port' must be a number", "option 'port' must be a whole number",
         "option 'pool_size' must be a positive whole number",

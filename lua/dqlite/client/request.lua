@@ -175,7 +175,7 @@ handlers[wants.REFUSAL] = function(conn, _, kind, reason, stmt)
 end
 
 -- Closes the connection, and returns the error for a statement whose response will never arrive.
-local function fail_connection(conn, kind, reason, stmt)
+local function fail_connection(conn, kind, reason, stmt, cause)
   local channel, is_risky = conn.channel, false
   -- The statement cannot have crashed the node if the client gave up first or never sent it.
   local is_unrelated = not channel.stream or channel.is_half_open or conn.core:is_unsent()
@@ -186,17 +186,22 @@ local function fail_connection(conn, kind, reason, stmt)
     local info = request.info(conn, stmt)
     is_risky = conn.lease and info and info.returning and not conn.core:is_guarded()
   end
-  return channel:fail(kind, reason, error_context(conn, stmt, is_risky))
+  return channel:fail(kind, reason, error_context(conn, stmt, is_risky), cause)
 end
+
+local OVERSIZED = "a row of the result is larger than max_message_size: raise that option, or"
+  .. " select less, as with substr()"
 
 handlers[LOST] = function(conn, _, kind, reason, stmt)
   if not kind then return DONE, nil, conn.channel:closed_error() end -- nothing was sent
+  local cause = kind == "oversized" and { name = kind } or nil
+  if cause then kind, reason = "protocol", OVERSIZED end
   local is_complete, value = core.completed_result(conn.core)
   if is_complete then -- the result arrived; only responses to the library's own requests were lost
     conn.channel:fail(kind == "misuse" and "closed" or kind, reason)
     return DONE, value
   end
-  if kind ~= "misuse" then return DONE, nil, fail_connection(conn, kind, reason, stmt) end
+  if kind ~= "misuse" then return DONE, nil, fail_connection(conn, kind, reason, stmt, cause) end
   -- The call was resumed in a forked child, or by something other than its event loop.
   reason = fork.refusal(conn.channel.process, "the connection") or reason
   conn.channel:fail_foreign_resume(error_context(conn, stmt))

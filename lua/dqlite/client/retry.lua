@@ -36,6 +36,7 @@ end
 -- @treturn boolean
 function retry.is_in_doubt(err)
   return errors.is_error(err) and err.fatal and not is_retryable(err)
+    and errors.cause_of(err) ~= "oversized"
 end
 
 --- Returns true if a transaction was rolled back and can be retried from the start.

@@ -399,6 +399,7 @@ local function run_or_stale(self, entry, read)
   if not is_leader_up(self, entry, read) then return entry.value end
   local value, err = run(self, entry, read, new_fallback_call(read, read.timeout))
   if err == nil then return value end
+  if errors.cause_of(err) == "oversized" then return nil, err end
   if err.fatal or err.kind == "timeout" then return entry.value end
   return nil, err
 end

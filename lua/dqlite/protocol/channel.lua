@@ -174,6 +174,7 @@ function Channel:fail(kind, reason, about, cause)
   if not write and errors.cause_of(err) == "revoked" then
     err = errors.with(err, { kind = "value", retryable = false }) -- no other node is tried
   end
+  if errors.cause_of(err) == "oversized" then err = errors.with(err, { retryable = false }) end
   if is_inherited(self) then
     self:close(err)
     return err

@@ -53,7 +53,8 @@ int dql_want_lost(lua_State *L, struct dql_session *s, int rc)
   int cause = errno;
   const char *kind = "closed", *text = "the server closed the connection";
   if (rc == DQC_ENOMEM) return luaL_error(L, "not enough memory");
-  if (rc == DQC_EPROTO || rc == DQC_ETOOBIG) kind = "protocol";
+  if (rc == DQC_EPROTO) kind = "protocol";
+  if (rc == DQC_ETOOBIG) kind = "oversized";
   if (s->core.status) {
     text = s->core.reason;
   } else if (rc == DQC_ETIMEOUT) {

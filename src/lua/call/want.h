@@ -26,7 +26,8 @@ enum dql_want {
    * a message. */
   DQL_WANT_REFUSAL,
   /* The connection is lost. Values: the error kind and a message, or none if
-   * it was already lost before this statement. */
+   * it was already lost before this statement. The kind "oversized" means
+   * that a frame exceeded max_message_size. */
   DQL_WANT_LOST
 };
 
