@@ -30,7 +30,7 @@
 -- * "not_leader": the node is no longer the leader
 -- * "no_leader": no leader was found
 -- * "policy": refused by an option, such as `redirect`
--- * "pool": no connection became free, or the pool is closed
+-- * "pool": no connection became free, or the pool is overloaded or closed
 -- * "value": a value or an address cannot be sent, or the client certificate is unusable or revoked
 -- * "unsupported": the server or libdqlite does not support the operation
 -- * "exists": the node to be added is already a member

@@ -33,6 +33,20 @@ describe("under nginx", function()
           ngx.say(second, " ", err.kind, " ", err.retryable)
           first:close()
           ngx.say(connect(opts):fetchval "SELECT 'room'")]],
+        ["= /overload"] = [[
+          local pool = assert(require "dqlite".create_pool(require "spec_where",
+            { max_size = 2, timeout = 1 }))
+          local refused, served_since = 0, 0
+          local function call()
+            local done, err = pool:transaction(function() ngx.sleep(0.02) end, { mode = "read" })
+            if done and refused > 0 then served_since = served_since + 1 end
+            if err and err.message:find "overloaded" then refused = refused + 1 end
+          end
+          repeat
+            for _ = 1, 4 do ngx.thread.spawn(call) end
+            ngx.sleep(0.01)
+          until refused >= 200 and served_since >= 200
+          ngx.print "it refuses and serves"]],
         ["= /queue"] = [[
           local connect = require "spec_connect"
           local first = assert(connect { pool_size = 1, backlog = 1 })
@@ -99,6 +113,10 @@ describe("under nginx", function()
 
   it("as many requests as `backlog` says can wait for a connection", function()
     assert.equal("before\nafter 1\n", get "/queue")
+  end)
+
+  it("an overloaded pool needs no `backlog` to keep serving", function()
+    assert.equal("it refuses and serves", get "/overload")
   end)
 
   it("the holder of the write lock can read through a full pool", function()

@@ -53,6 +53,7 @@ end
 --- Enqueues a queued call on the connection. One that is late or invalid returns to its caller.
 function Exchange:send(entry)
   if entry.call.deadline <= self.since then return self.queue:finish(entry, "again") end
+  if entry.meter and self.queue:shed(entry) then return end
   local conn, n = self:configure(entry), self.sent + 1
   self.entries[n] = entry -- first, because this may fail to allocate
   local in_doubt, err

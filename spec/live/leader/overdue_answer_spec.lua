@@ -66,6 +66,7 @@ local function in_transaction(method, ...)
   return function(conn)
     assert(conn:begin())
     assert(conn:execute(INSERT))
+    state_of(conn):set_owner(false) -- another coroutine makes the call
     return make(conn)
   end
 end

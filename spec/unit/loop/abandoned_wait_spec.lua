@@ -34,8 +34,11 @@ describe("rows that a coroutine waits for when the connection ends", function()
   it("raise an error in that coroutine, and are drained by the loop", function()
     dqlite.run(function()
       local conn = assert(dqlite.connect(server.address))
-      local tx = assert(conn:begin())
-      local reader = dqlite.spawn(function() return conn:fetch(ALL) end)
+      local tx
+      local reader = dqlite.spawn(function()
+        tx = assert(conn:begin())
+        return conn:fetch(ALL)
+      end)
       eventually("the server is asked", function() return peer end)
       -- as `local tx <close>` does in a coroutine that is closed
       table.sort({ 1, 2 }, function()

@@ -1,0 +1,212 @@
+-- A pool that gets more calls than it can serve (docs/pools.md, "Overload"), on a virtual loop.
+-- Tags: #waits
+local dqlite = require "dqlite"
+local execute_urgent = require "dqlite.pool.calls".execute_urgent
+local fake = require "spec.support.fake"
+local guarded = require "spec.support.fake.guarded"
+local network = require "spec.support.fake.network"
+local virtual_loop = require "spec.support.virtual_loop"
+
+local TIMEOUT, SIZE, WRITE = 2, 4, "DELETE FROM t"
+local REFUSAL = "the pool is overloaded, so the call could not have finished in time"
+
+describe("a pool", function()
+  local world, pool, response_seconds, busy_until
+
+  -- The node sends one response at a time.
+  local function with_pool(scenario)
+    world, response_seconds, busy_until = virtual_loop.new(1), 0, 0
+    local net = network.new(world)
+    net.latency = 0.0001
+    function net.any() return guarded(fake.server()) end
+    function net.arrival()
+      busy_until = math.max(busy_until, world.time) + response_seconds
+      return busy_until
+    end
+    world:spawn(function()
+      pool = assert(dqlite.create_pool(fake.ADDRESS,
+        { loop = world.loop, max_size = SIZE, min_size = SIZE, timeout = TIMEOUT }))
+      scenario()
+      world.stopped = true
+    end)
+    assert(world:run(1e7) or world.stopped, "the scenario does not end")
+    assert.same({}, world.errors)
+  end
+
+  local function read() return pool:fetchval "SELECT 1" end
+  local function write() return pool:execute(WRITE) end
+
+  local function transaction(seconds, mode)
+    local function work(conn)
+      world.loop.sleep(seconds)
+      return conn:fetchval "SELECT 1"
+    end
+    return function() return pool:transaction(work, { mode = mode }) end
+  end
+
+  -- Starts calls at a steady rate. Returns the counts of their outcomes, which keep changing.
+  local function offer(call, rate, seconds)
+    local counts = { served = 0, refused = 0, failed = 0 }
+    local function count()
+      local began = world.time
+      local done, err = call()
+      local is_refused = not done and err.message == REFUSAL and world.time - began < 0.01
+      local outcome = done and "served" or is_refused and "refused" or "failed"
+      counts[outcome] = counts[outcome] + 1
+    end
+    for _ = 1, rate * seconds do
+      world:spawn(count)
+      world.loop.sleep(1 / rate)
+    end
+    return counts
+  end
+
+  local function assert_all_served(counts)
+    world.loop.sleep(TIMEOUT)
+    assert.same({ 0, 0 }, { counts.refused, counts.failed })
+  end
+
+  -- The name, the call, the node's time for a response, and the calls per second that fit.
+  local LOADS = {
+    { "reads", read, 0.002, 500 },
+    { "writes", write, 0.002, 500 },
+    { "transactions", transaction(0.04, "deferred"), 0, 100 },
+    { "read transactions", transaction(0.05, "read"), 0, 100 },
+  }
+
+  for _, each in ipairs(LOADS) do
+    local name, call, seconds, capacity = each[1], each[2], each[3], each[4]
+
+    local function with_load(scenario)
+      with_pool(function()
+        assert(call())
+        response_seconds = seconds
+        scenario()
+      end)
+    end
+
+    for _, factor in ipairs { 1.5, 4 } do
+      it(("keeps its rate under %g times too many %s"):format(factor, name), function()
+        with_load(function()
+          offer(call, factor * capacity, 2 * TIMEOUT)
+          local counts = offer(call, factor * capacity, 2 * TIMEOUT)
+          world.loop.sleep(TIMEOUT)
+          assert.is_true(counts.served >= 0.8 * capacity * 2 * TIMEOUT, counts.served)
+          assert.is_true(counts.failed < counts.refused / 5, counts.failed)
+          assert_all_served(offer(call, capacity / 2, TIMEOUT))
+        end)
+      end)
+    end
+
+    it(("serves a burst of %s that fits, also after a slow overload"):format(name), function()
+      with_load(function()
+        response_seconds = seconds + 0.002
+        assert.is_true(offer(call, 2 * capacity, 3 * TIMEOUT).refused > 0)
+        world.loop.sleep(3 * TIMEOUT)
+        response_seconds = seconds
+        assert_all_served(offer(call, 10 * capacity, 0.08 * TIMEOUT))
+      end)
+    end)
+
+    it(("refuses no %s during a pause of the node, or after it"):format(name), function()
+      with_load(function()
+        local pause = (call == write and 0.6 or 0.75) * TIMEOUT -- a batch needs more of its time
+        world:after(TIMEOUT, function() busy_until = world.time + pause end)
+        assert_all_served(offer(call, 0.6 * capacity, 4 * TIMEOUT))
+      end)
+    end)
+
+    it(("refuses no %s after an outage that outlasts them"):format(name), function()
+      with_load(function()
+        busy_until = world.time + 3 * TIMEOUT
+        offer(call, capacity / 5, 3.5 * TIMEOUT)
+        assert_all_served(offer(call, capacity / 2, TIMEOUT))
+      end)
+    end)
+  end
+
+  it("keeps its rate if a full batch of writes would outlast their timeout", function()
+    with_pool(function()
+      assert(write())
+      response_seconds = 0.01
+      offer(write, 200, 2 * TIMEOUT)
+      local counts = offer(write, 200, 2 * TIMEOUT)
+      world.loop.sleep(TIMEOUT)
+      assert.is_true(counts.served >= 0.8 * 100 * 2 * TIMEOUT, counts.served)
+    end)
+  end)
+
+  it("keeps its rate if each call needs half of its timeout", function()
+    with_pool(function()
+      local call = transaction(TIMEOUT / 2, "deferred")
+      offer(call, 3 * SIZE, 4 * TIMEOUT)
+      local served = offer(call, 3 * SIZE, 10).served
+      assert.is_true(served >= 0.8 * SIZE * 10, served)
+    end)
+  end)
+
+  it("serves quick calls that have queued behind several rounds of slow ones", function()
+    with_pool(function()
+      for _ = 1, 4 * SIZE do world:spawn(transaction(0.15 * TIMEOUT, "deferred")) end
+      assert_all_served(offer(transaction(0.001, "deferred"), 100, TIMEOUT))
+    end)
+  end)
+
+  it("does not take the rate of a light load for its limit", function()
+    with_pool(function()
+      response_seconds = 0.002
+      world:after(1, function() busy_until = world.time + 0.6 * TIMEOUT end)
+      function pool.reads.pays_off() return true end
+      local is_over = false
+      for _ = 1, 2 do world:spawn(function() repeat read() until is_over end) end
+      offer(read, 50, 2 * TIMEOUT)
+      response_seconds = 0.0002
+      assert_all_served(offer(read, 50000, 0.05))
+      is_over = true
+    end)
+  end)
+
+  describe("that is overloaded", function()
+    local slow = transaction(0.04, "deferred")
+
+    local function while_overloaded(scenario)
+      with_pool(function()
+        world:spawn(function() offer(slow, 300, 10 * TIMEOUT) end)
+        world.loop.sleep(2 * TIMEOUT)
+        scenario()
+      end)
+    end
+
+    it("refuses with a retryable error, and lets others run if the caller repeats it", function()
+      while_overloaded(function()
+        local before = pool:stats().timeouts
+        local err
+        repeat err = select(2, slow()) until err
+        assert.same({ "pool", REFUSAL, true }, { err.kind, err.message, err.retryable })
+        assert.is_true(pool:stats().timeouts > before)
+        local began = world.time
+        assert.is_nil(pool:transaction(error, { timeout = 0.5 }))
+        assert.is_true(world.time > began)
+      end)
+    end)
+
+    it("serves urgent calls first, and reads, and calls with a longer timeout", function()
+      while_overloaded(function()
+        for _ = 1, 10 do
+          assert(execute_urgent(pool, 0.2, WRITE, {}))
+          assert(read())
+        end
+        assert(pool:transaction(function() end, { timeout = 2 * TIMEOUT }))
+      end)
+    end)
+
+    it("does not refuse the nested call of a caller that has a connection", function()
+      while_overloaded(function()
+        local function nested()
+          return pool:with(function() return true end, { timeout = 0.9 * TIMEOUT })
+        end
+        assert(pool:with(nested, { timeout = 2 * TIMEOUT }))
+      end)
+    end)
+  end)
+end)
