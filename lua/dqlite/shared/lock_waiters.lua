@@ -24,12 +24,12 @@ local waiters = { PREFIX = "dqlite.waiters:" }
 --- A caller's entry. Its key is the caller's mark, and its value is when it began to wait.
 ---@class dqlite.WaiterListing
 ---@field dict string|userdata
----@field written_at number?
+---@field listed_at number?
 
 ---@param name string the lock's
 ---@return dqlite.WaiterListing
 function waiters.new_listing(name)
-  return { dict = dict_table.string(waiters.PREFIX .. name) }
+  return { dict = dict_table.string(waiters.PREFIX .. name), listed_at = nil }
 end
 
 --- Returns when a caller should try again. Those ahead of it may all give up, so a long pause is
@@ -41,8 +41,8 @@ end
 ---@return number time on the loop's clock
 function waiters.next_attempt(listing, lock, began, opts)
   local pool, now = lock.pool, lock.loop.now()
-  if not listing.written_at or now >= listing.written_at + MAX_PAUSE_SECONDS then
-    listing.written_at = now
+  if not listing.listed_at or now >= listing.listed_at + MAX_PAUSE_SECONDS then
+    listing.listed_at = now
     pool:execute(ADD, { listing.dict, lock.mark, now - began, ENTRY_SECONDS }, opts)
   end
   local ahead = pool:fetchval(COUNT_AHEAD, { listing.dict, lock.mark }, opts) or 0
