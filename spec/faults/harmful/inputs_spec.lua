@@ -324,9 +324,7 @@ describe("a guarded node", function()
     end)
 
     it("but not plain ones, nor what only looks like them", function()
-      local values = {}
-      for i = 1, 32766 do values[i] = i end
-      assert(conn:execute(delete("?", 32766), values))
+      assert.equal(32766, plain.request(raw, "PREPARE", { sql = delete("?", 32766) }).params)
       assert(conn:execute(delete("':a%d'", 32000)))
     end)
   end)
