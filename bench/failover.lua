@@ -45,7 +45,7 @@ local function dqlite_starter(variables)
     assert(pool:execute "CREATE TABLE t (key PRIMARY KEY, value)")
     local function write()
       if options.reads then pool:fetchval "SELECT value FROM t" end
-      return pool:execute("REPLACE INTO t VALUES (1, ?)", now(),
+      return pool:execute("REPLACE INTO t VALUES (1, ?)", { now() },
         dqlite.options { idempotent = true })
     end
     return machine_at[assert(cluster:leader()).address], write, function() pool:close(0) end
