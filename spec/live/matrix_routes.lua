@@ -36,14 +36,14 @@ local function strict(open)
   return function(...) return open(...):strict() end
 end
 
--- Positional parameters are passed individually and as a table in turn.
+-- A single value is passed alone and in a table in turn.
 local function arguments(step)
   local values, method = step.values, step.call.name
   local list = { values }
   if method == "executemany" then
     list = { { values } }
-  elseif method == "script" or step.number % 2 == 0 and (values[1] or not next(values)) then
-    list = { unpack(values) }
+  elseif method == "script" or step.number % 2 == 0 and (#values == 1 or not next(values)) then
+    list = { values[1] }
   end
   list[#list + 1] = step.options
   return unpack(list)
