@@ -15,6 +15,7 @@ local EXCEPTIONS = {
   { "lua/dqlite/session.lua", "rows", "C makes the messages" },
   { "lua/dqlite/session.lua", "response.rows", "likewise" },
   { "lua/dqlite/shared/dict.lua", "row", "C makes the rows" },
+  { "lua/dqlite/shared/migration_history.lua", "record", "likewise" },
   { "lua/dqlite/loop/", "wait", "the parts of a scheduler share what stands for a coroutine" },
   { "lua/dqlite/loop/", "last", "a wait" },
   { "lua/dqlite/loop/", "loop", "each layer of a loop adds its functions" },

@@ -35,7 +35,8 @@ end
 -- Returns a copy of the options `base`, overridden by each table in `...` and then by `database`.
 -- The first value in `...` may be LuaSQL's `locktimeout`, which must also fit into a call's time.
 local function with_options(base, database, ...)
-  local settings, lock_ms = check.copy(base, options.CLUSTER), tonumber((...) or "")
+  local settings, lock_ms = {}, tonumber((...) or "")
+  for name, value in pairs(check.copy(base, options.CLUSTER)) do settings[name] = value end
   if lock_ms then settings.busy_timeout = math.max(lock_ms, 0) / 1000 end
   for i = 1, select("#", ...) do
     local given = select(i, ...)
