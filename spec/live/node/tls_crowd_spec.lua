@@ -32,7 +32,7 @@ end
 
 -- Sends bytes, and perhaps the end of the stream. `reply` becomes the first bytes, or "".
 local function send(address, bytes, hangs_up)
-  local socket, client = uv.new_tcp(), {}
+  local socket, client = uv.new_tcp(), { is_sent = false, reply = nil }
   local function on_sent() client.is_sent = true end
   socket:connect("127.0.0.1", tonumber(address:match "%d+$"), function()
     socket:write(bytes, not hangs_up and on_sent or nil)
@@ -96,7 +96,7 @@ describe("a crowd of TLS clients", function()
   end)
 
   it("gets no handshake after it has hung up", function()
-    local hello, gone, waiting = client_hello(options()), nil, nil
+    local hello, gone, waiting = client_hello(options()), {}, {}
     leashed.without({ tonumber(subprocess.output_of("LD_PRELOAD= pgrep -P " .. node.pid)) },
       function() gone, waiting = send(address, hello, true), send(address, hello, false) end)
     eventually("both have a reply", function()
