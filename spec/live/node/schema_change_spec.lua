@@ -281,7 +281,7 @@ describe("a prepared search with LIKE ? through a view or a CTE", function()
     int sqlite3_exec(sqlite3 *db, const char *sql, sqlite3_callback row, void *data, char **error)
     {
       __typeof__(&sqlite3_exec) real = dlsym(dlopen("libsqlite3.so.0", RTLD_LAZY), "sqlite3_exec");
-      if (sql && strncmp(sql, "EXPLAIN ", 8) == 0) puts("EXPLAIN");
+      if (sql && strncmp(sql, "EXPLAIN ", 8) == 0 && strstr(sql, "LIKE")) puts("EXPLAIN");
       return real(db, sql, row, data, error);
     }]]
 
