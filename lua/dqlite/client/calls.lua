@@ -121,6 +121,7 @@ end
 -- @param ... the statement, and its parameters
 -- @return the response, or nil and the error
 function calls.run(conn, name, info, ...)
+  if info.begins then conn:claim_transaction() end
   local wrap, err = calls.must_wrap(conn, info)
   if wrap == nil then return nil, err end
   local may_undo = info.returning and calls.may_refuse_names(conn, name, info)

@@ -234,7 +234,7 @@ end
 function preflight.send(conn, info, ...)
   local ready, err = preflight.check(conn, info, ...)
   if not ready then return nil, err end
-  if info.begins then conn:claim_transaction() end
+  if info.begins then conn:monitor_transaction() end
   return preflight.ensure_consistency(conn, info)
 end
 

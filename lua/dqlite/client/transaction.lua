@@ -363,6 +363,7 @@ function transaction.begin(conn, mode)
     errors.misuse "begin: a transaction is already open: end it first, or nest conn:transaction"
   end
   level = new_level(conn, settings.mode, false)
+  conn:claim_transaction()
   local handle = classes.public(level, Transaction, {})
   for _ in type, level, nil, level do -- luacheck: ignore 512 (see Level:__close)
     local entered, err = enter(level, settings.mode)
