@@ -4,6 +4,7 @@ local dqlite = require "dqlite"
 local execute_urgent = require "dqlite.pool.calls".execute_urgent
 local fake = require "spec.support.fake"
 local guarded = require "spec.support.fake.guarded"
+local Meter = require "dqlite.pool.overload"
 local network = require "spec.support.fake.network"
 local virtual_loop = require "spec.support.virtual_loop"
 
@@ -136,6 +137,19 @@ describe("a pool", function()
     end)
   end)
 
+  it("skips late reads instead of losing its connection to their timeouts", function()
+    with_pool(function()
+      response_seconds = 0.002
+      local messages = {}
+      offer(function()
+        local done, err = read()
+        if err then messages[err.message] = true end
+        return done, err
+      end, 3000, 2 * TIMEOUT)
+      assert.same({ [REFUSAL] = true }, messages)
+    end)
+  end)
+
   it("keeps its rate if each call needs half of its timeout", function()
     with_pool(function()
       local call = transaction(TIMEOUT / 2, "deferred")
@@ -208,5 +222,44 @@ describe("a pool", function()
         assert(pool:with(nested, { timeout = 2 * TIMEOUT }))
       end)
     end)
+  end)
+end)
+
+describe("the meter of a pool", function()
+  local meter, slots, now
+  local loop = { now = function() return now end }
+
+  before_each(function()
+    now, slots = 0, { size = 1, idle_count = 0, acquires = 0 }
+    meter = Meter.new { slots = slots, settings = { timeout = 1 } }
+    for _ = 1, 100 do meter:add(now) end
+  end)
+
+  -- Serves a call every `gap` seconds, after it has waited for `wait` seconds.
+  local function serve(gap, wait, has_slot, checkouts)
+    for _ = 1, 50 do
+      now, slots.acquires = now + gap, slots.acquires + checkouts
+      meter:add(now):remove({ loop = loop, began = now - wait, slot = has_slot,
+        call = { began = now - wait, deadline = now - wait + 1 } }, true)
+    end
+  end
+
+  it("measures a sender only while it is behind", function()
+    serve(0.05, 0.6, false, 0)
+    assert.near(20, meter.rate, 0.1)
+    serve(0.05, 0.01, false, 0)
+    assert.equal(math.huge, meter.rate)
+  end)
+
+  it("measures nothing while no connection works", function()
+    serve(0.05, 0.6, true, 0)
+    assert.equal(math.huge, meter.rate)
+  end)
+
+  it("refuses no new call that needs much of its time", function()
+    serve(0.05, 0.6, true, 1)
+    assert.is_true(meter:refuses({ deadline = now + 1 }, now))
+    serve(0.4, 0.6, true, 1)
+    assert.is_false(meter:refuses({ deadline = now + 1 }, now))
   end)
 end)
