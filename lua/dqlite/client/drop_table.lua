@@ -43,7 +43,7 @@ local function find_affected(conn, scanned)
   local schema, err = schema_of(conn, scanned)
   if err then return nil, err end
   local query = ACTIONS_SQL:gsub("SCHEMA", schema .. ".sqlite_schema")
-  local keys, failed = conn:fetchall(query, { scanned.name, schema })
+  local keys, failed = conn:fetchall(query, { scanned.name, schema, n = 2 })
   for _, key in ipairs(keys or {}) do
     local found, broken = conn:fetchval(key[2])
     if found or broken then return found and key[1], broken end
