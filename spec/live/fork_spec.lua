@@ -79,12 +79,19 @@ live.each("after a fork", function(server)
     things.pool = assert(dqlite.create_pool(server.address,
       server:options { min_size = 2, max_size = 3 }))
     things.pooled = assert(things.pool:acquire())
-    things.tx = assert(things.begun:begin "read")
     things.next_row = things.conn:rows "SELECT a FROM t ORDER BY a"
     assert.equal(1, things.next_row().a)
   end)
 
   after_each(function() things.pool:close(0) end)
+
+  -- A transaction belongs to the coroutine that begins it, and before_each has its own.
+  local function example(name, fn)
+    it(name, function()
+      things.tx = assert(things.begun:begin "read")
+      fn()
+    end)
+  end
 
   -- Checks that everything continues where it was.
   local function verify_unharmed()
@@ -114,7 +121,7 @@ live.each("after a fork", function(server)
   end
 
   for name, use in pairs(USES) do
-    it("using an inherited object raises in the child before anything is sent: " .. name, function()
+    example("using an inherited object raises in the child, and sends nothing: " .. name, function()
       if not things.cluster.loop then assert(things.cluster:connect()):close() end
       subprocess.fork(function() verify_refused(name, use, things) end)
       verify_unharmed()
@@ -126,7 +133,7 @@ live.each("after a fork", function(server)
     ["a list"] = function() return { server.address } end,
     ["a cluster"] = function() return dqlite.cluster(server.address) end,
   } do
-    it("a pool works in every child until the parent uses it, if made from " .. source, function()
+    example("a pool works in each child until the parent uses it, made from " .. source, function()
       subprocess.fork(function() -- a parent that has the same loop as its children
         local nodes = where()
         assert(dqlite.connect(nodes, server:options()))
@@ -143,14 +150,14 @@ live.each("after a fork", function(server)
     end)
   end
 
-  it("the child cannot use a temporary database, even an unused one", function()
+  example("the child cannot use a temporary database, even an unused one", function()
     local pool = assert(dqlite.temporary { min_size = 0 })
     subprocess.fork(function() verify_pool_refused(pool) end)
     assert.equal(1, pool:fetchval "SELECT 1")
     pool:close()
   end)
 
-  it("the child can close what it has inherited without affecting the parent", function()
+  example("the child can close what it has inherited without affecting the parent", function()
     for _ = 1, 2 do
       subprocess.fork(function()
         assert.is_true(things.pooled:release())
@@ -168,7 +175,7 @@ live.each("after a fork", function(server)
     ["closes its connection"] = function(conn) conn:close() end,
     ["dies"] = function() end,
   } do
-    it("a child does not keep the write lock of a parent that " .. ending, function()
+    example("a child does not keep the write lock of a parent that " .. ending, function()
       local options = server:options { loop = "blocking" }
       local parent = fork.fork()
       if parent == 0 then
@@ -186,7 +193,7 @@ live.each("after a fork", function(server)
     end)
   end
 
-  it("__close in the child does not affect the parent", function()
+  example("__close in the child does not affect the parent", function()
     subprocess.fork(function()
       for _, each in ipairs { things.tx, things.stmt, things.conn, things.begun, things.raw,
         things.cluster, things.pooled, things.pool } do
@@ -197,7 +204,7 @@ live.each("after a fork", function(server)
     assert(things.tx:commit())
   end)
 
-  it("the child can collect what it has inherited without affecting the parent", function()
+  example("the child can collect what it has inherited without affecting the parent", function()
     for _ = 1, 2 do
       subprocess.fork(function()
         for i = #server.opened, 1, -1 do server.opened[i] = nil end
@@ -213,7 +220,7 @@ live.each("after a fork", function(server)
     ["that fails"] = "mine",
     ["that raises"] = "mine",
   } do
-    it("a transaction's function " .. ending .. " in the child does not end it", function()
+    example("a transaction's function " .. ending .. " in the child does not end it", function()
       local conn, pid = server:connect(), nil
       local ok, answer, err = pcall(conn.transaction, conn, function()
         assert(conn:execute "INSERT INTO t VALUES (4)")
@@ -233,7 +240,7 @@ live.each("after a fork", function(server)
   end
 
   for _, at in ipairs { 1, 2, 600 } do -- before anything was sent, and after many sets
-    it("a call that forks in the middle continues only in the parent: set " .. at, function()
+    example("a call that forks in the middle continues only in the parent: set " .. at, function()
       local i, pid = 0, nil
       local function sets()
         i = i + 1
@@ -250,7 +257,7 @@ live.each("after a fork", function(server)
     end)
   end
 
-  it("an answer under way reaches the parent, not the child", function()
+  example("an answer under way reaches the parent, not the child", function()
     local raw = things.raw
     assert(raw:send("QUERY_SQL", { sql = "SELECT 42" }))
     assert(raw.channel.stream:send(raw.channel.core, math.huge))
@@ -262,7 +269,7 @@ live.each("after a fork", function(server)
     verify_unharmed()
   end)
 
-  it("a child can open connections, also through a cluster object that the parent uses", function()
+  example("a child can open connections, even through the parent's cluster object", function()
     local text = subprocess.fork(function()
       local sums = {}
       for i, opts in ipairs { {}, { loop = "blocking" }, { direct = true } } do
@@ -281,7 +288,7 @@ live.each("after a fork", function(server)
     verify_unharmed()
   end)
 
-  it("a child of the child is a separate process, too", function()
+  example("a child of the child is a separate process, too", function()
     subprocess.fork(function()
       local conn = assert(dqlite.connect(server.address, server:options()))
       subprocess.fork(function()
@@ -294,7 +301,7 @@ live.each("after a fork", function(server)
     verify_unharmed()
   end)
 
-  it("a program that the process starts inherits none of its sockets", function()
+  example("a program that the process starts inherits none of its sockets", function()
     local fd = state_of(things.conn).channel.stream.sock:fd()
     local own = assert(io.popen "ls -l /proc/$PPID/fd")
     assert.truthy(own:read("*a"):find((" %d %%-> socket:"):format(fd)))
@@ -309,7 +316,7 @@ live.each("after a fork", function(server)
   end)
 
   if not live.is_concurrent then
-    it("coroutines that take turns in the parent do not run in the child", function()
+    example("coroutines that take turns in the parent do not run in the child", function()
       local blocking, tasks = require "dqlite.loop.backend.blocking",
         require "dqlite.loop.backend.blocking_tasks"
       eventually("no other coroutine is left", function() return tasks.count == 0 end)
@@ -354,7 +361,7 @@ live.each("after a fork", function(server)
   local REFUSING = { host = { "host" }, cqueues = { "luv", "cqueues" } }
 
   for _, loop in ipairs(REFUSING[live.loop] or { "luv" }) do
-    it("the loop cannot be used in the child: " .. loop, function()
+    example("the loop cannot be used in the child: " .. loop, function()
       for name, use in pairs(uses_of(loop)) do
         local text = subprocess.fork(function() return live.raises(use) end)
         assert.truthy(text:find(REFUSED[loop], 1, true), name .. ": " .. text)
@@ -367,7 +374,7 @@ live.each("after a fork", function(server)
     return state_of(conn).channel.stream.wait.thread
   end
 
-  it("a coroutine that waits in the parent gets its answer", function()
+  example("a coroutine that waits in the parent gets its answer", function()
     local conns, fronts, tasks = {}, {}, {}
     for i = 1, 4 do
       conns[i], fronts[i] = server:connect_by_proxy()

@@ -225,7 +225,7 @@ describe("resty.dqlite, on one node,", function()
         local _, few = db:query("SELECT ?, ?", 1)
         local _, function_value = db:query("SELECT ?", print)
         local _, number = db:query(7)
-        local _, beyond = db:query("SELECT ?", { 1 }, dqlite.options { timeout = 1 })
+        local _, beyond = db:query("SELECT ?", { 1 }, require "dqlite".options { timeout = 1 })
         local _, unknown, number_of = db:query "SELEC 1"
         return code, several, few, function_value, number, beyond, unknown, number_of,
           (db:query "SELECT 1 AS one")]]

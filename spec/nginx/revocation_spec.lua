@@ -11,7 +11,8 @@ local QUERY = [[local patient, loaded = require "spec.support.patient", package.
   loaded.spec_pool = loaded.spec_pool or assert(require "dqlite".create_pool(%q, patient {
     database = "shop", tls = { cert = %q, key = %q, server_name = "localhost" } }))
   local timeout = tonumber(ngx.var.arg_timeout)
-  local value, err = loaded.spec_pool:fetchval("SELECT 42", dqlite.options { timeout = timeout })
+  local value, err = loaded.spec_pool:fetchval("SELECT 42",
+    require "dqlite".options { timeout = timeout })
   ngx.print(value or err.message)]]
 
 -- The options are one table, which changes.

@@ -212,13 +212,14 @@ function hostile.fails(expected, result, err)
 end
 
 --- Describes an error that ended the connection: it is `fatal`, ambiguous for a write, and
--- retryable for a call that has certainly changed nothing.
+-- retryable for a call that has certainly changed nothing, unless a row was too large.
 function hostile.ended(kind, in_doubt, ...)
+  local is_oversized = tostring((select(2, ...))):find "a row of the result is larger than"
   return hostile.fails({
     kind = kind,
     fatal = true,
     ambiguous = in_doubt,
-    retryable = not in_doubt,
+    retryable = not (in_doubt or is_oversized),
   }, ...)
 end
 

@@ -193,6 +193,7 @@ describe("an app", function()
     start(machines[2])
     start(machines[3])
     local source = scratch.read "docs/app.md":match "```lua\n(.-)```"
+    source = source:gsub("\n  tls = [^\n]*", "") -- these machines have no certificates
     source = source:gsub("/var/lib/notes", machines[1].dir):gsub("10%.0%.0%.(%d):9001", function(i)
       return machines[tonumber(i)].address
     end)

@@ -14,7 +14,7 @@ local scale = require "spec.support.scale"
 
 local ROUNDS = scale.count(1) -- times that each way to lose a leader is tried
 local READ = "SELECT n FROM c"
-local LINEARIZABLE = { consistency = "linearizable" }
+local LINEARIZABLE = dqlite.options { consistency = "linearizable" }
 
 local is_concurrent = live.is_concurrent
 local READS = is_concurrent and 1000 or 250

@@ -55,7 +55,7 @@ live.each("events", function(server)
     local conn = server:connect { on_event = note }
     for _, mistake in ipairs {
       function() conn:fetch("SELECT ?", print) end,
-      function() conn:fetch("SELECT ?", { 1 }, dqlite.options { timeout = "long" }) end,
+      function() conn:fetch("SELECT ?", { 1 }, dqlite.options { max_age = 1 }) end,
       function() conn:executemany("DELETE FROM t WHERE a = ?", function() error {} end) end,
     } do
       seen = {}

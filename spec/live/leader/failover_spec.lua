@@ -91,7 +91,8 @@ end
 function Load:check()
   assert.same({}, self.failures)
   local seen = {}
-  local linearizable = { consistency = "linearizable" } -- other reads may see an older state
+  -- Other reads may see an older state.
+  local linearizable = dqlite.options { consistency = "linearizable" }
   for _, value in ipairs(assert(self.pool:fetchcol("SELECT a FROM t", {}, linearizable))) do
     assert.is_nil(seen[value], ("%d was applied twice"):format(value))
     assert.is_true(self.kept[value] or self.doubtful[value] or false)

@@ -21,7 +21,7 @@ local SNAPSHOT_ENTRIES = 32
 local MAX_OVERDRAFTS = 20 -- the node keeps them all in memory
 local IN_LIST = 0x10 -- src/core/extensions.h
 local NOT_LEADER = 10250
-local AT_ONCE = { busy_timeout = 0 }
+local AT_ONCE = dqlite.options { busy_timeout = 0 }
 
 describe("while a snapshot hangs, #quota", function()
   local nodes, conn, opened
