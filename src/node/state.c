@@ -8,7 +8,7 @@ __thread struct dqn_node *dqn_thread_node;
 __thread struct dqn_node *dqn_loop_node;
 __thread struct dqn_client *dqn_current_client;
 int dqn_is_exiting;
-bool dqn_is_guarded, dqn_has_group_commit;
+bool dqn_is_guarded, dqn_has_group_commit, dqn_limits_inputs;
 unsigned dqn_version_range;
 int dqn_version;
 bool dqn_is_tested;

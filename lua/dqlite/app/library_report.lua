@@ -40,6 +40,10 @@ return function(config)
     library.is_tested and "" or ", untested", library.is_guarded and "guarded" or "not guarded"))
   if library.outdated then log.event("warning", "libdqlite", library.outdated) end
   if not library.is_guarded then warn_unguarded(config, library.obstacle) end
+  if library.is_guarded and not library.limits_inputs then
+    warn(("the limits on JSON and searches do not work with SQLite %s, so a client's value can"
+      .. " crash this node: use the SQLite of Debian 12 or 13"):format(library.sqlite_version))
+  end
   if library.is_guarded and not library.has_quota and (config.memory_limit or 0) > 0 then
     warn "memory_limit has no effect, because the quota needs libdqlite 1.18.7"
   end

@@ -45,8 +45,10 @@ describe("the private copy of libdqlite", function()
 end)
 
 describe("the hooks in SQLite's tables", function()
-  local OBSTACLE = 'print(require "dqlite.node.library".obstacle)'
-  local FAILED = "the limits on JSON and searches do not work with this SQLite\n"
+  local REPORT = [[
+    require "dqlite.app.log".open { stderr = true, address = "@a", slow_statement = 0 }
+    require "dqlite.app.library_report" {}
+    print(require "dqlite.node.library".is_guarded)]]
 
   -- Puts code in front of each call of sqlite3_exec.
   local EXEC = [[
@@ -63,31 +65,45 @@ describe("the hooks in SQLite's tables", function()
       return REAL(sqlite3_exec)(db, sql, row, data, error);
     }]]
 
+  -- The node stays guarded either way, since the other hooks protect its data.
+  local function passes(code)
+    local log = preload(EXEC:format(code), REPORT)
+    assert.matches("true\n$", log)
+    return not log:find "warning: the limits on JSON and searches do not work"
+  end
+
   it("pass their self-test", function()
-    assert.equal("nil\n", preload(EXEC:format "", OBSTACLE))
+    assert.is_true(passes "")
   end)
 
   it("fail it if a function is not the one that they have hooked", function()
     local define = 'REAL(sqlite3_create_function)(db, "json_set", -1, 1, 0, nothing, 0, 0)'
-    assert.equal(FAILED, preload(EXEC:format(define), OBSTACLE))
+    assert.is_false(passes(define))
   end)
 
   for name, tag in pairs { json_each = "", json_tree = "", fts3 = " #fts4", fts5 = " #fts5" } do
     it("fail it if they cannot find the module " .. name .. tag, function()
-      assert.equal(FAILED, preload(EXEC:format(('if (strstr(sql, "%s")) row = 0'):format(name)),
-        OBSTACLE))
+      assert.is_false(passes(('if (strstr(sql, "%s")) row = 0'):format(name)))
     end)
   end
 
+  it("still limit JSON if a module has failed it", function()
+    local hide = 'if (strstr(sql, "EXPLAIN")) row = 0'
+    assert.matches("at most 1000 levels", preload(EXEC:format(hide), [[
+      local db = require "dqlite".temporary()
+      print(db:fetchval("SELECT json_set('{}', ?, 1)", "$" .. (".a"):rep(1001)))
+      db:close()]]))
+  end)
+
   it("pass it if SQLite lacks a module", function()
     local drop = 'REAL(sqlite3_drop_modules)(db, (const char *[]){"json_each", "json_tree", 0})'
-    assert.equal("nil\n", preload(EXEC:format(drop), OBSTACLE))
+    assert.is_true(passes(drop))
   end)
 
   it("do not keep the node from turning off SQLite's statistics", function()
     if not read_imports() then return pending "needs the private copy" end
-    assert.equal("nil\n", preload(EXEC:format 'if (REAL(sqlite3_memory_used)()) puts("counted")',
-      OBSTACLE))
+    assert.equal("", preload(EXEC:format 'if (REAL(sqlite3_memory_used)()) puts("counted")',
+      'require "dqlite.node.library"'))
   end)
 
   it("leave the program's own connections unlimited", function()

@@ -5,7 +5,6 @@
  * original afterwards. So these hooks go into SQLite's own tables, which also
  * preserves the flags and the cache of each function. The whole process shares
  * those tables, but only the threads of nodes check their inputs. */
-#include <errno.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -169,28 +168,30 @@ static bool reaches_hook(sqlite3 *db, const char *sql)
   return !sqlite3_exec(db, sql, NULL, NULL, NULL) && was_called;
 }
 
+/* Returns false if any hook has not taken effect. */
 static bool hook_all(sqlite3 *db)
 {
+  bool are_reached = true;
   for (size_t i = 0; i < sizeof modules / sizeof *modules; i++) {
     char explain[64];
     if (is_missing(db, modules[i].setup)) continue;
     snprintf(explain, sizeof explain, "EXPLAIN %s", modules[i].query);
     sqlite3_exec(db, explain, hook_module, &modules[i], NULL);
-    if (!reaches_hook(db, modules[i].query)) return false;
+    are_reached &= reaches_hook(db, modules[i].query);
   }
   hook_functions();
-  return is_missing(db, "SELECT json(1)") ||
-         reaches_hook(db, "SELECT json_set(1)");
+  return are_reached && (is_missing(db, "SELECT json(1)") ||
+                         reaches_hook(db, "SELECT json_set(1)"));
 }
 
-/* Returns ENOTSUP if a hook has not taken effect. */
+/* A failure must not cost the node its other hooks, which protect the data. */
 static int install(const void *library)
 {
   (void)library;
   sqlite3 *db = NULL;
-  bool is_hooked = !sqlite3_open(":memory:", &db) && hook_all(db);
+  dqn_limits_inputs = !sqlite3_open(":memory:", &db) && hook_all(db);
   sqlite3_close(db);
-  return is_hooked ? 0 : ENOTSUP;
+  return 0;
 }
 
 const struct dqn_compat dqn_sqlite_all_versions = {.install = install};
