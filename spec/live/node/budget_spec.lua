@@ -298,6 +298,13 @@ describe("the clients of a node #quota", function()
     assert.is_true(quota.is_sanitized or quota.show(leader).memory_bytes < before * 0.7)
   end)
 
+  it("are not told to add memory if a write exceeds another limit", function()
+    start(256)
+    local WRITE = "INSERT INTO t VALUES (json_set('{}', ?, hex(zeroblob(?))))"
+    refused("^a JSON path", "1000 levels", conn:execute(WRITE, { "$" .. (".a"):rep(1001), 1 }))
+    refused("^the nodes' memory", "a value", conn:execute(WRITE, { "$.a", 8e6 }))
+  end)
+
   it("are told whether a refused read has ended their transaction", function()
     start(256)
     assert(conn:begin())
