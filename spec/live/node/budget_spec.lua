@@ -276,6 +276,22 @@ describe("the clients of a node #quota", function()
     end)
   end)
 
+  it("are sent to the new leader, not refused, with large requests after a handover", function()
+    start(256, nil, 3)
+    local value, count = ("x"):rep(8e6), 30
+    at_once(count, function(i)
+      local own = same_database()
+      if i < count then return own end
+      local admin = assert(dqlite.cluster(cluster.addresses, patient()))
+      assert(admin:transfer(quota.show((select(2, cluster:by_role()))).id))
+      admin:close()
+      return own
+    end, function(own)
+      local _, err = own:execute("INSERT INTO t VALUES (length(?))", value)
+      assert.equal("not_leader", err.kind, tostring(err))
+    end)
+  end)
+
   it("give back the memory of an upload that they abandon", function()
     start(256)
     local socket, host, port = uv.new_tcp(), leader.address:match "(.*):(%d+)"

@@ -184,7 +184,8 @@ static bool is_large_dump(const struct dqn_connection *connection)
 /* A large request stays in its socket while others take turns with the memory.
  * One in a transaction does not wait, since they may need its lock. Nor does a
  * PREPARE, which our client would take for lost. validate.c refuses a request that
- * has no memory in the end. */
+ * has no memory in the end. One whose database was closed with the leadership
+ * waits too, so that it gets the error that pools retry. */
 static bool waits_for_memory(struct dqn_connection *connection)
 {
   int64_t bytes =
@@ -192,8 +193,8 @@ static bool waits_for_memory(struct dqn_connection *connection)
   struct dqn_client *client = connection->client;
   int64_t *admitted_at = &client->node->large_request_at;
   if (bytes <= DQN_UNCOUNTED_BYTES || bytes > dqn_value_limit(client->node) ||
-      !dqn_runs_statement(connection->stream.input.bytes[4]) || !client->db ||
-      !sqlite3_get_autocommit(client->db))
+      !dqn_runs_statement(connection->stream.input.bytes[4]) ||
+      (client->db && !sqlite3_get_autocommit(client->db)))
     return false;
   int64_t now = dqn_now();
   if (!connection->held_at) connection->held_at = now;
