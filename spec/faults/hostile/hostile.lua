@@ -214,7 +214,7 @@ end
 --- Describes an error that ended the connection: it is `fatal`, ambiguous for a write, and
 -- retryable for a call that has certainly changed nothing, unless a row was too large.
 function hostile.ended(kind, in_doubt, ...)
-  local is_oversized = tostring((select(2, ...))):find "a row of the result is larger than"
+  local is_oversized = tostring((select(2, ...))):find "^protocol: a row of the result is larger"
   return hostile.fails({
     kind = kind,
     fatal = true,
