@@ -5,10 +5,12 @@
 
 local classes = require "dqlite.util.class"
 local copy_arguments = require "dqlite.config.options".copy_arguments
+local coroutines = require "dqlite.util.coroutine"
 local cursors = require "dqlite.luasql.cursor"
 local drop_table = require "dqlite.client.drop_table"
 local gather = require "dqlite.config.options".gather
 local object = require "dqlite.luasql.class"
+local running = require "dqlite.loop".running
 local statement_info = require "dqlite.client.statement_info"
 
 local next, select, setmetatable, type = next, select, setmetatable, type
@@ -34,7 +36,8 @@ function connection.new(handle, is_read_only)
     cursors = setmetatable({}, WEAK), -- the open cursors, as keys
     autocommit = true,
     foreign_keys = false, -- the PRAGMA as it would be in SQLite
-    begin_pending = false, -- the next statement begins a transaction, unless one is open
+    -- If the next statement begins a transaction, unless one is open: the coroutine that wants it
+    begin_pending = false,
     last_id = 0, -- the last inserted rowid; nil: ask the server
   })
 end
@@ -48,6 +51,13 @@ local function needs_begin(self)
   return self.begin_pending and not self.handle:in_transaction()
 end
 
+-- A generator may send the first statement, but the transaction is that of the coroutine that
+-- resumes it. Under an event loop, a task has such a parent too, but only until its first wait.
+local function give_transaction(conn, owner)
+  local is_resuming = not (coroutines.is_suspended(owner) or coroutines.is_dead(owner))
+  if is_resuming and conn.channel.loop.is_blocking then conn:set_owner(owner) end
+end
+
 -- Sends the deferred BEGIN. For a write it takes the write lock at once, because upgrading a read
 -- transaction later can fail with SQLITE_BUSY_SNAPSHOT.
 local function begin_if_pending(self, info)
@@ -55,6 +65,7 @@ local function begin_if_pending(self, info)
     local writes = info.writes and info.kind ~= "unknown" and not self.is_read_only
     local begun, err = self.handle:begin(writes and "immediate" or "deferred")
     if not begun then return nil, err end
+    give_transaction(classes.state_of(self.handle), self.begin_pending)
   end
   self.begin_pending = false
   return true
@@ -148,7 +159,7 @@ end
 -- then begins a new transaction, even if this call fails.
 local function finish(self, how)
   if needs_begin(self) then return true end
-  self.begin_pending = not self.autocommit
+  self.begin_pending = not self.autocommit and running()
   local handle = self.handle
   local done, err = handle[how](handle)
   if not done then return object.failed(err) end
@@ -189,7 +200,7 @@ function Connection:setautocommit(on)
   if self.autocommit and self.handle:in_transaction() and self.handle:execute "BEGIN" then
     self.handle:rollback()
   end
-  self.autocommit, self.begin_pending = on, not on
+  self.autocommit, self.begin_pending = on, not on and running()
   if on and self.handle:in_transaction() then return finish(self, "rollback") end
   return true
 end

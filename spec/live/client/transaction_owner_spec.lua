@@ -158,6 +158,19 @@ live.each("a transaction", function(server)
     assert.is_nil(threads[1])
   end)
 
+  it("of LuaSQL belongs to the caller of setautocommit or commit, not to its generator", function()
+    local manual = assert(luasql.dqlite():connect(server.address, server:options()))
+    finally(function() manual:close() end)
+    assert(manual:setautocommit(false))
+    for i = 1, 2 do
+      start(function() assert(manual:execute(INSERT)) end)
+      assert(manual:execute(INSERT) and manual:commit())
+      assert.equal(2 * i, count())
+    end
+    start(function() assert(manual:setautocommit(false)) end)
+    assert(manual:execute(INSERT) and manual:execute(INSERT))
+  end)
+
   it("of LuaSQL or lsqlite3 refuses other coroutines too", function()
     local manual = assert(luasql.dqlite():connect(server.address, server:options()))
     lsqlite3.configure(server.address, server:options())
