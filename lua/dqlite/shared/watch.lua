@@ -176,6 +176,9 @@ function watch.rows(pool, text, params, opts)
   if params ~= nil and type(params) ~= "table" then
     errors.misuse "watch takes its parameters in a table, such as { 7 }"
   end
+  if params and info.params == 0 and (params.timeout or params.interval) then
+    errors.misuse "watch takes its options after the parameters: watch(sql, {}, { timeout = 5 })"
+  end
   check.options(opts or {}, OPTIONS)
   local self = {
     pool = pool,

@@ -76,6 +76,14 @@ describe("a watch with a timeout", function()
     assert.same({ 1, 2, 4 }, { given[1], given[2], given[3] })
   end)
 
+  it("shows where its options go", function()
+    for _, opts in ipairs { { interval = 1 }, dqlite.options { timeout = 1 } } do
+      raises("options after the parameters", function() pool:watch(QUERY, opts) end)
+    end
+    assert.same({ { a = 1 } }, pool:watch(QUERY, {}, { timeout = 5 })())
+    assert.same({ { a = 2 } }, pool:watch("SELECT :timeout AS a", { timeout = 2 })())
+  end)
+
   it("ends with its pool, and refuses a timeout that is not a positive number", function()
     local next_rows = watch(0.01)
     await_change(next_rows)
