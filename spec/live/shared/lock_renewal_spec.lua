@@ -166,6 +166,20 @@ live.each("the renewal of a lock", function(server)
     end, LONG))
   end)
 
+  it("is a part of the commit of `once` and of a migration", function()
+    local function write(conn)
+      pause()
+      return conn:execute "INSERT INTO t VALUES (1)" and true
+    end
+    assert(pool:lock("a", function()
+      assert(pool:once("request", write, PATIENT))
+      assert.equal(1, count())
+      assert(dqlite.migrate(pool, { { name = "writes", write } },
+        { baseline = "none", timeout = live.FOREVER }))
+      assert.equal(2, count())
+    end, LONG))
+  end)
+
   it("follows a transaction that was rolled back, or that has not written", function()
     assert(pool:lock("a", function()
       assert.same({ nil, "mine" }, { pool:transaction(function()
