@@ -217,7 +217,8 @@ function Step:run(action)
   end
   -- This module's own statements are safe to retry after a lost response, however long they took.
   local function is_repeatable(problem)
-    return problem.fatal and not self.is_applying or errors.restore_state(problem)
+    local is_lost = problem.fatal and errors.cause_of(problem) ~= "oversized"
+    return is_lost and not self.is_applying or errors.restore_state(problem)
   end
   local plan = { timeout = self.job.deadline - pool.loop.now() }
   if not action then plan.mode = "read" end

@@ -44,6 +44,10 @@ live.each("a row above max_message_size", function(server)
     ["an atomic list"] = function() return pool:atomic { { READ } } end,
     ["a transaction"] = function() return pool:transaction(read) end,
     ["once"] = function() return pool:once("request", read) end,
+    ["a migration that ignores the error"] = function()
+      return dqlite.migrate(pool, { { name = "reads", function(conn) read(conn) end } },
+        { baseline = "none" })
+    end,
     ["an iterator"] = function()
       return pool:with(function(conn) return pcall(function() conn:rows(READ)() end) end)
     end,
