@@ -2,6 +2,7 @@
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
+local live = require "spec.support.live"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
 
 local WARM = "assert(pool:ping())"
@@ -85,6 +86,14 @@ describe("the renewal of a lock in nginx", function()
       assert_ended()
     end)
   end
+
+  it("does not keep a request open that drops the function's coroutine, without a timer", function()
+    start(STATES["no free timer"])
+    assert.equal(7, nginx_cluster.inside(server)(HOLD .. [[
+      coroutine.wrap(hold)(function() coroutine.yield() end)
+      return 7]]))
+    assert(db:lock("a", function() end, { timeout = live.FOREVER }))
+  end)
 
   it("ends when the client aborts the request", function()
     start(STATES["a later request"])

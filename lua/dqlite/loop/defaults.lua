@@ -27,6 +27,7 @@ local DEFAULTS = {
   wait_limit = function() return huge end,
   is_lost = never,
   lacks_timer = never,
+  would_linger = never,
   is_per_request = never,
   every_tick = never,
   Holder = LoopHolder,

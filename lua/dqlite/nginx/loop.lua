@@ -12,6 +12,7 @@ local worker_stream = require "dqlite.nginx.worker_stream"
 local worker = setmetatable({
   is_per_worker = true,
   lacks_timer = jobs.lacks_timer,
+  would_linger = jobs.would_linger,
   start = jobs.start,
   background = jobs.start,
   later_finalize = jobs.later_finalize,

@@ -92,7 +92,7 @@ end
 local function keep_renewing(self, renewal)
   local loop = renewal.lock.loop
   self.pool.lock_holders:add_user(renewal.lock)
-  while is_needed(self, renewal) do
+  while is_needed(self, renewal) and not loop.would_linger(renewal.weak.owner) do
     if loop.now() >= renewal.due_at then renew(self, renewal) end
     local left = renewal.due_at - loop.now()
     if left <= 0 then left = renewal.interval / RETRIES_PER_INTERVAL end
