@@ -434,7 +434,8 @@ function Channel:closed_error()
     fatal = true,
     -- If the cause was neither retryable nor ambiguous, it was a read that may have crashed the
     -- server. Stay non-retryable then, so that the read is not repeated on another node.
-    retryable = not cause or cause.retryable or cause.ambiguous,
+    retryable = not cause or cause.retryable or cause.ambiguous
+      or errors.cause_of(cause) == "oversized",
   }
 end
 
