@@ -138,12 +138,15 @@ describe("a guarded node", function()
         { dqlite.blob(nested(180000)), path(179000, "[0]") }))
       local calls = assert(conn:fetchcol [[
         SELECT name || iif(abs(narg) = 1, '(doc)', '(doc, p)') FROM pragma_function_list
-        WHERE name GLOB 'json*' AND name NOT IN ('json_valid', 'json_error_position')]])
+        WHERE name GLOB 'json*' AND name NOT IN ('json_valid', 'json_error_position')
+          AND NOT (name IN ('json_type', 'json_array_length') AND narg = 1)]])
       assert.is_true(#calls > 25)
       for _, call in ipairs { "doc -> 0", "doc ->> 0", "json_patch('{}', doc)",
         "json_set('{}', '$.a', doc)", "json_object('a', doc)", "json(unhex(hex(doc)))",
         "(SELECT value FROM json_each(doc))", "(SELECT value FROM json_tree(doc))",
-        "json_group_array(doc) OVER ()" } do
+        "json_extract(doc, '$[0]')", "json_extract(doc, '$[1]', '$[0]')",
+        "jsonb_extract(doc, '$[0]', '$[1]')", "(SELECT value FROM json_each(doc, '$[0]'))",
+        "(SELECT 1 FROM json_each(doc, p))", "json_group_array(doc) OVER ()" } do
         calls[#calls + 1] = call
       end
       for _, call in ipairs(calls) do
@@ -151,6 +154,37 @@ describe("a guarded node", function()
       end
       assert.equal(0, conn:fetchval "SELECT json_valid(doc, 8) FROM t")
       assert.is_true(conn:fetchval "SELECT json_error_position(doc) FROM t" > 0)
+    end)
+
+    it("but not in the parts that a lookup passes by", function()
+      local doc = dqlite.blob(array_header(900005) .. nested(180000) .. "\0197\43\0198")
+      for call, expected in pairs { ["? ->> 1"] = 7, ["? -> 1"] = "7", ["? ->> 2"] = "[8]",
+        ["json_extract(?, '$[1]')"] = 7, ["json_type(?, '$[0]')"] = "array",
+        ["json_array_length(?)"] = 3, ["json_extract(?, '$[1]', '$[9]')"] = "[7,null]",
+        ["value FROM json_each(?, '$[2]')"] = 8, ["json_extract(?, '$[1]', NULL) ISNULL"] = 1 } do
+        assert.equal(expected, conn:fetchval("SELECT " .. call, doc), call)
+      end
+    end)
+
+    it("and shows a number that has no SQL value", function()
+      local doc = ("[0x%s, '%s']"):format(("F"):rep(20), ("x"):rep(3000))
+      assert.equal(conn:fetchval("SELECT ? -> 0", doc),
+        assert(conn:fetchval("SELECT jsonb(?) -> 0", doc)))
+    end)
+
+    it("that hides behind a small element", function()
+      local deep = nested(180000)
+      local function read(call, start)
+        local doc = dqlite.blob(array_header(#start + #deep) .. start .. deep)
+        local result, err = conn:fetchval("SELECT " .. call, doc)
+        assert.is_nil(result)
+        assert.matches("malformed JSON", err.message)
+      end
+      read("value FROM json_each(?, '$[0]')", "\44\23a") -- a key without a value
+      local overlapping = "\91" .. array_header(#deep)
+      read("value FROM json_each(?, '$[0]')", overlapping)
+      read("max(value) FROM json_tree(?, '$[0]')", overlapping)
+      read("? -> 0", "\203\5" .. array_header(#deep))
     end)
 
     it("to exactly 1000 levels", function()
@@ -230,11 +264,16 @@ describe("a guarded node", function()
     local long = ("x.["):rep(800)
     local leaves = { "NULL", "1", "2.5", "x'00'", "'{}'", "'[1,[2]]'", "'oops'",
       [['{"a":{"b":null},"c":[{"d":1}]}']], ([['{"a":"%s","b":[1]}']]):format(long),
-      ([[CAST('["%s"]' AS BLOB)]]):format(long) }
-    local paths = { "'$'", "'$.a'", "'$.a.b.c'", "'$[#]'", "'$.c[0].d'", "'$.\"a\"'", "NULL" }
+      ([[CAST('["%s"]' AS BLOB)]]):format(long),
+      has_jsonb and ([[jsonb('{"z":"%s","a":{"b":{"c":"d"}},"c":[{"d":1.5}]}')]]):format(long)
+        or nil }
+    local paths = { "'$'", "'$.a'", "'$.a.b.c'", "'$[#]'", "'$.c[0].d'", "'$.\"a\"'", "NULL",
+      "'a'", "0" }
     local forms = { "J_set(V, P, V)", "J_insert(V, P, V, P, V)", "J_replace(V, P, V)",
       "J_patch(V, V)", "J_remove(V, P)", "J_extract(V, P)", "J_array(V, V)", "J_object('a', V)",
-      "J(V)", "(V -> P)", "(V ->> P)", "(SELECT J_group_array(value) FROM json_each(V))" }
+      "J(V)", "(V -> P)", "(V ->> P)", "(SELECT J_group_array(value) FROM json_each(V))",
+      "(SELECT J_group_array(value) FROM json_each(V, P))", "json_type(V, P)",
+      "J_extract(V, P, P)" }
     local function expression(depth)
       if depth == 0 then return generator:pick(leaves) end
       return (generator:pick(forms):gsub("%f[%w][JVP]%f[%W]", function(part)
@@ -244,7 +283,7 @@ describe("a guarded node", function()
       end))
     end
     for _ = 1, scale.count(1000) do
-      local call = expression(3)
+      local call = expression(generator:upto(3))
       local sql = ("SELECT typeof(%s) || hex(%s) || subtype(%s) AS a"):format(call, call, call)
       local rows, message = file:run(sql)
       local value, err = conn:fetchval(sql)

@@ -14,7 +14,8 @@
 
 typedef void sql_function(sqlite3_context *, int, sqlite3_value **);
 
-/* The first fields of FuncDef (sqliteInt.h) and sqlite3_context (vdbeInt.h) */
+/* The first fields of FuncDef (sqliteInt.h), sqlite3_context (vdbeInt.h) and,
+ * since 3.45, JsonEachCursor (json.c) */
 struct definition {
   int8_t n_arguments;
   uint32_t flags;
@@ -27,9 +28,19 @@ struct definition {
 };
 
 struct context {
-  void *result;
+  sqlite3_value *result;
   const struct definition *definition;
+  void *aggregate, *statement;
+  int instruction, error;
 };
+
+struct json_cursor {
+  sqlite3_vtab_cursor base;
+  uint32_t rowid, at, end, path_size;
+  uint8_t parent_type, is_recursive;
+};
+
+enum { ARROW = 1, LONG_ARROW = 2 }; /* in `user_data` */
 
 static __thread bool was_called; /* for the self-test */
 
@@ -50,10 +61,12 @@ static struct function {
 } functions[MAX_FUNCTIONS];
 static const struct definition *first_definition;
 
-static void call(sqlite3_context *context, int n, sqlite3_value **values)
+static uintptr_t returns_jsonb; /* the flag of the jsonb_ functions */
+
+static void check_and_call(const struct function *function,
+                           sqlite3_context *context, int n,
+                           sqlite3_value **values)
 {
-  const struct function *function =
-      &functions[((struct context *)context)->definition - first_definition];
   const struct dqn_input_error *error = check(function->input, n, values);
   if (error) {
     sqlite3_result_error(context, error->message, -1);
@@ -61,6 +74,73 @@ static void call(sqlite3_context *context, int n, sqlite3_value **values)
   } else {
     function->original(context, n, values);
   }
+}
+
+/* Looks up one path as jsonb_extract does, which recurses into nothing. Returns
+ * false if the result is an array, an object or an error. */
+static bool finds_scalar(const struct function *function,
+                         struct context *context, sqlite3_value *document,
+                         sqlite3_value *path)
+{
+  const struct definition *definition = context->definition;
+  struct definition as_jsonb = {.user_data = returns_jsonb};
+  if (definition->user_data & (ARROW | LONG_ARROW))
+    as_jsonb.user_data |= LONG_ARROW;
+  context->definition = &as_jsonb;
+  function->original((sqlite3_context *)context, 2,
+                     (sqlite3_value *[]){document, path});
+  context->definition = definition;
+  return !context->error && sqlite3_value_type(context->result) != SQLITE_BLOB;
+}
+
+/* Makes the current result the document, and "$" the path. */
+static void call_on_result(const struct function *function,
+                           sqlite3_context *context)
+{
+  sqlite3_value *result = ((struct context *)context)->result;
+  sqlite3_value *values[2] = {sqlite3_value_dup(result)};
+  sqlite3_result_text(context, "$", 1, SQLITE_STATIC);
+  values[1] = sqlite3_value_dup(result);
+  if (values[0] && values[1])
+    check_and_call(function, context, 2, values);
+  else
+    sqlite3_result_error_nomem(context);
+  sqlite3_value_free(values[0]);
+  sqlite3_value_free(values[1]);
+}
+
+/* Checking a whole document would cost several times as much as a lookup. */
+static void extract(const struct function *function, sqlite3_context *context,
+                    int n, sqlite3_value **values)
+{
+  struct context *fields = (struct context *)context;
+  int i = 1;
+  while (i < n && finds_scalar(function, fields, values[0], values[i])) i++;
+  if (n == 2 && i == n && fields->definition->user_data != ARROW) return;
+  if (n == 2 && i < n && !fields->error) {
+    call_on_result(function, context);
+  } else if (fields->error <= SQLITE_ERROR) { /* -> shows even a huge number */
+    fields->error = 0;
+    sqlite3_result_null(context);
+    if (i < n)
+      check_and_call(function, context, n, values);
+    else
+      function->original(context, n, values);
+  }
+}
+
+static void call(sqlite3_context *context, int n, sqlite3_value **values)
+{
+  const struct function *function =
+      &functions[((struct context *)context)->definition - first_definition];
+  bool extracts = function->input == DQN_JSON_EXTRACT && n > 1;
+  if (!(extracts || function->input == DQN_JSON_INSPECT) || !dqn_thread_node ||
+      !dqn_is_jsonb_lookup(n, values))
+    check_and_call(function, context, n, values);
+  else if (extracts)
+    extract(function, context, n, values);
+  else
+    function->original(context, n, values);
 }
 
 static bool is_json_function(const struct definition *definition,
@@ -79,6 +159,9 @@ static enum dqn_input input_of(const char *name)
   if (strstr(name, "_set") || strstr(name, "_insert") ||
       strstr(name, "_replace"))
     return DQN_JSON_SET;
+  if (strstr(name, "_type") || strstr(name, "_length"))
+    return DQN_JSON_INSPECT;
+  if (strstr(name, "_extract") || name[0] == '-') return DQN_JSON_EXTRACT;
   return strstr(name, "_remove") ? DQN_JSON_REMOVE : DQN_JSON_READ;
 }
 
@@ -91,6 +174,7 @@ static void hook_function(struct definition *definition)
   bool has_own_limit =
       function.input == DQN_JSON_SET || function.input == DQN_JSON_PATCH;
   if (!has_own_limit && (validates || !dqn_has_jsonb())) return;
+  if (!strcmp(name, "jsonb")) returns_jsonb = definition->user_data;
   functions[definition - first_definition] = function;
   __atomic_store_n(&definition->call, call, __ATOMIC_RELEASE);
 }
@@ -112,7 +196,7 @@ static void hook_functions(void)
 
 /* ---- modules ---- */
 
-/* FTS3 and FTS4 are one module. */
+/* FTS3 and FTS4 are one module. In newer versions, so are the last two. */
 static struct module {
   const char *setup, *query;
   enum dqn_input input;
@@ -124,7 +208,7 @@ static struct module {
      .input = DQN_SEARCH},
     {"CREATE VIRTUAL TABLE fts3 USING fts3 (x)", "SELECT 1 FROM fts3",
      .input = DQN_SEARCH},
-    {"SELECT json(1)", "SELECT 1 FROM json_each(1)", .input = DQN_JSON_READ},
+    {"SELECT json(1)", "SELECT 1 FROM json_each(1)", .input = DQN_JSON_EACH},
     {"SELECT json(1)", "SELECT 1 FROM json_tree(1)", .input = DQN_JSON_TREE},
 };
 
@@ -134,8 +218,19 @@ static int filter(sqlite3_vtab_cursor *cursor, int plan, const char *plan_text,
   sqlite3_vtab *table = cursor->pVtab;
   const struct module *module = modules;
   while (module->methods != table->pModule) module++;
-  const struct dqn_input_error *error = check(module->input, n, values);
-  if (!error) return module->original(cursor, plan, plan_text, n, values);
+  const struct json_cursor *json = (struct json_cursor *)cursor;
+  enum dqn_input input = module->input;
+  if (input == DQN_JSON_EACH && dqn_has_jsonb() && json->is_recursive)
+    input = DQN_JSON_TREE;
+  bool is_lookup = input == DQN_JSON_EACH && dqn_thread_node &&
+                   dqn_is_jsonb_lookup(n, values);
+  const struct dqn_input_error *error =
+      is_lookup ? NULL : check(input, n, values);
+  int rc = error ? 0 : module->original(cursor, plan, plan_text, n, values);
+  if (is_lookup && !rc)
+    error = dqn_check_elements(values[0], json->at, json->end,
+                               json->parent_type == DQN_JSONB_OBJECT);
+  if (!error) return rc;
   sqlite3_free(table->zErrMsg);
   table->zErrMsg = sqlite3_mprintf("%s", error->message);
   return error->code;

@@ -144,7 +144,7 @@ static size_t count_members(struct dqc_bytes json)
 
 /* ---- JSONB (https://sqlite.org/jsonb.html) ---- */
 
-enum { JSONB_ARRAY = 11, JSONB_OBJECT = 12, JSONB_LONGEST_SIZE = 15 };
+enum { JSONB_ARRAY = 11, JSONB_LONGEST_SIZE = 15 };
 
 /* Moves `at` past a header. Returns the end of that element, or 0 if it lies
  * beyond the end of `blob`. */
@@ -164,9 +164,10 @@ static bool is_jsonb(sqlite3_value *value)
 {
   if (sqlite3_value_type(value) != SQLITE_BLOB || !dqn_has_jsonb())
     return false;
-  struct dqc_bytes blob = bytes_of(value);
+  struct dqc_bytes blob = {sqlite3_value_blob(value),
+                           (size_t)sqlite3_value_bytes(value)};
   size_t at = 0;
-  return blob.len > 0 && (blob.ptr[0] & 15) <= JSONB_OBJECT &&
+  return blob.ptr && (blob.ptr[0] & 15) <= DQN_JSONB_OBJECT &&
          read_header(blob, &at) == blob.len;
 }
 
@@ -186,7 +187,7 @@ check_jsonb(struct dqc_bytes blob, bool is_edited, size_t *elements)
     count += at >= array_end;
     size_t end = read_header((struct dqc_bytes){blob.ptr, ends[depth]}, &at);
     if (!end) return &malformed_jsonb;
-    if (type != JSONB_ARRAY && type != JSONB_OBJECT) {
+    if (type != JSONB_ARRAY && type != DQN_JSONB_OBJECT) {
       at = end;
       continue;
     }
@@ -196,6 +197,36 @@ check_jsonb(struct dqc_bytes blob, bool is_edited, size_t *elements)
   }
   *elements = count;
   return NULL;
+}
+
+bool dqn_is_jsonb_lookup(int n, sqlite3_value **values)
+{
+  if (n == 0 || !is_jsonb(values[0])) return false;
+  for (int i = 1; i < n; i++)
+    if (size_of(values[i]) > SMALL_BYTES) return false;
+  return sqlite3_value_bytes(values[0]) > SMALL_BYTES;
+}
+
+const struct dqn_input_error *
+dqn_check_elements(sqlite3_value *value, size_t at, size_t end, bool are_pairs)
+{
+  struct dqc_bytes blob = bytes_of(value);
+  size_t count = 0, unused;
+  if (end > blob.len) return &malformed_jsonb;
+  for (blob.len = end; at < end; count++) {
+    size_t start = at, size = blob.ptr[at] >> 4;
+    if (size < 12) { /* the usual case, for speed */
+      at += 1 + size;
+      continue;
+    }
+    at = read_header(blob, &at);
+    if (!at) return &malformed_jsonb;
+    if (at - start <= SMALL_BYTES) continue;
+    const struct dqn_input_error *error = check_jsonb(
+        (struct dqc_bytes){blob.ptr + start, at - start}, false, &unused);
+    if (error) return error;
+  }
+  return are_pairs && count % 2 ? &malformed_jsonb : NULL;
 }
 
 /* ---- arguments ---- */

@@ -10,6 +10,7 @@
 #pragma GCC visibility push(hidden)
 
 #define DQN_MAX_NAMED_PARAMETERS 10000
+#define DQN_JSONB_OBJECT 12 /* the type of an element */
 
 /* Returns SQLITE_OK, or refuses a request if any of its statements has more
  * named or numbered parameters than that. */
@@ -19,6 +20,9 @@ int dqn_check_parameters(struct dqn_client *client, const char *sql);
 enum dqn_input {
   DQN_SEARCH, /* query a full-text index */
   DQN_JSON_READ, /* any use of JSON other than the following */
+  DQN_JSON_INSPECT, /* json_type or json_array_length */
+  DQN_JSON_EXTRACT, /* json_extract, -> or ->> */
+  DQN_JSON_EACH,
   DQN_JSON_TREE,
   /* These edit their first argument. */
   DQN_JSON_SET, /* json_set, json_insert or json_replace */
@@ -34,6 +38,16 @@ struct dqn_input_error {
 /* Returns NULL if the values are within the limits. */
 const struct dqn_input_error *dqn_check_input(enum dqn_input input, int n,
                                               sqlite3_value **values);
+
+/* Whether these are a large JSONB value, and any short paths. SQLite can
+ * safely follow such a path, so only what it finds there needs a check. */
+bool dqn_is_jsonb_lookup(int n, sqlite3_value **values);
+
+/* Checks the elements that start between two offsets of a JSONB value, each by
+ * itself. In an object, they come in pairs. */
+const struct dqn_input_error *dqn_check_elements(sqlite3_value *value,
+                                                 size_t at, size_t end,
+                                                 bool are_pairs);
 
 static inline bool dqn_has_jsonb(void)
 {
