@@ -42,6 +42,13 @@ struct json_cursor {
 
 enum { ARROW = 1, LONG_ARROW = 2 }; /* in `user_data` */
 
+/* The self-test does not cover the last two structs. The specs have, from 3.46
+ * to 3.54, so a later version gets the check of the whole document instead. */
+static bool knows_layout(void)
+{
+  return sqlite3_libversion_number() < 3055000;
+}
+
 static __thread bool was_called; /* for the self-test */
 
 static const struct dqn_input_error *check(enum dqn_input input, int n,
@@ -135,7 +142,7 @@ static void call(sqlite3_context *context, int n, sqlite3_value **values)
       &functions[((struct context *)context)->definition - first_definition];
   bool extracts = function->input == DQN_JSON_EXTRACT && n > 1;
   if (!(extracts || function->input == DQN_JSON_INSPECT) || !dqn_thread_node ||
-      !dqn_is_jsonb_lookup(n, values))
+      !dqn_is_jsonb_lookup(n, values) || !knows_layout())
     check_and_call(function, context, n, values);
   else if (extracts)
     extract(function, context, n, values);
@@ -220,7 +227,8 @@ static int filter(sqlite3_vtab_cursor *cursor, int plan, const char *plan_text,
   while (module->methods != table->pModule) module++;
   const struct json_cursor *json = (struct json_cursor *)cursor;
   enum dqn_input input = module->input;
-  if (input == DQN_JSON_EACH && dqn_has_jsonb() && json->is_recursive)
+  if (input == DQN_JSON_EACH && dqn_has_jsonb() &&
+      (!knows_layout() || json->is_recursive))
     input = DQN_JSON_TREE;
   bool is_lookup = input == DQN_JSON_EACH && dqn_thread_node &&
                    dqn_is_jsonb_lookup(n, values);
