@@ -115,7 +115,7 @@ static int64_t measure(struct dqn_client *client)
   int64_t pages = client->db ? dqn_cached_bytes(client->db) : 0;
   int64_t statements =
       heap->statements > DQN_UNCOUNTED_BYTES ? heap->statements : 0;
-  bool is_writing = pages && has_write_lock(client);
+  bool is_writing = pages > DQN_UNCOUNTED_BYTES && has_write_lock(client);
   if (pages > DQN_UNCOUNTED_BYTES &&
       (is_writing || statements + pages > heap->kept) &&
       is_contended(client, pages)) {

@@ -22,14 +22,14 @@ static inline bool take_untracked(size_t size)
 static void *reallocate_tracked(void *old, size_t size)
 {
   struct dqn_heap *heap = &limited->heap;
-  int64_t old_size = (int64_t)malloc_usable_size(old);
+  int64_t old_size = old ? (int64_t)malloc_usable_size(old) : 0;
   int64_t more = (int64_t)size - old_size;
   if (more > 0 && heap->growth + more >= DQN_UNCOUNTED_BYTES &&
       !dqn_reserve_heap(limited, more)) {
     heap->is_exceeded = true;
     return NULL;
   }
-  void *memory = realloc(old, size);
+  void *memory = old ? realloc(old, size) : malloc(size);
   if (memory) heap->growth += (int64_t)malloc_usable_size(memory) - old_size;
   return memory;
 }

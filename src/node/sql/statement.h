@@ -23,6 +23,10 @@ static inline int dqn_count_runs(sqlite3_stmt *stmt)
  * rows. libdqlite would abandon it before it has committed. */
 int dqn_step(sqlite3_stmt *stmt);
 
+/* Once a plain read has begun, dqn_step_within_budget can replace dqn_step. */
+bool dqn_is_plain_read(const struct dqn_client *client, sqlite3_stmt *stmt);
+int dqn_step_within_budget(struct dqn_client *client, sqlite3_stmt *stmt);
+
 /* A query of a view without a table, such as one of VALUES, may lack SQLite's
  * check of the schema, and would then return the old rows forever. Sets
  * `must_recompile` if a statement that this request has compiled is like that.
