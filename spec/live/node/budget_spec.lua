@@ -151,6 +151,23 @@ describe("the clients of a node #quota", function()
       await_memory()
     end)
 
+    it("with savepoints, whose journal counts until they are released", function()
+      start(256)
+      assert(conn:execute(INSERT, { 50, 4000 }))
+      assert(conn:script "PRAGMA temp_store = MEMORY; BEGIN")
+      local function rewrite(ending)
+        for _ = 1, 1500 do
+          local done, err = conn:script("SAVEPOINT s; UPDATE t SET a = randomblob(4000);" .. ending)
+          if not done then return nil, err end
+        end
+        return true
+      end
+      assert(rewrite "RELEASE s")
+      refused(ROLLED_BACK, ALONE, rewrite "")
+      conn:rollback()
+      assert(tenant(1):fetchval(COMPUTE, 90e6))
+    end)
+
     it("with prepared statements", function()
       start(256)
       local sql, statements = ("SELECT length('%s')"):format(("x"):rep(1000)) .. " AS n", {}

@@ -113,20 +113,19 @@ static int64_t measure(struct dqn_client *client)
 {
   struct dqn_heap *heap = &client->heap;
   int64_t pages = client->db ? dqn_cached_bytes(client->db) : 0;
-  int64_t statements =
-      heap->statements > DQN_UNCOUNTED_BYTES ? heap->statements : 0;
+  int64_t others = heap->statements + heap->journal;
+  if (others <= DQN_UNCOUNTED_BYTES) others = 0;
   bool is_writing = pages > DQN_UNCOUNTED_BYTES && has_write_lock(client);
   if (pages > DQN_UNCOUNTED_BYTES &&
-      (is_writing || statements + pages > heap->kept) &&
+      (is_writing || others + pages > heap->kept) &&
       is_contended(client, pages)) {
     sqlite3_db_release_memory(client->db);
     pages = dqn_cached_bytes(client->db);
   }
   if (pages <= DQN_UNCOUNTED_BYTES) pages = 0;
-  heap->growth -= statements + pages - heap->kept;
-  heap->kept = statements + pages;
-  return statements +
-         (pages && is_writing ? with_copies(client, pages) : pages);
+  heap->growth -= others + pages - heap->kept;
+  heap->kept = others + pages;
+  return others + (pages && is_writing ? with_copies(client, pages) : pages);
 }
 
 /* Later statements of the transaction, and its COMMIT, are not refused unless
@@ -149,6 +148,11 @@ void dqn_settle_budget(struct dqn_client *client, int64_t statement_bytes)
   int64_t before = client->heap.reserved;
   client->heap.statements = client->db ? statement_bytes : 0;
   client->heap.request = 0;
+  if (client->heap.has_savepoint &&
+      (!client->db || sqlite3_get_autocommit(client->db))) {
+    client->heap.has_savepoint = false;
+    client->heap.journal = 0;
+  }
   int64_t bytes = measure(client);
   if (bytes == before) return;
   set_reserved(client, bytes);

@@ -7,8 +7,15 @@
 #include <malloc.h>
 #include <stdbool.h>
 #include <stdlib.h>
+#include <sys/param.h>
 
 #include "node/sql/budget.h"
+#include "node/sql/schema.h"
+
+/* With temp_store = MEMORY, the journal of savepoints outlives its statements.
+ * SQLite does not report its size, but allocates it in blocks of this size. */
+#define JOURNAL_BLOCK_BYTES 1024
+#define MAX_PADDING_BYTES 32
 
 static __thread struct dqn_client *limited; /* whose statement is running */
 
@@ -19,18 +26,33 @@ static inline bool take_untracked(size_t size)
   return !limited || (limited->heap.untracked_left -= (int64_t)size) >= 0;
 }
 
+/* `sign` is 1 for a block that was allocated, and -1 for one that was freed. */
+static inline void count_block(struct dqn_client *client, int64_t size,
+                               int sign)
+{
+  struct dqn_heap *heap = &client->heap;
+  heap->growth += sign * size;
+  if (heap->has_savepoint && size >= JOURNAL_BLOCK_BYTES &&
+      size < JOURNAL_BLOCK_BYTES + MAX_PADDING_BYTES &&
+      (client->request.writer || heap->is_control))
+    heap->journal = MAX(heap->journal + sign * size, 0);
+}
+
 static void *reallocate_tracked(void *old, size_t size)
 {
-  struct dqn_heap *heap = &limited->heap;
+  struct dqn_client *client = limited;
+  struct dqn_heap *heap = &client->heap;
   int64_t old_size = old ? (int64_t)malloc_usable_size(old) : 0;
   int64_t more = (int64_t)size - old_size;
   if (more > 0 && heap->growth + more >= DQN_UNCOUNTED_BYTES &&
-      !dqn_reserve_heap(limited, more)) {
+      !heap->is_control && !dqn_reserve_heap(client, more)) {
     heap->is_exceeded = true;
     return NULL;
   }
   void *memory = old ? realloc(old, size) : malloc(size);
-  if (memory) heap->growth += (int64_t)malloc_usable_size(memory) - old_size;
+  if (!memory) return NULL;
+  count_block(client, old_size, -1);
+  count_block(client, (int64_t)malloc_usable_size(memory), 1);
   return memory;
 }
 
@@ -48,7 +70,7 @@ static void *reallocate(void *old, size_t size)
 static void release(void *memory)
 {
   if (limited && limited->heap.untracked_left < 0)
-    limited->heap.growth -= (int64_t)malloc_usable_size(memory);
+    count_block(limited, (int64_t)malloc_usable_size(memory), -1);
   free(memory);
 }
 
@@ -73,10 +95,25 @@ void dqn_limit_heap(struct dqn_client *client, bool is_new_statement)
 {
   limited = client->node->memory ? client : NULL;
   if (!is_new_statement) return;
-  client->heap.untracked_left = DQN_UNCOUNTED_BYTES;
+  client->heap.untracked_left =
+      client->heap.has_savepoint ? -1 : DQN_UNCOUNTED_BYTES;
   client->heap.growth = 0;
   client->heap.is_exceeded = false;
   client->heap.was_in_transaction = !sqlite3_get_autocommit(client->db);
+}
+
+int dqn_step_control(struct dqn_client *client, sqlite3_stmt *stmt)
+{
+  struct dqn_heap *heap = &client->heap;
+  heap->has_savepoint |= dqn_begins_with(sqlite3_sql(stmt), "SAVEPOINT");
+  if (!heap->journal) return sqlite3_step(stmt);
+  dqn_limit_heap(client, true);
+  heap->is_control = true;
+  int rc = sqlite3_step(stmt);
+  limited = NULL;
+  heap->is_control = false;
+  if (sqlite3_get_autocommit(client->db)) heap->journal = 0;
+  return rc;
 }
 
 void dqn_lift_heap_limit(void)

@@ -15,6 +15,10 @@ int dqn_install_heap_limit(void);
  * (budget.h). Those of a query add up over its steps. */
 void dqn_limit_heap(struct dqn_client *client, bool is_new_statement);
 
+/* Runs a statement such as SAVEPOINT, RELEASE or COMMIT. It has no limit, but
+ * what it frees of the journal is counted. */
+int dqn_step_control(struct dqn_client *client, sqlite3_stmt *stmt);
+
 /* Lets the rest of the statement allocate freely. */
 void dqn_lift_heap_limit(void);
 

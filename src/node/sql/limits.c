@@ -131,7 +131,8 @@ int dqn_check_transaction_size(struct dqn_client *client)
   }
   if (has_changed_more(client, for_memory < limit ? for_memory : limit))
     return refuse_size(client, for_memory < limit);
-  if (bytes <= DQN_UNCOUNTED_BYTES || dqn_reserve_changes(client))
+  if (bytes + client->heap.journal <= DQN_UNCOUNTED_BYTES ||
+      dqn_reserve_changes(client))
     return SQLITE_OK;
   return dqn_refuse_for_memory(client, true);
 }
