@@ -67,6 +67,9 @@ static void sql(void)
   CHECK_TEXT(DQC_RESTORE_INTERRUPTED,
              "the restore of this database was interrupted");
   CHECK_TEXT(DQC_FUNCTION_WRITES, "a function in this query writes");
+  CHECK_TEXT(
+      DQC_MEMORY_TAKEN,
+      "the statement needs more memory than other clients have left free");
 }
 
 static void raft_messages(void)

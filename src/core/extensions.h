@@ -150,6 +150,11 @@ enum dqc_disk_state {
 #define DQC_RESTORE_RUNNING "the database is being restored"
 #define DQC_RESTORE_INTERRUPTED "the restore of this database was interrupted"
 
+/* The message of SQLITE_TOOBIG begins like this if a statement had no effect, and
+ * may fit later (node/sql/budget.h). */
+#define DQC_MEMORY_TAKEN                                                      \
+  "the statement needs more memory than other clients have left free"
+
 /* How the message begins if a query was rolled back for lack of the write lock
  * (node/sql/loadable.h) */
 #define DQC_FUNCTION_WRITES "a function in this query writes"

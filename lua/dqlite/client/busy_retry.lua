@@ -1,6 +1,6 @@
 --- Retries a statement that failed with SQLITE_BUSY because another connection holds the write
 -- lock. Guarded nodes (those with this project's protections) queue writers themselves, so this is
--- rarely needed there.
+-- rarely needed there. Also retries a read while other clients hold the memory that it needs.
 -- @module dqlite.client.busy_retry
 
 local core = require "dqlite.core"
@@ -12,6 +12,14 @@ local busy_retry = {}
 local MIN_PAUSE_SECONDS, MAX_PAUSE_SECONDS = 0.001, 0.025
 -- SQLITE_BUSY_SNAPSHOT: the transaction's snapshot is stale, so it must be restarted as a whole.
 local BUSY_SNAPSHOT = 517
+
+-- A write is not repeated for memory: it may have waited on the node, and could time out in doubt.
+local function is_transient(info, err)
+  if err.name == "SQLITE_TOOBIG" then
+    return info.is_read and err.raw:match "^[^:]*" == core.extensions.MEMORY_TAKEN
+  end
+  return err.kind == "busy" and err.code ~= BUSY_SNAPSHOT and not errors.restore_state(err)
+end
 
 --- Detects a self-deadlock: a pool call that would wait for a write lock which its own coroutine
 -- holds through another connection.
@@ -30,9 +38,7 @@ end
 -- @tparam table err the statement's error
 -- @treturn boolean true if the statement should be retried
 function busy_retry.wait(conn, info, err)
-  if err.kind ~= "busy" or err.code == BUSY_SNAPSHOT or errors.restore_state(err) then
-    return false
-  end
+  if not is_transient(info, err) then return false end
   if info.kind ~= "begin" and conn.core:transaction() then return false end
   local pause = MIN_PAUSE_SECONDS + core.random() * (MAX_PAUSE_SECONDS - MIN_PAUSE_SECONDS)
   local now, retry_until, last_start = conn.channel.loop.now, conn.core:lock_deadline()

@@ -13,6 +13,7 @@ local ALONE, SHARED = "than the nodes have free: split", "than other clients hav
 local STATEMENT, ROLLED_BACK = "^the statement needs", "^the transaction was rolled back"
 
 local COMPUTE = "SELECT length(randomblob(?))"
+local AT_ONCE = dqlite.options { busy_timeout = 0 }
 
 describe("the clients of a node #quota", function()
   local cluster, leader, memory, conn, opened
@@ -117,9 +118,9 @@ describe("the clients of a node #quota", function()
     it("with many reads at once, of which some succeed", function()
       start(256)
       assert(conn:execute(INSERT, { 150, 1000 }))
-      local served = 0
+      local served, sql = 0, "SELECT length(group_concat(hex(x.a))) FROM t AS x, t AS y"
       at_once(30, same_database, function(own)
-        local done, err = own:fetch "SELECT length(group_concat(hex(x.a))) FROM t AS x, t AS y"
+        local done, err = own:fetch(sql, AT_ONCE)
         if done then served = served + 1 else refused(STATEMENT, "memory", done, err) end
       end)
       assert.is_true(served > 0)
@@ -130,7 +131,7 @@ describe("the clients of a node #quota", function()
       assert(conn:execute(INSERT, { 1, 8e6 }))
       local readers, _, err = saturate(same_database, function(own)
         return pcall(function()
-          assert(own:rows "SELECT a FROM t, (VALUES (1), (2), (3), (4), (5), (6))"())
+          assert(own:rows("SELECT a FROM t, (VALUES (1), (2), (3), (4), (5), (6))", AT_ONCE)())
         end)
       end)
       refused(STATEMENT, SHARED, nil, err)
@@ -182,7 +183,7 @@ describe("the clients of a node #quota", function()
         return true
       end)
       refused(STATEMENT, ALONE, nil, err)
-      refused(STATEMENT, SHARED, conn:fetch(COMPUTE, 90e6))
+      refused(STATEMENT, SHARED, conn:fetch(COMPUTE, 90e6, AT_ONCE))
       assert(conn:prepare(sql))
       for _, statement in ipairs(statements) do statement:close() end
       assert(own:ping())
@@ -272,10 +273,16 @@ describe("the clients of a node #quota", function()
       assert(conn:execute(INSERT, { 430, 1e5 }))
     end)
 
+    it("have a read refused once its busy_timeout has passed", function()
+      start(256)
+      transactions_of(5e6)
+      refused(STATEMENT, SHARED, conn:fetch(COMPUTE, 90e6, dqlite.options { busy_timeout = 0.1 }))
+    end)
+
     it("give it back when they disconnect", function()
       start(256)
       local holders = transactions_of(5e6)
-      refused(STATEMENT, SHARED, conn:fetch(COMPUTE, 90e6))
+      refused(STATEMENT, SHARED, conn:fetch(COMPUTE, 90e6, AT_ONCE))
       for _, own in ipairs(holders) do own:close() end
       await_memory()
     end)
@@ -316,7 +323,7 @@ describe("the clients of a node #quota", function()
     socket:write "\1\0\0\0\0\0\0\0\0\0\24\0\8\0\0\0" -- the header of an EXEC_SQL of 12 MB
     eventually("the upload has its memory", function()
       uv.run "nowait"
-      return not conn:fetchval(COMPUTE, 90e6)
+      return not conn:fetchval(COMPUTE, 90e6, AT_ONCE)
     end)
     socket:close()
     uv.run "nowait"
@@ -378,6 +385,15 @@ describe("the clients of a node #quota", function()
         arrived = arrived + 1
         while arrived < 50 do dqlite.sleep(0.01) end
         assert(own:commit())
+      end)
+    end)
+
+    it("all read large rows at once, since a refused read is retried", function()
+      start(256)
+      assert(conn:execute(INSERT, { 2000, 10 }))
+      assert(conn:execute(INSERT, { 1, 4e6 }))
+      at_once(60, same_database, function(own)
+        assert.equal(2001, #assert(own:fetch "SELECT a FROM t"))
       end)
     end)
 

@@ -233,6 +233,7 @@ static void push_extensions(lua_State *L)
   EXPORT(lua_pushstring, RESTORE_RUNNING);
   EXPORT(lua_pushstring, RESTORE_INTERRUPTED);
   EXPORT(lua_pushstring, FUNCTION_WRITES);
+  EXPORT(lua_pushstring, MEMORY_TAKEN);
 }
 
 void dql_register_wire(lua_State *L)
