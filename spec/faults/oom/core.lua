@@ -76,8 +76,8 @@ return {
     return core.check_params(found, "", { name_1 = 1 })
   end, { nil, "value", "no value for ':name_2' (dqlite.null stands for NULL)", n = 3 }),
   scenario("list", nil, function()
-    return tostring(core.list { 1, 0.1, ("x"):rep(600), dqlite.null })
-  end, { "[1,0.1,\"" .. ("x"):rep(600) .. "\",null]" }),
+    return tostring(core.list { 1, 0.5, ("x"):rep(600), dqlite.null })
+  end, { "[1,0.5,\"" .. ("x"):rep(600) .. "\",null]" }),
   calls.with("free", scenario("parse_address", nil, function()
     return core.parse_address "[::1]:9001"
   end, { "tcp", "::1", 9001 })),

@@ -2,6 +2,7 @@
 local calls = require "spec.faults.oom.calls"
 local fake = require "spec.support.fake"
 local luasql = require "dqlite.luasql"
+local state_of = require "dqlite.util.class".state_of
 
 local scenario = calls.scenario
 
@@ -36,6 +37,7 @@ end
 -- With autocommit off, the next statement runs in a transaction as well.
 local function check_owed(conn, server)
   local before = #server.applied
+  state_of(conn.handle):set_owner(false) -- the scenario has run in another coroutine
   local done, _, err = conn:execute "DELETE FROM alive"
   if done and (not server.in_transaction or #server.applied > before) then
     return "the next statement is outside of a transaction"

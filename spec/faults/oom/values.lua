@@ -83,11 +83,12 @@ local LIST = { 1, 0.5, "quoted \" text", true, dqlite.null }
 local LIST_TEXT = '[1,0.5,"quoted \\" text",1,null]'
 
 local scenarios = {
-  sends("one by one", nil, function() return select_of(3), 1, "two", 0.5 end, { 1, "two", 0.5 }),
-  sends("nil, true", nil, function() return select_of(3), nil, true, nil end,
+  sends("a list", nil, function() return select_of(3), { 1, "two", 0.5 } end, { 1, "two", 0.5 }),
+  sends("a single value", nil, function() return select_of(1), "one" end, { "one" }),
+  sends("nil, true", nil, function() return select_of(3), { nil, true, n = 3 } end,
     { dqlite.null, true, dqlite.null }),
   sends("blob, int64, real", nil, function()
-    return select_of(3), dqlite.blob "\0x", dqlite.int64(BIG), dqlite.real(3)
+    return select_of(3), { dqlite.blob "\0x", dqlite.int64(BIG), dqlite.real(3) }
   end, { "\0x", EXACT_BIG, 3.0 }),
   sends("a table", nil, function() return select_of(3), { "x", nil, 3, n = 3 } end,
     { "x", dqlite.null, 3 }),
