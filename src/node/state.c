@@ -76,6 +76,7 @@ int dqn_refuse(struct dqn_client *client, int code, const char *reason)
 {
   if (!client) return code;
   client->request.refusal = reason;
+  client->request.is_sqlite_error = false;
   return client->request.refusal_code = code;
 }
 

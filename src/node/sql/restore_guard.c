@@ -95,13 +95,15 @@ void dqn_explain_restore(struct dqn_client *client, int rc)
   if (client->request.refusal || !(is_missing || rc == SQLITE_AUTH) ||
       snprintf(text, DQN_MESSAGE_SIZE, "%s", message) >= DQN_MESSAGE_SIZE)
     return;
-  if (!client->is_restorer && has_mark(client->db)) {
+  bool is_cause = !client->is_restorer && has_mark(client->db);
+  if (is_cause) {
     rc = SQLITE_BUSY;
     snprintf(text, DQN_MESSAGE_SIZE,
              is_running(client) ? RUNNING : INTERRUPTED,
              sqlite3_db_filename(client->db, "main"));
   }
   dqn_refuse(client, rc, text);
+  client->request.is_sqlite_error = !is_cause;
 }
 
 /* libdqlite's connection is left alone, since it goes on to apply entries. A
