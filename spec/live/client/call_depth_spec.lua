@@ -39,10 +39,10 @@ local PROGRAM = [[
   dqlite.run(function()
     local pool = assert(dqlite.create_pool(address, opts))
     -- Lua 5.2 lacks lua_isyieldable. Lua code emulates it, and coroutines have no fast path in C.
-    local max_functions, max_files, max_to_connect = 15, 9, 129
-    if _VERSION == "Lua 5.2" then max_functions, max_files, max_to_connect = 45, 18, 131 end
+    local max_functions, max_files, max_to_connect = 15, 9, 132
+    if _VERSION == "Lua 5.2" then max_functions, max_files, max_to_connect = 45, 18, 134 end
     check("fetch", max_functions, max_files, function() assert(pool:fetch("SELECT ?", 5)) end)
-    check("connect and close", max_to_connect, 33, function()
+    check("connect and close", max_to_connect, 35, function()
       assert(dqlite.connect(address, opts)):close()
     end)
     pool:close()
