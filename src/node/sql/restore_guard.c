@@ -106,7 +106,7 @@ void dqn_explain_restore(struct dqn_client *client, int rc)
   client->request.is_sqlite_error = !is_cause;
 }
 
-/* libdqlite's connection is left alone, since it goes on to apply entries. A
+/* libdqlite's connection is left alone, since it must still apply entries. A
  * follower cannot know whether the restore is still running. */
 void dqn_guard_dump(struct dqn_client *client, const char *name,
                     const char *vfs)
