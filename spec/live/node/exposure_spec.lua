@@ -7,6 +7,7 @@ local leashed = require "spec.support.leashed"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 local uv = require "luv"
+local watchdog = require "spec.support.watchdog"
 
 local REFUSAL = "without TLS.*luadqlite certificates.*DQLITE_INSECURE=1.*%-%-insecure"
   .. ".*insecure = true"
@@ -75,7 +76,8 @@ describe("a node without TLS", function()
   end
 
   local function run(variables, ...)
-    return subprocess.output_of(isolated(variables, ...) .. " 2>&1; echo status $?")
+    return subprocess.output_of(("timeout -s KILL %g %s 2>&1; echo status $?")
+      :format(watchdog.SECONDS, isolated(variables, ...)))
   end
 
   for name, new in pairs { ["dqlite.node"] = embedded_node.new, ["dqlite.app"] = apps.new } do
@@ -110,7 +112,7 @@ describe("a node without TLS", function()
 
   it("ends the command with status 2 unless the variable is 1 #namespaces", function()
     for _, value in ipairs { "", "0", "false", "10" } do
-      local output = run("DQLITE_INSECURE=" .. value .. " timeout 20", "bin/luadqlite", "node",
+      local output = run("DQLITE_INSECURE=" .. value, "bin/luadqlite", "node",
         "--dir", dir, "--address", "10.9.0.1:9001")
       assert.matches("^luadqlite: " .. REFUSAL .. ".*\nstatus 2\n$", output)
     end

@@ -81,9 +81,13 @@ describe("the hooks in SQLite's tables", function()
     assert.is_false(passes(define))
   end)
 
+  -- Since SQLite 3.51, json_tree is found as json_each, with which it shares a module.
+  local HIDE = [[if (strstr(sql, "%s") || (%d && strstr(sql, "json_each")
+    && REAL(sqlite3_libversion_number)() >= 3051000)) row = 0]]
+
   for name, tag in pairs { json_each = "", json_tree = "", fts3 = " #fts4", fts5 = " #fts5" } do
     it("fail it if they cannot find the module " .. name .. tag, function()
-      assert.is_false(passes(('if (strstr(sql, "%s")) row = 0'):format(name)))
+      assert.is_false(passes(HIDE:format(name, name == "json_tree" and 1 or 0)))
     end)
   end
 
@@ -108,8 +112,8 @@ describe("the hooks in SQLite's tables", function()
 
   it("leave the program's own connections unlimited", function()
     local file = require "spec.support.round_trip.plain".open ":memory:"
-    local sql = "SELECT length(json_set('{}', '$%s', 1))"
-    assert.same({ 6007 }, file:list(sql:format((".a"):rep(1001))))
+    local sql = "SELECT count(*) FROM json_tree('{}', '$%s')"
+    assert.same({ 0 }, file:list(sql:format((".a"):rep(1001))))
     file:close()
   end)
 end)
