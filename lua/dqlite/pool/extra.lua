@@ -18,22 +18,30 @@ local math = math
 local LOCK_WAIT_SECONDS = 0.01 -- a shorter wait is not worth opening an extra connection
 local SLOW_READ_SECONDS = 0.1 -- nor is a shorter read worth a second one
 
+---@class dqlite.pool.extra
 local extras = { LOCK_WAIT_SECONDS = LOCK_WAIT_SECONDS }
 
 --- The caller's level is the number of its enclosing `with` and `transaction` calls. The holder of
 -- the write lock has negative levels to itself, since any other caller may be waiting for it.
+---@param pool table
+---@return integer
 function extras.caller_level(pool)
   local depth = pool.slots:held_by(loops.running())
   return lock_holder(pool) == "caller" and -1 - depth or depth
 end
 
 --- Returns the kind of extra connection that a call may get, or false.
+---@param call table from dqlite.pool.call_record
+---@param level integer
+---@return "statement"|integer|false
 function extras.kind_for(call, level)
   if call.is_read or level < 0 then return call.is_internal and "statement" or level end
   return call.is_locking_read and level > 0 and level
 end
 
 --- True if the callers that fill the pool may be waiting for a read.
+---@param queue table
+---@return boolean
 function extras.are_allowed(queue)
   local pool = queue.pool
   if lock_holder(pool) then return true end
@@ -44,6 +52,8 @@ function extras.are_allowed(queue)
 end
 
 --- True if a statement may borrow the extra connection of level 0.
+---@param queue table
+---@return boolean?
 function extras.may_borrow(queue)
   local slot = queue.pool.slots.extra.statement
   return slot and queue.pool.loop.now() - slot.extra_since >= SLOW_READ_SECONDS
