@@ -127,6 +127,8 @@ function sql.define(command)
     :argname "FORMAT":choices(output.FORMATS)
   command:option("--insert-into", "Import a CSV file whose first line names the columns.")
     :args(2):argname { "TABLE", "FILE" }
+  command:flag("--verbatim", "Take the input as it is: accept SQL that is not UTF-8, or import CSV"
+    .. " exactly as --format csv writes it.")
   command:epilog(EXAMPLES)
 end
 
