@@ -38,6 +38,7 @@
 -- @table ErrorKind
 
 local codes = require "dqlite.error.codes"
+local find_non_utf8 = require "dqlite.core".find_non_utf8
 
 local table, assert, error, getmetatable, ipairs = table, assert, error, getmetatable, ipairs
 local pairs, pcall, setmetatable, tostring, type = pairs, pcall, setmetatable, tostring, type
@@ -75,59 +76,35 @@ local function escape(bytes)
   end))
 end
 
--- Patterns for valid multibyte UTF-8 sequences (RFC 3629, section 4). CANDIDATE matches any run of
--- bytes that could be one.
-local CHARACTERS = {
-  "^[\194-\223][\128-\191]",
-  "^\224[\160-\191][\128-\191]",
-  "^[\225-\236\238\239][\128-\191][\128-\191]",
-  "^\237[\128-\159][\128-\191]",
-  "^\240[\144-\191][\128-\191][\128-\191]",
-  "^[\241-\243][\128-\191][\128-\191][\128-\191]",
-  "^\244[\128-\143][\128-\191][\128-\191]",
-}
-local CANDIDATE = "[\128-\255][\128-\191]?[\128-\191]?[\128-\191]?"
-
-local function first_character(bytes)
-  for _, pattern in ipairs(CHARACTERS) do
-    local character = bytes:match(pattern)
-    if character then return character end
+-- Substitutes replace(byte) for each byte that belongs to no UTF-8 character.
+local function repair(text, replace)
+  local at = find_non_utf8(text)
+  if not at then return text end
+  local parts, from = {}, 1
+  while at do
+    parts[#parts + 1] = text:sub(from, at - 1) .. replace(text:sub(at, at))
+    from, at = at + 1, find_non_utf8(text, at + 1)
   end
-  return ""
+  return table.concat(parts) .. text:sub(from)
 end
 
--- Returns a replacement table for gsub with the pattern CANDIDATE. It keeps a valid UTF-8 character
--- at the start of the match and substitutes `replacement` for every other byte. Valid characters
--- are memoized.
-local function replacing(replacement)
-  return setmetatable({}, {
-    __index = function(known, bytes)
-      local character = first_character(bytes)
-      if character ~= bytes then
-        return character .. bytes:sub(#character + 1):gsub(".", replacement)
-      end
-      -- Four-byte characters are not memoized, because there are a million of them.
-      if #bytes < 4 then known[bytes] = false end
-      return false
-    end,
-  })
+local function replacement_character()
+  return "\239\191\189"
 end
-
-local REPLACED, ESCAPED = replacing "\239\191\189", replacing(escape)
 
 --- Replaces bytes that are not UTF-8 by U+FFFD.
 -- @tparam string text
 -- @treturn string
 -- @local
 function errors.to_utf8(text)
-  return (text:gsub(CANDIDATE, REPLACED))
+  return repair(text, replacement_character)
 end
 
 --- Escapes invisible characters, and invalid UTF-8, which some terminals interpret as control
 -- characters.
 -- @local
 function errors.escaped(text)
-  text = text:gsub(CANDIDATE, ESCAPED)
+  text = repair(text, escape)
   for _, pattern in ipairs(HIDDEN) do text = text:gsub(pattern, escape) end
   return text
 end

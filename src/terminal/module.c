@@ -17,5 +17,6 @@ int luaopen_dqlite_terminal_core(lua_State *L)
   dql_register_editor(L);
   dql_register_interrupts(L);
   dql_register_screen(L);
+  dql_register_text(L);
   return 1;
 }

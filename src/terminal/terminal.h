@@ -24,6 +24,7 @@ bool dql_is_interrupted(void);
 void dql_register_editor(lua_State *L);
 void dql_register_interrupts(lua_State *L);
 void dql_register_screen(lua_State *L);
+void dql_register_text(lua_State *L);
 
 #pragma GCC visibility pop
 

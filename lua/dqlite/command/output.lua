@@ -4,12 +4,12 @@
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local numbers = require "dqlite.util.number"
 local terminal = require "dqlite.util.native".load "dqlite.terminal_core"
 
 local io, math, table = io, math, table
 local error, ipairs, next, pairs, pcall = error, ipairs, next, pairs, pcall
 local setmetatable, tonumber, tostring, type = setmetatable, tonumber, tostring, type
+local number_text, null = terminal.number_text, core.null
 
 local output = {}
 
@@ -79,21 +79,6 @@ local function blob_text(bytes)
   return "x'" .. bytes:gsub(".", HEX) .. "'"
 end
 
--- True if a number is an integer. Before Lua 5.3, that means a whole number up to 2^53.
-local function is_integer(value)
-  if math.type then return math.type(value) == "integer" end
-  return value % 1 == 0 and math.abs(value) <= 2 ^ 53
-end
-
--- Formats a number so that it reads back exactly. Infinity becomes 9e999, which SQLite accepts.
-local function number_text(value)
-  if value == math.huge or value == -math.huge then return value > 0 and "9e999" or "-9e999" end
-  if is_integer(value) then return ("%d"):format(value) end
-  local text = numbers.format("%.15g", value)
-  if tonumber(text) ~= value then text = numbers.format("%.17g", value) end
-  return text:find "[.e]" and text or text .. ".0"
-end
-
 --- Converts a text to a number if the command would print that number as exactly this text. Any
 -- other text, such as 007, is returned unchanged.
 -- @tparam string text
@@ -101,16 +86,17 @@ end
 function output.value(text)
   local number = tonumber(text)
   if not number then return text end
-  local written = number_text(number)
-  if written == text and (is_integer(number) or number % 1 ~= 0) then return number end
+  local written, is_integer = number_text(number)
+  if written == text and (is_integer or number % 1 ~= 0) then return number end
   if written == text or written .. ".0" == text then return core.real(number) end
-  local ok, integer = pcall(core.int64, text:match "^-?[1-9]%d*$")
+  if not text:find "^-?[1-9]%d*$" then return text end
+  local ok, integer = pcall(core.int64, text)
   return ok and integer or text
 end
 
 -- NaN counts as NULL, because SQLite stores it as NULL.
 local function is_null(value)
-  return value == nil or value == core.null or value ~= value
+  return value == nil or value == null or value ~= value
 end
 
 local function is_blob(value)
@@ -122,9 +108,10 @@ end
 -- of LuaJIT
 -- @treturn string
 local function text_of(value)
-  if is_null(value) then return "" end
   local kind = type(value)
-  if kind == "number" then return number_text(value) end
+  if kind == "string" then return value end
+  if is_null(value) then return "" end
+  if kind == "number" then return (number_text(value)) end
   if is_blob(value) then return blob_text(tostring(value)) end
   return kind == "cdata" and tostring(value):match "^-?%d+" or tostring(value)
 end
@@ -138,12 +125,8 @@ end
 
 -- ---- JSON ----
 
-local ESCAPES = { ['"'] = '\\"', ["\\"] = "\\\\", ["\n"] = "\\n", ["\r"] = "\\r", ["\t"] = "\\t" }
-
 local function json_string(text)
-  return '"' .. errors.to_utf8(text):gsub('[%c"\\]', function(char)
-    return ESCAPES[char] or ("\\u%04x"):format(char:byte())
-  end) .. '"'
+  return terminal.json_string(errors.to_utf8(text))
 end
 
 local PLAIN = { boolean = true, number = true, cdata = true, userdata = true }
@@ -152,9 +135,11 @@ local PLAIN = { boolean = true, number = true, cdata = true, userdata = true }
 -- @param value
 -- @treturn string
 function output.json(value)
+  local kind = type(value)
+  if kind == "string" then return json_string(value) end
   if is_null(value) then return "null" end
-  if PLAIN[type(value)] and not is_blob(value) then return text_of(value) end
-  if type(value) ~= "table" or errors.is_error(value) then return json_string(text_of(value)) end
+  if PLAIN[kind] and not is_blob(value) then return text_of(value) end
+  if kind ~= "table" or errors.is_error(value) then return json_string(text_of(value)) end
   local parts = {}
   if type(next(value)) ~= "string" then
     for i, each in ipairs(value) do parts[i] = output.json(each) end
@@ -174,8 +159,8 @@ end
 local JSON = {}
 JSON.__index = JSON
 
--- Returns the column names as JSON keys. A repeated name gets a number, as in SQLite's subqueries,
--- since most parsers drop one of two values with the same key.
+-- Returns what precedes each value: its column's name as a JSON key. A repeated name gets a number,
+-- as in SQLite's subqueries, since most parsers drop one of two values with the same key.
 local function keys_of(columns)
   local keys, used = {}, {}
   for i, name in ipairs(columns) do
@@ -184,16 +169,14 @@ local function keys_of(columns)
       n = n + 1
       key = json_string(name .. ":" .. n)
     end
-    keys[i], used[key] = key, true
+    keys[i], used[key] = (i > 1 and "," or "") .. key .. ":", true
   end
   return keys
 end
 
 function JSON:row(row)
   self.keys = self.keys or keys_of(self.columns)
-  local parts = {}
-  for i, key in ipairs(self.keys) do parts[i] = key .. ":" .. output.json(row[i]) end
-  write(self.has_rows and ",\n{" or "[{", table.concat(parts, ","), "}")
+  write(self.has_rows and ",\n{" or "[{", terminal.json_row(row, self.keys, output.json), "}")
   self.has_rows = true
 end
 
@@ -201,43 +184,31 @@ function JSON:finish()
   write(self.has_rows and "]\n" or "[]\n")
 end
 
--- True if a text would be read back as several fields, NULL, a BLOB or a number unless it is
--- quoted.
+-- True if a text would be read back as NULL, a BLOB or a number unless it is quoted.
 local function needs_quotes(text)
-  return text == "" or text:find '[",\r\n]' or text:find "^x'%x*'$" or output.value(text) ~= text
+  return text == "" or text:find "^x'%x*'$" or output.value(text) ~= text
 end
 
-local function csv_field(value)
-  local text = text_of(value)
-  if type(value) ~= "string" or not needs_quotes(text) then return text end
-  return '"' .. text:gsub('"', '""') .. '"'
+local function write_csv(self, row)
+  write(terminal.csv_row(row, self.keys, text_of, needs_quotes), "\n")
 end
 
-local function write_csv(columns, row)
-  local fields = {}
-  for i = 1, #columns do fields[i] = csv_field(row[i]) end
-  write(table.concat(fields, ","), "\n")
+local function write_header(self)
+  self.keys = {}
+  for i = 1, #self.columns do self.keys[i] = i > 1 and "," or "" end
+  write_csv(self, self.columns)
 end
 
 local CSV = {}
 CSV.__index = CSV
 
 function CSV:row(row)
-  if not self.has_rows then write_csv(self.columns, self.columns) end
-  self.has_rows = true
-  write_csv(self.columns, row)
+  if not self.keys then write_header(self) end
+  write_csv(self, row)
 end
 
 function CSV:finish()
-  if not self.has_rows then write_csv(self.columns, self.columns) end
-end
-
--- Counts UTF-8 characters. Output to a file or pipe is aligned by this count rather than by display
--- width, since programs that parse it count characters.
-local function count_characters(text)
-  if not text:find "[\128-\255]" then return #text end
-  local _, continued = text:gsub("[\128-\191]", "")
-  return #text - continued
+  if not self.keys then write_header(self) end
 end
 
 -- Truncates a text to `width` columns with an ellipsis. Also returns the actual width, which is one
@@ -295,9 +266,9 @@ local function flush(self)
 end
 
 local function cell_of(value)
-  if value == core.null then return "NULL" end
+  if value == null then return "NULL" end
   local text = text_of(value)
-  return text:find "[^ -~]" and errors.visible(text) or text
+  return terminal.is_printable(text) and text or errors.visible(text)
 end
 
 -- Like cell_of, but at most `width` columns wide. Only the beginning of a long value is formatted.
@@ -365,10 +336,11 @@ output.FORMATS = { "table", "vertical", "csv", "json" }
 function output.writer(format, columns)
   local self = setmetatable({
     columns = columns,
-    has_rows = false, -- a row has been written as JSON or CSV
-    keys = nil, -- the columns as JSON, or as the labels of the vertical format
+    has_rows = false, -- a row has been written as JSON
+    keys = nil, -- what precedes the value of each column, except in a table
     indent = nil, -- for the continuation lines of a value in the vertical format
-    width_of = output.is_terminal(1) and output.width or count_characters,
+    -- Programs that parse the output count characters, not columns.
+    width_of = output.is_terminal(1) and output.width or terminal.count_characters,
     max_width = output.is_terminal(1) and math.max(output.terminal_width(), MIN_COLUMN_WIDTH),
     waiting = {}, -- the first rows of a table, buffered to compute the column widths
     widths = nil,
