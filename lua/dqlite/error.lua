@@ -38,15 +38,17 @@
 -- @table ErrorKind
 
 local codes = require "dqlite.error.codes"
-local find_non_utf8 = require "dqlite.core".find_non_utf8
+local safe_text = require "dqlite.error.text"
 
-local table, assert, error, getmetatable, ipairs = table, assert, error, getmetatable, ipairs
+local table, assert, error, getmetatable = table, assert, error, getmetatable
 local pairs, pcall, setmetatable, tostring, type = pairs, pcall, setmetatable, tostring, type
 local getinfo = debug.getinfo
 
-local errors = { codes = codes.all }
+local errors = {
+  codes = codes.all,
+  to_utf8 = safe_text.to_utf8, escaped = safe_text.escaped, visible = safe_text.visible,
+}
 
-local MAX_MESSAGE_BYTES = 1024 -- longer messages are truncated for display
 local MAX_RAW_BYTES = 4096
 local MAX_SQL_BYTES = 500
 
@@ -56,67 +58,6 @@ local KINDS = {
   policy = true, pool = true, value = true, unsupported = true,
   exists = true, lost = true,
 }
-
--- ---- sanitizing text ----
-
--- Characters that can forge or hide parts of a line: C0 and C1 control characters, line and
--- paragraph separators, and zero-width, bidi and byte-order marks.
-local HIDDEN = {
-  "[%z\1-\31\127]",
-  "\194[\128-\159]",
-  "\216\156",
-  "\226\128[\139-\143\168-\174]",
-  "\226\129[\160-\175]",
-  "\239\187\191",
-}
-
-local function escape(bytes)
-  return (bytes:gsub(".", function(byte)
-    return ("\\x%02x"):format(byte:byte())
-  end))
-end
-
--- Substitutes replace(byte) for each byte that belongs to no UTF-8 character.
-local function repair(text, replace)
-  local at = find_non_utf8(text)
-  if not at then return text end
-  local parts, from = {}, 1
-  while at do
-    parts[#parts + 1] = text:sub(from, at - 1) .. replace(text:sub(at, at))
-    from, at = at + 1, find_non_utf8(text, at + 1)
-  end
-  return table.concat(parts) .. text:sub(from)
-end
-
-local function replacement_character()
-  return "\239\191\189"
-end
-
---- Replaces bytes that are not UTF-8 by U+FFFD.
--- @tparam string text
--- @treturn string
--- @local
-function errors.to_utf8(text)
-  return repair(text, replacement_character)
-end
-
---- Escapes invisible characters, and invalid UTF-8, which some terminals interpret as control
--- characters.
--- @local
-function errors.escaped(text)
-  text = repair(text, escape)
-  for _, pattern in ipairs(HIDDEN) do text = text:gsub(pattern, escape) end
-  return text
-end
-
---- Makes text from the network safe to print, and truncates it.
--- @tparam string text any bytes
--- @treturn string one line
--- @local
-function errors.visible(text)
-  local capped = errors.escaped(text:sub(1, MAX_MESSAGE_BYTES))
-  return #text > MAX_MESSAGE_BYTES and capped .. "..." or capped
-end
 
 --- Converts any raised value to a string, even if its __tostring fails.
 -- @param value the raised value

@@ -4,7 +4,7 @@
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local output = require "dqlite.command.output"
+local values = require "dqlite.command.values"
 
 local math, string, error, ipairs = math, string, error, ipairs
 local select, setmetatable, tonumber, type = select, setmetatable, tonumber, type
@@ -33,7 +33,7 @@ local function plain(text, min_length)
       return string.char(tonumber(digits, 16))
     end)))
   end
-  return min_length and #text >= min_length and output.value(text) or text
+  return min_length and #text >= min_length and values.parse(text) or text
 end
 
 -- Parses the quoted field whose opening quote is at `from`. Returns its value and the position

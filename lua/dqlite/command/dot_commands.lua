@@ -6,6 +6,7 @@ local classes = require "dqlite.util.class"
 local completion = require "dqlite.command.completion"
 local databases = require "dqlite.command.databases"
 local errors = require "dqlite.error"
+local formats = require "dqlite.command.formats"
 local handshake = require "dqlite.protocol.handshake"
 local output = require "dqlite.command.output"
 
@@ -75,8 +76,8 @@ local COMMANDS = {
   { name = ".schema", argument = "PATTERN", run = show_schema,
     summary = "Show CREATE statements, including indexes and triggers." },
   { name = ".databases", run = show_databases, summary = "List the databases in the cluster." },
-  { name = ".mode", argument = "FORMAT", choices = output.FORMATS, run = set_mode,
-    summary = "Print rows as " .. table.concat(output.FORMATS, ", ") .. "." },
+  { name = ".mode", argument = "FORMAT", choices = formats.NAMES, run = set_mode,
+    summary = "Print rows as " .. table.concat(formats.NAMES, ", ") .. "." },
   { name = ".timer", argument = "on|off", choices = { "on", "off" }, run = set_timer,
     summary = "Show how long each statement takes." },
   { name = ".help", run = function() show_help() end, summary = "Show this help." },

@@ -7,8 +7,8 @@ local capacity = require "dqlite.cluster.capacity"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local format_metrics = require "dqlite.app.metrics"
+local json = require "dqlite.command.json"
 local node_core = require "dqlite.node_core"
-local output = require "dqlite.command.output"
 local PAGE = require "dqlite.command.status_page"
 
 local math, pcall, setmetatable, table = math, pcall, setmetatable, table
@@ -74,7 +74,7 @@ local function add_to_history(self, stats, time)
 end
 
 local function summary_for_page(self, stats, time)
-  return output.json { time = time, address = stats.address, problem = stats.problem,
+  return json.encode { time = time, address = stats.address, problem = stats.problem,
     leader = stats.leader, term_seconds = stats.term_seconds, members = stats.members,
     version = stats.version, libdqlite = stats.libdqlite, lock_seconds = stats.cluster_lock_seconds,
     wal_held = stats.cluster_wal_held, history = self.history, quota = stats.quota,

@@ -3,6 +3,7 @@
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local json = require "dqlite.command.json"
 local output = require "dqlite.command.output"
 local watchdog = require "dqlite.command.watchdog"
 
@@ -107,7 +108,7 @@ end
 
 local function format_json(event)
   event.time = format_time(event.time)
-  return output.json(event)
+  return json.encode(event)
 end
 
 local function format_text(event)

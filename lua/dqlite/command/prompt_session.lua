@@ -6,6 +6,7 @@ local cancel = require "dqlite.command.cancel"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local failures = require "dqlite.client.failure"
+local formats = require "dqlite.command.formats"
 local output = require "dqlite.command.output"
 local shell_statement = require "dqlite.command.statement"
 local statement_info = require "dqlite.client.statement_info"
@@ -176,7 +177,7 @@ end
 local function print_result(self, result)
   if result.rows_affected then output.write(plural(result.rows_affected), "\n") end
   if not result.columns then return end
-  local writer, count = output.writer(self.format, result.columns), 0
+  local writer, count = formats.writer(self.format, result.columns), 0
   for row in result.next_row do
     cancel.check()
     writer:row(row)

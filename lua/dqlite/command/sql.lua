@@ -4,6 +4,7 @@
 local core = require "dqlite.core"
 local dot_commands = require "dqlite.command.dot_commands"
 local errors = require "dqlite.error"
+local formats = require "dqlite.command.formats"
 local new_splitter = require "dqlite.command.splitter"
 local output = require "dqlite.command.output"
 local prompt_session = require "dqlite.command.prompt_session"
@@ -43,7 +44,7 @@ local function run_statement(self, text)
   if statement_info.examine(text).yields_rows then self.context:progress() end
   local result = shell_statement.execute(self.conn, text, self.params)
   if not result.columns then return end
-  local writer = output.writer(self.format, result.columns)
+  local writer = formats.writer(self.format, result.columns)
   for row in result.next_row do writer:row(row) end
   writer:finish()
 end
@@ -124,7 +125,7 @@ function sql.define(command)
   command:option("--param", "The value of the next parameter, or NAME=VALUE for a named one.")
     :argname "VALUE":count "*"
   command:option("--format", "The output format: table (default), vertical, csv or json.")
-    :argname "FORMAT":choices(output.FORMATS)
+    :argname "FORMAT":choices(formats.NAMES)
   command:option("--insert-into", "Import a CSV file whose first line names the columns.")
     :args(2):argname { "TABLE", "FILE" }
   command:flag("--verbatim", "Take the input as it is: accept SQL that is not UTF-8, or import CSV"

@@ -8,9 +8,9 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local handshake = require "dqlite.protocol.handshake"
 local options = require "dqlite.config.options"
-local output = require "dqlite.command.output"
 local platform = require "dqlite.util.platform"
 local statement_info = require "dqlite.client.statement_info"
+local values = require "dqlite.command.values"
 
 local io, error, ipairs, pcall, type = io, error, ipairs, pcall, type
 
@@ -53,7 +53,7 @@ local function read_params(given, info)
       error(("--param %s: the statement has named parameters, so use --param NAME=VALUE")
         :format(text), 0)
     end
-    params[name] = output.value(value)
+    params[name] = values.parse(value)
   end
   return params
 end

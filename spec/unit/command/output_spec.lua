@@ -1,7 +1,10 @@
 -- How the command prints the values of a result.
 local fake = require "spec.support.fake"
+local row_formats = require "dqlite.command.formats"
+local json = require "dqlite.command.json"
 local output = require "dqlite.command.output"
 local statement = require "dqlite.command.statement"
+local values = require "dqlite.command.values"
 
 -- Returns a value of the server as the command receives it.
 local function received(value, kind)
@@ -20,14 +23,14 @@ describe("the command", function()
     for _, digits in ipairs { "9223372036854775807", "-9223372036854775808", "9007199254740993",
       "9007199254740992", "-9007199254740992" } do
       local value = received(digits, "INTEGER")
-      assert.equal(digits, output.text(value))
-      assert.equal(digits, output.json(value))
+      assert.equal(digits, values.text(value))
+      assert.equal(digits, json.encode(value))
     end
   end)
 
   it("does not print texts and blobs of digits as numbers", function()
-    assert.equal('"9223372036854775807"', output.json(received("9223372036854775807", "TEXT")))
-    assert.equal([["x'3132333435363738'"]], output.json(received("12345678", "BLOB")))
+    assert.equal('"9223372036854775807"', json.encode(received("9223372036854775807", "TEXT")))
+    assert.equal([["x'3132333435363738'"]], json.encode(received("12345678", "BLOB")))
   end)
 end)
 
@@ -49,7 +52,7 @@ describe("long values on a terminal", function()
     end
     rawset(io, "write", function(...) return table.insert(parts, table.concat { ... }) or true end)
     local ok, err = pcall(function()
-      local writer = output.writer(format, { "a", rows[1][2] and "b" })
+      local writer = row_formats.writer(format, { "a", rows[1][2] and "b" })
       for _, row in ipairs(rows) do writer:row(row) end
       writer:finish()
     end)
