@@ -41,6 +41,7 @@ function slots.new(max_size, queue)
     changes = 0, -- the cluster's leader-change count at the last sweep
     acquires = 0, -- how often a connection was checked out
     has_group_commit = nil, -- whether the leader had it at the last connect; nil before the first
+    runs_trials = nil, -- likewise, for optimistic transactions
     all_confirm = true, -- every leader so far has confirmed writes that change nothing
     has_temporary = false, -- true once `init` or `setup` has created a temporary table or view
     used_count = 0,
@@ -198,6 +199,7 @@ function Slots:attach(slot, conn, lifetime, allows_fast_path)
   slot.ready_seconds = allows_fast_path and not self.is_closing and core.IDLE_CHECK_SECONDS
     or -math.huge
   self.has_group_commit = server_features.group_commit(conn)
+  self.runs_trials = conn.core:runs_trials()
   self.all_confirm = self.all_confirm and conn.core:confirms_leadership()
 end
 

@@ -319,6 +319,12 @@ static int session_confirms_leadership(lua_State *L)
   return push_bool(L, dql_session_of(L)->server.confirms_leadership);
 }
 
+/* runs_trials() -> true if the node has announced DQC_RUNS_TRIALS */
+static int session_runs_trials(lua_State *L)
+{
+  return push_bool(L, dql_session_of(L)->server.runs_trials);
+}
+
 /* cursor_id() -> the id to pass to next_row | nothing if no result is being
  * streamed */
 static int session_cursor_id(lua_State *L)
@@ -465,6 +471,7 @@ const luaL_Reg dql_state_methods[] = {
     {"is_guarded", session_is_guarded},
     {"node_features", session_node_features},
     {"confirms_leadership", session_confirms_leadership},
+    {"runs_trials", session_runs_trials},
     {"cursor_id", session_cursor_id},
     {"transaction", session_transaction},
     {"has_write_lock", session_has_write_lock},
