@@ -88,6 +88,19 @@ function draw.writes()
     "Three nodes and their clients share the machine. " .. SOURCE)
 end
 
+function draw.transactions()
+  local bars = {}
+  for _, row in ipairs(rows_of "Transactions") do
+    if row.callers == "64" and row["added ms"] == "2" then
+      local rate = value_of(row["calls/s"])
+      bars[#bars + 1] = { label = row.system, is_ours = row.system:find(OURS, 1, true) ~= nil,
+        value = rate, text = markdown.integer(rate) }
+    end
+  end
+  return pictures.bars(bars, "Transactions per second, pgbench", "64 writers, and a 2 ms round trip"
+    .. " between three nodes, which share the machine with their clients. " .. SOURCE)
+end
+
 function draw.ratios()
   local groups = {}
   for i, row in ipairs(rows_of "Clients") do

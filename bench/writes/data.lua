@@ -12,6 +12,9 @@ data.SCHEMA = ([[
   INSERT INTO kv SELECT 'key' || (1000000 + id), '0000000000%s' FROM counters]]):format(
   data.KEYS, FILLER)
 
+--- For verified.lua: each transaction adds 1 to a counter.
+data.INVARIANTS = { count = "SELECT sum(n) FROM counters" }
+
 --- Keeps a server busy for a time that is proportional to its parameter.
 data.REPORT = "SELECT sum(a.id % b.id) FROM counters AS a, counters AS b WHERE a.id <= $1"
 

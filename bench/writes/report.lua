@@ -14,7 +14,7 @@ local function median(samples, field, factor)
 end
 
 --- Formats a row. Errors are summed, memory is the maximum, and all other columns are medians.
--- `first` has the samples of the load's first row, whose rate is compared round by round.
+-- `first` has the samples of the row whose rate is compared with this one's, round by round.
 function report.line(row, samples, first)
   local errors, memory, costs = 0, 0, {}
   for i, sample in ipairs(samples) do

@@ -23,18 +23,21 @@ local function read_options()
   parser:option("--loads", "Default: all. put: single writes from up to four processes; pool: from"
     .. " one; transaction: read a counter and write it; hot-row: always the same counter;"
     .. " many-processes: transactions, with a process for each writer; dict: in nginx; pgbench: its"
-    .. " transaction of five statements; options: a pool with and without a hook and limits. The"
-    .. " others are those of make bench-mixed.")
+    .. " transaction of five statements; automatic-ids: an order and its items; options: a pool"
+    .. " with and without a hook and limits. The others are those of make bench-mixed.")
     :args "+":choices(loads.NAMES)
-  parser:option("--writers", "Default: 1 4 16 64 256 for put, 1 64 for pgbench, 128 for options,"
-    .. " 100 for many-processes, 8 for some reads, otherwise 64."):args "+":convert(tonumber)
+  parser:option("--without", "Omit these forms of the transactions."):args "+"
+    :choices { "optimistic", "last_insert_rowid", "locking", "atomic", "plain", "pipelined" }
+  parser:option("--writers", "Default: 1 4 16 64 256 for put, 1 64 for transaction and pgbench, 128"
+    .. " for options, 100 for many-processes, 8 for some reads, otherwise 64.")
+    :args "+":convert(tonumber)
   parser:option("--delays", "Milliseconds added to a round trip between members. Default: 0 2.")
     :args "+":convert(tonumber)
   parser:option("--dir", "Directory for the data, on a disk. Default: $BENCH_DIR, or the build"
     .. " directory.")
   local options = parser:parse()
   options.systems, options.loads = options.systems or systems.NAMES, options.loads or loads.NAMES
-  options.delays = options.delays or { 0, 2 }
+  options.delays, options.without = options.delays or { 0, 2 }, options.without or {}
   options.build = assert(uv.fs_realpath(options.build))
   options.dir = assert(uv.fs_realpath(options.dir or os.getenv "BENCH_DIR" or options.build))
   options.file_system = machine.file_system(options.dir)
@@ -63,17 +66,30 @@ local function take_sample(row)
   return sample
 end
 
+-- Another source tree is compared with the same operation in the first one.
+local function baseline_of(row, rows)
+  for _, other in ipairs(rows) do
+    local is_same = other.load.operation == row.load.operation
+    if is_same and other ~= row and other.system == rows[1].system and row.system.tree then
+      return other
+    end
+  end
+  return rows[1]
+end
+
 local function measure_load(load, delay_ms, cluster_for)
   local rows = {}
   for _, system in ipairs(chosen_systems) do
-    for _, variant in ipairs(loads.variants(load, system)) do
+    for _, variant in ipairs(loads.variants(load, system, options.without)) do
       local cluster = cluster_for(system, variant)
       if variant.prepare then variant.prepare(cluster) end
       rows[#rows + 1] = { delay_ms = delay_ms, load = variant, system = system, cluster = cluster }
     end
   end
   local samples = harness.run_rounds(options.rounds, rows, take_sample)
-  for _, row in ipairs(rows) do print(report.line(row, samples[row], samples[rows[1]])) end
+  for _, row in ipairs(rows) do
+    print(report.line(row, samples[row], samples[baseline_of(row, rows)]))
+  end
 end
 
 -- Interactive transactions get a fresh cluster. The large commits of other loads leave unfilled

@@ -31,10 +31,13 @@ UPDATE branches SET bbalance = bbalance + :delta WHERE bid = :bid;
 INSERT INTO history VALUES (:tid, :bid, :aid, :delta, CURRENT_TIMESTAMP);
 ]]
 
-local COUNT_HISTORY = "SELECT count(*) FROM history"
-local COUNT_DISTINCT_TOTALS = [[SELECT count(*) FROM (SELECT sum(abalance) FROM accounts
-  UNION SELECT sum(tbalance) FROM tellers UNION SELECT sum(bbalance) FROM branches
-  UNION SELECT sum(delta) FROM history) AS totals]]
+--- For verified.lua: each transaction adds a row to the history, and the balances agree.
+tpcb.INVARIANTS = {
+  count = "SELECT count(*) FROM history",
+  violations = [[SELECT count(*) - 1 FROM (SELECT sum(abalance) FROM accounts
+    UNION SELECT sum(tbalance) FROM tellers UNION SELECT sum(bbalance) FROM branches
+    UNION SELECT sum(delta) FROM history) AS totals]],
+}
 
 --- The scripts for pgbench, by operation.
 tpcb.SCRIPTS = {
@@ -63,19 +66,6 @@ function tpcb.prepare(cluster)
   for _, sql in ipairs(SCHEMA) do cluster.query(sql) end
   if cluster.system.kind == "postgresql" then cluster.query "VACUUM ANALYZE" end -- as pgbench -i
   assert(os.execute("sync -f " .. cluster.sandbox.dir)) -- avoids writeback during a measurement
-end
-
---- Wraps a `take_sample` of loads.lua. The result raises an error unless the balances agree and
--- the history has gained one row for each acknowledged transaction.
-function tpcb.verified(take_sample)
-  return function(cluster, load, seconds)
-    local before = cluster.query(COUNT_HISTORY)
-    local sample = take_sample(cluster, load, seconds)
-    local excess = cluster.query(COUNT_HISTORY) - before - sample.acknowledged
-    assert(excess >= 0 and excess <= sample.errors, "transactions were lost or repeated")
-    assert(cluster.query(COUNT_DISTINCT_TOTALS) == 1, "the balances differ")
-    return sample
-  end
 end
 
 return tpcb

@@ -2,7 +2,7 @@
 -- It prints "ready" when all have started, and measures from SIGUSR1 to SIGUSR2. Then it waits for
 -- the writes in progress, prints a line of JSON, and exits.
 --
--- OPERATION is NAME[:NUMBER][@DATABASE][+options].
+-- OPERATION is NAME[:NUMBER][@DATABASE][+options][+optimistic].
 -- CLIENT names a module in clients/. Its `run(operation, addresses, writers, work)` calls
 -- `work(write)` concurrently for each writer; `write()` returns a true value, or nil and an error.
 local cjson = require "cjson"
@@ -12,7 +12,8 @@ local uv = require "luv"
 
 local client, writers = require("bench.writes.clients." .. arg[1]), arg[4] + 0
 local operation = { name = arg[2]:match "[%w_]+", number = tonumber(arg[2]:match ":(%d+)"),
-  database = arg[2]:match "@(%w+)", has_options = arg[2]:find "+options" ~= nil }
+  database = arg[2]:match "@(%w+)", has_options = arg[2]:find "+options" ~= nil,
+  is_optimistic = arg[2]:find "+optimistic" ~= nil }
 local addresses = {}
 for address in arg[3]:gmatch "[^,]+" do addresses[#addresses + 1] = address end
 

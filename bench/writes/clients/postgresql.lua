@@ -1,5 +1,6 @@
 -- The client for PostgreSQL: prepared statements over the wire protocol, one connection per writer.
 local data = require "bench.writes.data"
+local orders = require "bench.writes.orders"
 local stream = require "bench.writes.clients.stream"
 local uv = require "luv"
 
@@ -15,6 +16,14 @@ local STATEMENTS = {
   begin = "BEGIN",
   select = "SELECT n FROM counters WHERE id = $1 FOR UPDATE",
   update = "UPDATE counters SET n = $1 WHERE id = $2",
+  commit = "COMMIT",
+}
+
+-- Only the load that needs these tables creates them.
+local ORDER_STATEMENTS = {
+  begin = "BEGIN",
+  order = "INSERT INTO orders (total) VALUES ($1) RETURNING id",
+  item = "INSERT INTO items VALUES ($1, $2, $3)",
   commit = "COMMIT",
 }
 
@@ -45,11 +54,11 @@ local function connect(address)
   end
 end
 
-local function open_session(address, database)
+local function open_session(address, operation)
   local request = connect(address)
   assert(request(message("", (">I4zzzzx"):pack(PROTOCOL_3, "user", "postgres",
-    "database", database or "postgres"))))
-  for name, sql in pairs(STATEMENTS) do
+    "database", operation.database or "postgres"))))
+  for name, sql in pairs(operation.name == "order" and ORDER_STATEMENTS or STATEMENTS) do
     assert(request(message("P", (">zzI2"):pack(name, sql, 0)) .. SYNC))
   end
   return request
@@ -87,10 +96,18 @@ function OPERATIONS.transaction(request, rows)
   return execute(request, "commit")
 end
 
+function OPERATIONS.order(request)
+  local prices = orders.random_prices()
+  assert(execute(request, "begin"))
+  local id = assert(execute(request, "order", prices[1] + prices[2]))
+  for line, price in ipairs(prices) do assert(execute(request, "item", id, line, price)) end
+  return execute(request, "commit")
+end
+
 function client.run(operation, addresses, writers, work)
   for _ = 1, writers do
     stream.spawn(function()
-      local request = open_session(addresses[1], operation.database)
+      local request = open_session(addresses[1], operation)
       work(function() return OPERATIONS[operation.name](request, operation.number) end)
     end)
   end
