@@ -58,8 +58,9 @@ static const struct {
 
     /* other values */
     {"INSERT INTO t VALUES (?), (?)", "", "t", 0, 0, ""},
-    {"INSERT INTO t VALUES (?1)", "", "t", 0, 0, ""},
-    {"INSERT INTO t VALUES (:a)", "", "t", 0, 0, ""},
+    {"INSERT INTO t VALUES (?2, ?1)", "", "t", 0, 0, ""},
+    {"INSERT INTO t VALUES (:a, :a, ?3)", "", "t", 0, 0, ""},
+    {"INSERT INTO t VALUES (?, :a)", "", "t", 0, 0, ""},
     {"INSERT INTO t VALUES (1, ?)", "", "t", 0, 0, ""},
     {"INSERT INTO t VALUES (? + 1)", "", "t", 0, 0, ""},
     {"INSERT INTO t VALUES (? IN u)", "", "t", 0, 0, ""},

@@ -1,6 +1,7 @@
 /* A scanner for INSERT and REPLACE statements. */
 #include "core/insert.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "core/token.h"
@@ -110,11 +111,20 @@ static bool read_conflict(struct scan *scan)
   return true;
 }
 
+/* True for ?, and for ?N if N is the position. */
+static bool is_at_position(struct dqc_bytes param, size_t position)
+{
+  char text[24];
+  size_t len = (size_t)snprintf(text, sizeof text, "?%zu", position);
+  return (param.len == 1 || param.len == len) &&
+         memcmp(param.ptr, text, param.len) == 0;
+}
+
 /* Returns the number of parameters if the rest of the statement is VALUES (?,
  * ?, ...) with an optional ON CONFLICT clause, otherwise 0. */
 static size_t read_values(struct scan *scan)
 {
-  size_t params = 0;
+  size_t params = 0, names = 0;
   if (!is(scan, "VALUES")) return 0;
   scan->insert->head = scan->at + scan->token.bytes.len;
   advance(scan);
@@ -122,8 +132,11 @@ static size_t read_values(struct scan *scan)
   do {
     advance(scan);
     if (scan->token.kind != DQC_TOKEN_PARAM) return 0;
-    if (scan->token.bytes.len != 1) return 0;
     params++;
+    if (*scan->token.bytes.ptr != '?') names++;
+    bool is_in_order =
+        names ? names == params : is_at_position(scan->token.bytes, params);
+    if (!is_in_order) return 0;
     advance(scan);
   } while (scan->token.kind == DQC_TOKEN_COMMA);
   if (scan->token.kind != DQC_TOKEN_CLOSE) return 0;

@@ -18,8 +18,10 @@ struct dqc_insert {
 
   /* The fields below describe only statements of this form:
    *   INSERT [OR IGNORE | OR ABORT | OR REPLACE] INTO table [(columns)]
-   *   VALUES (?, ?, ...) [ON CONFLICT ...] */
-  size_t params; /* number of ? placeholders; 0 if not of the form above */
+   *   VALUES (?, ?, ...) [ON CONFLICT ...]
+   * The placeholders may also be ?1, ?2, ... in order, or all be names, which
+   * need not differ. */
+  size_t params; /* number of placeholders; 0 if not of the form above */
   size_t head; /* length of the text up to and including VALUES */
   size_t tail; /* offset of ON CONFLICT; 0 if there is none */
 };

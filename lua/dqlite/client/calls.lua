@@ -51,12 +51,20 @@ function calls.check_reads_only(conn, info)
   return calls.refuse("policy", info.verb .. " cannot run in a read-only transaction", info)
 end
 
---- Validates the parameters. Returns an error, or nil and the total bytes of their texts and blobs.
-function calls.check_params(info, ...)
-  local size, kind, reason = core.check_params(info.numbering, info.text, ...)
+local function outcome_of_check(info, size, kind, reason)
   if size then return nil, size end
   if kind == "misuse" then return lifecycle.mistake(reason) end
   return calls.refuse(kind, errors.visible(reason), info)
+end
+
+--- Validates the parameters. Returns an error, or nil and the total bytes of their texts and blobs.
+function calls.check_params(info, ...)
+  return outcome_of_check(info, core.check_params(info.numbering, info.text, ...))
+end
+
+--- Like `check_params` for a table, but also stores its values in `list`, after the first `length`.
+function calls.append_params(info, set, list, length)
+  return outcome_of_check(info, core.append_params(info.numbering, info.text, set, list, length))
 end
 
 --- Runs all the checks that need no request to the server.

@@ -177,11 +177,10 @@ local function read_sets(self, max_rows)
     if rows == round then round = rows < unit and math.min(2 * rows, unit) or rows + unit end
     local set, wrong = self:next()
     local bytes
-    if set then wrong, bytes = calls.check_params(self.info, set) end
+    if set then wrong, bytes = calls.append_params(self.info, set, values, rows * width) end
     if wrong then self.failure = with_index(self.sets_read, wrong) end
     self.ended = not set or wrong ~= nil
     if self.ended then break end
-    for i = 1, width do values[rows * width + i] = rawget(set, i) end
     rows, size = rows + 1, size + bytes
   end
   values.n = rows * width
@@ -274,7 +273,8 @@ end
 -- Returns the parsed INSERT if it can safely be rewritten for many rows, otherwise nil.
 local function parse_multi_row_insert(conn, info)
   local insert = core.scan_insert(info.text)
-  if not insert.params or insert.params > statement_info.MAX_PORTABLE_PARAMS / 2 then return nil end
+  if insert.params ~= info.params then return nil end -- which includes a repeated name
+  if insert.params > statement_info.MAX_PORTABLE_PARAMS / 2 then return nil end
   local changes_rows = insert.replaces or insert.updates
   local found, err = request.run_internal(conn, "fetchall", multi_row_hazards_sql(conn),
     insert.table, changes_rows)

@@ -85,6 +85,16 @@ local CASES = {
   ["parameters by number"] = { T, "INSERT INTO t (a, b) VALUES (?2, ?1)", THREE },
   ["parameters by name"] = { T, "INSERT INTO t (a, b) VALUES (:a, $b || :a)",
     { { a = 1, b = 2 }, { a = 2, b = 3 }, { a = 1, b = 4 } } },
+  ["numbers in order"] = { T, "INSERT INTO t (a, b) VALUES (?1, ?2)", TWICE },
+  ["only names"] = { T, "INSERT INTO t (b, a) VALUES (:b, @a)",
+    { { a = 1, b = 2, c = 3 }, { 4, 5 }, { ["@a"] = 2, b = dqlite.null } } },
+  ["a name in the conflict clause"] = { T,
+    "INSERT INTO t (a, b) VALUES (:a, :b) ON CONFLICT DO UPDATE SET b = :b || b", TWICE },
+  ["a missing name"] =
+    { T, "INSERT INTO t (a, b) VALUES (:a, :b)", { { a = 1, b = 2 }, { a = 2 } } },
+  ["a repeated name"] = { T, "INSERT INTO t (a, b) VALUES (:a, :a)", { { a = 1 }, { a = 2 } } },
+  ["a repeated name, and a gap"] =
+    { T, "INSERT INTO t (a, b, id) VALUES (:a, :a, ?3)", { { 1, 2, 3 }, { 4, 5, 6 } } },
   ["no such column"] = { T, "INSERT INTO t (c) VALUES (?)", { { 1 }, { 2 } } },
   ["no such table"] = { T, "INSERT INTO u VALUES (?)", { { 1 }, { 2 } } },
   ["too few columns"] = { T, "INSERT INTO t VALUES (?)", { { 1 }, { 2 } } },

@@ -230,6 +230,15 @@ static bool push_named(lua_State *L, const struct source *from, int name)
   return is_unique;
 }
 
+/* Pushes a parameter's value from the caller's table. Fails like push_named. */
+static bool push_value(lua_State *L, const struct source *from, size_t number)
+{
+  size_t name = name_of(from, number);
+  if (name) return push_named(L, from, (int)name);
+  lua_rawgeti(L, from->first, (int)number);
+  return true;
+}
+
 static const char given_twice[] =
     "it is given both with and without its prefix: remove one of the keys";
 
@@ -241,13 +250,8 @@ static const char *read_values(lua_State *L, const struct source *from,
 {
   const char *text;
   for (size_t number = 1; number <= params->count; number++) {
-    size_t name = name_of(from, number);
-    if (name) {
-      if (!push_named(L, from, (int)name))
-        return problem_kind(L, from, DQL_UNSENDABLE, number, given_twice);
-    } else {
-      lua_rawgeti(L, from->first, (int)number);
-    }
+    if (!push_value(L, from, number))
+      return problem_kind(L, from, DQL_UNSENDABLE, number, given_twice);
     if (from->by_name && lua_isnil(L, -1)) return missing(L, from, number);
     if ((lua_type(L, -1) > LUA_TTHREAD) == cdata) {
       enum dql_problem problem =
@@ -324,39 +328,46 @@ bool dql_is_options(lua_State *L, int index)
   return found;
 }
 
+static const char *read_params(lua_State *L, struct source *from, int last,
+                               struct dql_signature signature,
+                               struct dql_params *params)
+{
+  dql_checkstack(L, 20);
+  params->has_lists = false;
+  params->rewritten = NULL;
+  bool is_table = last == from->first && lua_istable(L, last);
+  if (is_table && signature.count > 0) {
+    int n = dql_push_sequence(L, last);
+    is_table = (size_t)n != signature.count;
+    if (!is_table) {
+      last = lua_gettop(L);
+      from->first = last - n + 1;
+    }
+  }
+  if (!is_table) {
+    const char *kind = from_arguments(L, from, last, params);
+    if (kind || !params->has_lists) return kind;
+    return expand_lists(L, from, signature.text, params);
+  }
+  if (dql_is_options(L, last)) {
+    return misuse(L, "dqlite.options cannot take the place of parameters");
+  }
+  if (signature.numbering) {
+    from->numbering = dql_check_numbering(L, signature.numbering);
+    dql_getuservalue(L, signature.numbering);
+    from->names = lua_gettop(L);
+  }
+  const char *kind = from_table(L, from, params);
+  if (kind || !params->has_lists) return kind;
+  return expand_lists(L, from, signature.text, params);
+}
+
 const char *dql_params_of(lua_State *L, int first, int last,
                           struct dql_signature signature,
                           struct dql_params *params)
 {
   struct source from = {signature.count, NULL, 0, first, false};
-  dql_checkstack(L, 20);
-  params->has_lists = false;
-  params->rewritten = NULL;
-  bool is_table = last == first && lua_istable(L, last);
-  if (is_table && signature.count > 0) {
-    int n = dql_push_sequence(L, first);
-    is_table = (size_t)n != signature.count;
-    if (!is_table) {
-      last = lua_gettop(L);
-      from.first = last - n + 1;
-    }
-  }
-  if (!is_table) {
-    const char *kind = from_arguments(L, &from, last, params);
-    if (kind || !params->has_lists) return kind;
-    return expand_lists(L, &from, signature.text, params);
-  }
-  if (dql_is_options(L, first)) {
-    return misuse(L, "dqlite.options cannot take the place of parameters");
-  }
-  if (signature.numbering) {
-    from.numbering = dql_check_numbering(L, signature.numbering);
-    dql_getuservalue(L, signature.numbering);
-    from.names = lua_gettop(L);
-  }
-  const char *kind = from_table(L, &from, params);
-  if (kind || !params->has_lists) return kind;
-  return expand_lists(L, &from, signature.text, params);
+  return read_params(L, &from, last, signature, params);
 }
 
 static size_t size_of(const struct dql_params *params)
@@ -370,11 +381,8 @@ static size_t size_of(const struct dql_params *params)
   return size;
 }
 
-/* check_params(numbering, text, ...) -> total size of texts and blobs in
- * bytes | nil, kind, reason. Validates parameters as running the statement
- * would, but sends nothing. `numbering` and `text` are the fields of those
- * names from dqlite.core.scan. */
-static int check_params(lua_State *L)
+/* Validates the arguments from 3 to `last`, and returns as check_params. */
+static int check_arguments(lua_State *L, struct source *from, int last)
 {
   struct dql_params params;
   struct dql_signature signature = {0, 0, 2};
@@ -384,7 +392,8 @@ static int check_params(lua_State *L)
     signature.count = dql_check_numbering(L, 1)->count;
     signature.numbering = 1;
   }
-  const char *kind = dql_params_of(L, 3, lua_gettop(L), signature, &params);
+  *from = (struct source){signature.count, NULL, 0, 3, false};
+  const char *kind = read_params(L, from, last, signature, &params);
   if (!kind) {
     lua_pushnumber(L, (lua_Number)size_of(&params));
     return 1;
@@ -395,8 +404,37 @@ static int check_params(lua_State *L)
   return 3;
 }
 
+/* check_params(numbering, text, ...) -> total size of texts and blobs in
+ * bytes | nil, kind, reason. Validates parameters as running the statement
+ * would, but sends nothing. `numbering` and `text` are the fields of those
+ * names from dqlite.core.scan. */
+static int check_params(lua_State *L)
+{
+  struct source from;
+  return check_arguments(L, &from, lua_gettop(L));
+}
+
+/* append_params(numbering, text, set, list, length): like check_params for a
+ * table, but also stores its values in `list`, after the first `length`. */
+static int append_params(lua_State *L)
+{
+  struct source from;
+  luaL_checktype(L, 3, LUA_TTABLE);
+  luaL_checktype(L, 4, LUA_TTABLE);
+  int length = (int)luaL_checkinteger(L, 5);
+  int results = check_arguments(L, &from, 3);
+  from.first = 3; /* not the values of a sequence, which are on the stack */
+  for (size_t number = 1; results == 1 && number <= from.count; number++) {
+    push_value(L, &from, number);
+    lua_rawseti(L, 4, length + (int)number);
+  }
+  return results;
+}
+
 void dql_register_params(lua_State *L)
 {
   lua_pushcfunction(L, check_params);
   lua_setfield(L, -2, "check_params");
+  lua_pushcfunction(L, append_params);
+  lua_setfield(L, -2, "append_params");
 }
