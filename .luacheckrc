@@ -19,6 +19,7 @@ files["spec/support/stand_ins"] = { globals = { "ngx" } }
 files["examples/openresty"] = { globals = { "ngx" } }
 files["spec"] = { std = "min+busted" }
 files["bench/writes/clients"] = { std = "lua54" }
+files["bench/wide"] = { std = "lua54" }
 files["config.ld"] = { std = "ldoc" }
 -- wrk calls these globals, and defines `wrk`.
 files["**/wrk*.lua"] = { globals = { "init", "request", "response", "setup", "done", "delay" },

@@ -1,7 +1,7 @@
 # Benchmarks. The Makefile includes this file.
 
 .PHONY: bench bench-failover bench-nginx bench-size bench-writes bench-instructions
-.PHONY: bench-mixed bench-lock-waiters bench-record bench-charts
+.PHONY: bench-mixed bench-wide bench-lock-waiters bench-record bench-charts
 lua54 := eval "$$($(MAKE) -s env LUA=lua5.4)" && lua5.4
 
 ## make bench              compare this client with C and Go; BENCH=--help lists the options
@@ -46,6 +46,11 @@ bench-record: built $(addprefix $(BUILD)/bench/,c go delay reroute.so)
 bench-lock-waiters: built
 	@$(lua54) bench/lock_waiters.lua $(BENCH)
 
+## make bench-wide         time each feature through each interface, beside its best peer
+bench-wide: built $(addprefix $(BUILD)/bench/,cpu_time.so delay reroute.so)
+	@$(SETUP) test all bench
+	@$(lua54) bench/wide/run.lua --build $(BUILD) $(BENCH)
+
 ## make bench-charts       redraw the charts in docs/images/ from the recorded results
 bench-charts: built
 	@$(lua54) -e 'require "bench.charts".save()'
@@ -63,7 +68,9 @@ $(BUILD)/bench/delay: bench/writes/delay.c
 $(BUILD)/bench/delay: LDLIBS += -pthread
 $(BUILD)/bench/reroute.so: bench/writes/reroute.c
 $(BUILD)/bench/reroute.so: LDLIBS += -shared -fPIC
-$(addprefix $(BUILD)/bench/,c core delay reroute.so):
+$(BUILD)/bench/cpu_time.so: bench/wide/cpu_time.c
+$(BUILD)/bench/cpu_time.so: LDLIBS += -shared -fPIC $(shell pkg-config --cflags lua5.4)
+$(addprefix $(BUILD)/bench/,c core cpu_time.so delay reroute.so):
 	@mkdir -p $(@D)
 	$(call say,compile $@)
 	$(quiet)$(bench_compile) -Isrc -o $@ $(filter %.c,$^) $(LDLIBS)

@@ -1,0 +1,64 @@
+-- Backups, restores and checks of a database with one table and an index.
+local data = require "bench.wide.data"
+local dqlite = require "dqlite"
+local place = require "bench.wide.place"
+local programs = require "bench.wide.programs"
+local servers = require "bench.wide.servers"
+local use = require "bench.wide.use"
+
+local ROWS, luadqlite, postgresql = data.ROWS, programs.luadqlite, programs.postgresql
+
+local our_source = use.lazy(function()
+  local conn <close> = assert(dqlite.connect(servers.node().address, { database = "source" }))
+  assert(conn:script(data.ITEMS))
+  return luadqlite "backup source source.db"(nil, 1, servers.node())
+end)
+
+local their_source = use.lazy(function()
+  local server = servers.postgresql()
+  assert(server.conn:execute "CREATE DATABASE source")
+  local conn = assert(servers.connect_libpq(server.port, "source"))
+  assert(conn:execute(data.ITEMS .. "; CREATE EXTENSION amcheck") and conn:close())
+  return postgresql("pg_dump -Fc -Z0 -t items -f source.pg", "source")(nil, 1, server)
+end)
+
+---@param _ bench.wide.Server
+---@param side string
+local function prepare(_, side)
+  if side:find "^pg_" then their_source() else our_source() end
+  place.shell "rm -f output*"
+end
+
+local copies = 0
+
+-- Returns a side that restores into a new database.
+---@param source string the arguments that name it
+---@return bench.wide.Side
+local function restore(source)
+  return function(...)
+    copies = copies + 1
+    luadqlite(("restore copy%d %s"):format(copies, source))(...)
+  end
+end
+
+local pg_dump = postgresql("pg_dump -Fc -Z0 -f output", "source")
+local pg_restore = postgresql("pg_restore -c --if-exists source.pg -d", "template1")
+
+---@type bench.wide.Use[]
+return {
+  { title = "luadqlite backup, 100,000 rows and an index", per = "row", count = ROWS,
+    is_cold = true, before = prepare,
+    ours = luadqlite "backup source output", peers = { pg_dump = pg_dump },
+    sqlite = programs.shell(
+      "sqlite3 source.db '.backup output' && sqlite3 output 'PRAGMA integrity_check'") },
+  { title = "luadqlite backup --dir", per = "row", count = ROWS, is_cold = true, before = prepare,
+    ours = function() place.shell("%s backup --dir node source output", place.luadqlite()) end,
+    peers = { pg_dump = pg_dump } },
+  { title = "luadqlite restore", per = "row", count = ROWS, is_cold = true, before = prepare,
+    ours = restore "source.db", peers = { pg_restore = pg_restore },
+    sqlite = programs.shell [[sqlite3 source.db "PRAGMA integrity_check; VACUUM INTO 'output'"]] },
+  { title = "luadqlite check", per = "row", count = ROWS, is_cold = true, before = prepare,
+    ours = luadqlite "check source",
+    peers = { pg_amcheck = postgresql("pg_amcheck --heapallindexed -t items", "source") },
+    sqlite = programs.shell "sqlite3 source.db 'PRAGMA integrity_check'" },
+}
