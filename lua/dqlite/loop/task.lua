@@ -9,7 +9,10 @@ local loops = require "dqlite.loop"
 local error, select, setmetatable, type, xpcall = error, select, setmetatable, type, xpcall
 local running, traceback = coroutine.running, debug.traceback
 
-local tasks = {}
+-- `scopes` maps a coroutine to the optimistic transaction that it works for, which its tasks
+-- inherit. Any other task has false.
+local scopes = setmetatable({}, { __mode = "kv" })
+local tasks = { scopes = scopes }
 
 local Task = {}
 Task.__name = "dqlite.loop.task"
@@ -41,7 +44,7 @@ function tasks.start(loop, fn, ...)
   if type(fn) ~= "function" then
     errors.misuse("a task requires a function, not a " .. type(fn))
   end
-  local args = pack(...)
+  local args, scope = pack(...), scopes[loops.running()] or false
   local task = setmetatable({
     loop = loop,
     ended = loop.cond(),
@@ -57,6 +60,7 @@ function tasks.start(loop, fn, ...)
   end
   loop.start(function()
     task.thread = running()
+    scopes[task.thread] = scope
     finish(task, xpcall(function() return fn(unpack(args, 1, args.n)) end, record_traceback))
   end)
   return task

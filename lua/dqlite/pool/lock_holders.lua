@@ -1,5 +1,5 @@
---- The calls of `pool:lock` whose functions have not ended. A pool that is being closed waits for
--- them, and serves only their coroutines, so that they can finish and release their locks.
+--- The calls of `pool:lock` and the optimistic transactions whose functions have not ended. A pool
+-- that is being closed waits for them, and serves only their coroutines, so that they can finish.
 -- @module dqlite.pool.lock_holders
 
 local loops = require "dqlite.loop"
@@ -20,6 +20,7 @@ function holders.new(pool)
     -- For each lock, a map from coroutines to roles. The "owner" runs the function, and a "user"
     -- has called a method of the lock, for example to renew it.
     roles = setmetatable({}, WEAK),
+    has_any = false, -- spares the pool's calls a look at that map
     emptied = false, -- the condition that `wait` uses
     close_timeout = false, -- the argument of a `pool:close` that an owner has called
   }, Holders)
@@ -44,6 +45,7 @@ end
 function Holders:add(lock)
   if not self:admits_caller() then return end
   self.roles[lock] = setmetatable({ [loops.running()] = "owner" }, WEAK)
+  self.has_any = true
 end
 
 --- Records that the running coroutine uses a lock.
@@ -56,6 +58,7 @@ end
 function Holders:remove(lock)
   self.roles[lock] = nil
   if not self:is_empty() then return end
+  self.has_any = false
   if self.emptied then self.emptied:signal() end
   local timeout = self.close_timeout
   self.close_timeout = false

@@ -60,8 +60,9 @@ function Reads:pays_off(info)
   return not (delays and now() < delays.excluded_until or off_until and now() < off_until)
 end
 
-function Reads:accepts(info)
-  return self:pays_off(info) and self:is_available()
+--- `is_eager` is as for dqlite.pool.batch.
+function Reads:accepts(info, is_eager)
+  return (is_eager or self:pays_off(info)) and self:is_available()
 end
 
 -- ---- late responses ----

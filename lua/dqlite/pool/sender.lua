@@ -153,7 +153,7 @@ end
 
 local function run(self, exchange)
   local pool = self.pool
-  pool:bind()
+  pool:bind(true)
   while self.exchange == exchange do
     if pool.queue:oldest(self.kind) then
       if not check_out_and_serve(self, exchange) then return end

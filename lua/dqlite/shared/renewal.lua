@@ -124,6 +124,15 @@ function Renewals:stop(renewal)
   if renewal.stopped then renewal.stopped:signal() end
 end
 
+--- True if a lock is renewed only by the pool's calls.
+---@return boolean
+function Renewals:has_no_coroutine()
+  for renewal in pairs(self.pending) do
+    if not renewal.stopped then return true end
+  end
+  return false
+end
+
 --- Sends the due renewals of the locks that have no coroutine.
 ---@return number time when the next is due, on the loop's clock
 function Renewals:send_due()

@@ -30,6 +30,7 @@
 /* Requests that the node injects. The first is CLUSTER with roles. */
 static const char LIST_MEMBERS[2 * DQC_WORD] = "\1\0\0\0\x10\0\0\0\1";
 static const char BEGIN_GROUP[4 * DQC_WORD] = DQN_EXEC_SQL "BEGIN IMMEDIATE";
+static const char BEGIN_READS[4 * DQC_WORD] = DQN_EXEC_SQL "BEGIN";
 
 static void on_hold_timer(uv_timer_t *timer)
 {
@@ -219,7 +220,9 @@ static size_t on_header_bytes(struct dqn_connection *connection,
     return 0;
   }
   if (client->group &&
-      !dqn_stream_prepend(stream, BEGIN_GROUP, sizeof BEGIN_GROUP))
+      !dqn_stream_prepend(
+          stream, dqn_has_read_group(client) ? BEGIN_READS : BEGIN_GROUP,
+          sizeof BEGIN_GROUP))
     return 0;
   if (begin_request(connection, stream->input.bytes) != 0) {
     send_refusal(connection);

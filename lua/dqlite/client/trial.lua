@@ -1,0 +1,93 @@
+--- Sends the list of an optimistic transaction, as a trial or for its commit, and reads the
+-- responses (docs/internals/group-commit.md, "Optimistic transactions"). dqlite.client.atomic calls
+-- these functions in place of its own.
+-- @module dqlite.client.trial
+
+local atomic = require "dqlite.client.atomic"
+local extensions = require "dqlite.core".extensions
+local request = require "dqlite.client.request"
+
+local MEMBER, CHECKED = extensions.LIST_MEMBER, extensions.LIST_CHECKED
+local CONTINUES, HAS_MORE = extensions.LIST_CONTINUES, extensions.LIST_HAS_MORE
+local enqueue, next_result = request.enqueue, request.next_result
+
+--- A plan for dqlite.client.atomic. Its lists are by statement.
+---@class dqlite.client.TrialPlan
+---@field infos table[] from dqlite.client.statement_info
+---@field params any[] a table, or the only value
+---@field expected string[] what the body of the response must be, if the function has seen it
+---@field answers any[] from the latest responses
+---@field bodies string[] likewise
+---@field flags integer those of a trial, or 0 for the commit
+---@field method string decodes the rows of the last statement, if the function is waiting for them
+---@field method_settings table|false its options
+---@field sent_at number
+
+---@class dqlite.client.trial
+local trial = {}
+
+-- The outcomes besides errors. A conflict and a refusal are no failures of the call.
+trial.DONE, trial.CONFLICT, trial.REFUSED = "done", "conflict", "refused"
+
+--- Like atomic.enqueue.
+---@param conn table
+---@param plan dqlite.client.TrialPlan
+---@return boolean?
+---@return any
+function trial.enqueue(conn, plan)
+  local session, infos, expected, base = conn.core, plan.infos, plan.expected, MEMBER + plan.flags
+  if not session:runs_trials() then return nil, trial.REFUSED end
+  local last = #infos
+  for i = 1, last do
+    local info, body = infos[i], expected[i]
+    session:set_list_flags(base + (body and CHECKED or 0) + (i > 1 and CONTINUES or 0)
+      + (i < last and HAS_MORE or 0), body)
+    local method = info.yields_rows and not body and plan.method or "execute"
+    local _, err
+    if info.params == 0 then
+      _, err = enqueue(conn, method, info.text)
+    else
+      _, err = enqueue(conn, method, info.text, plan.params[i])
+    end
+    if err then
+      session:cancel_list()
+      return nil, err
+    end
+  end
+  plan.sent_at = conn.channel.loop.now()
+  return plan.flags == 0
+end
+
+local function receive_failure(conn, plan, index, err)
+  local results, failure = atomic.receive_failure(conn, plan, index, err)
+  if results == false then return trial.REFUSED end
+  if failure.code == extensions.CONSTRAINT_CHANGED then return trial.CONFLICT end
+  return nil, failure
+end
+
+--- Like atomic.receive, but stores the results in the plan.
+---@param conn table
+---@param plan dqlite.client.TrialPlan
+---@return string? outcome
+---@return dqlite.Error?
+function trial.receive(conn, plan)
+  local infos, answers, is_commit = plan.infos, plan.answers, plan.flags == 0
+  local last = #infos
+  if not conn.channel.stream then return nil, request.lost_error(conn, infos[1].text, is_commit) end
+  for i = 1, last do
+    if i == last and plan.method_settings then conn:configure(plan.method_settings) end
+    local result, err = next_result(conn, infos[i].text, is_commit)
+    if err then return receive_failure(conn, plan, i, err) end
+    answers[i] = result
+    if not is_commit then plan.bodies[i] = conn.core:body() end
+  end
+  return trial.DONE
+end
+
+--- Takes the place of dqlite.client.atomic_fallback.
+---@return string
+function trial.refuse()
+  return trial.REFUSED
+end
+
+return trial

@@ -1,0 +1,263 @@
+--- One run of an optimistic transaction's function, whose statements are collected in a list
+-- (docs/internals/group-commit.md, "Optimistic transactions"). Anything unusual ends it with the
+-- verdict LOCK, so no rule about errors is repeated here.
+-- @module dqlite.pool.attempt
+
+local calls = require "dqlite.client.calls"
+local core = require "dqlite.core"
+local errors = require "dqlite.error"
+local examined = require "dqlite.client.statement_info".examined
+local lazy = require "dqlite.pool.lazy_result"
+local loops = require "dqlite.loop"
+local options = require "dqlite.config.options"
+local strict = require "dqlite.client.strict"
+local trial = require "dqlite.client.trial"
+
+local math, error, ipairs, pcall, rawget = math, error, ipairs, pcall, rawget
+local select, setmetatable, type = select, setmetatable, type
+local debug, running, check_params, copy = debug, loops.running, core.check_params, core.copy
+
+local extensions = core.extensions
+local TRIAL, READS = extensions.LIST_TRIAL, extensions.LIST_TRIAL + extensions.LIST_READS
+local MAX_TRIALS = 10 -- each repeats all earlier statements
+local MAX_CAUGHT = 20 -- how often the function may catch its verdict
+local MIN_WAIT_SECONDS = 0.05 -- a faster response has not waited for the lock
+local COUNT_OFFSET = 9 -- in the body of a RESULT
+local ATTEMPT = {} -- the key of an attempt in its `tx`
+
+local Verdict = { __tostring = function() return "the optimistic transaction will run again" end }
+local CONFLICT, LOCK = setmetatable({}, Verdict), setmetatable({}, Verdict)
+
+--- An attempt is reused, for the next run of its function and then for other transactions.
+---@class dqlite.pool.Attempt: dqlite.client.TrialPlan
+---@field manager dqlite.pool.Optimistic
+---@field call table that of the whole transaction, from dqlite.pool.call_record
+---@field settings table with what is left of `busy_timeout`
+---@field owner thread
+---@field request table|false its ngx.ctx
+---@field texts string[] the statements that events have not reported yet
+---@field results table[] those of dqlite.pool.lazy_result
+---@field confirmed integer how many statements the latest responses cover
+---@field trials integer
+---@field caught integer
+---@field writes boolean
+---@field is_sending boolean
+---@field uses_pool boolean the function may have made a call through the pool
+---@field verdict table|false why the run does not count: CONFLICT, LOCK, or the caller's error
+local Attempt = { CONFLICT = CONFLICT, LOCK = LOCK }
+Attempt.__index = Attempt
+
+---@param manager dqlite.pool.Optimistic
+---@return dqlite.pool.Attempt
+function Attempt.new(manager)
+  return setmetatable({ manager = manager, infos = {}, params = {}, expected = {}, answers = {},
+    bodies = {}, results = {}, texts = {}, can_group = true,
+    enqueue = trial.enqueue, receive = trial.receive, run_refused = trial.refuse }, Attempt)
+end
+
+--- Returns the attempt of a function's connection, until that function ends.
+---@param tx table|false|nil
+---@return dqlite.pool.Attempt|false|nil
+function Attempt.of(tx)
+  return tx and rawget(tx, ATTEMPT)
+end
+
+-- ---- stopping the function ----
+
+local finish
+
+-- The frame of this function marks the end of the application's part of the stack.
+local function call_function(self, fn, tx)
+  return finish(self, tx, pcall(fn, tx))
+end
+
+--- False if nginx has discarded the function, and reuses its coroutine.
+---@return boolean
+function Attempt:is_on_stack()
+  for level = 1, math.huge do
+    local frame = debug.getinfo(self.owner, level, "f")
+    if not frame then break end
+    if frame.func == call_function and select(2, debug.getlocal(self.owner, level, 1)) == self then
+      return true
+    end
+  end
+  return false
+end
+
+-- A function that catches errors in a loop would never end. Like Ctrl-C in `lua`, a hook raises
+-- one outside of its pcall.
+local function force_out(self)
+  local owner = self.owner
+  local hook, mask, count = debug.gethook(owner)
+  debug.sethook(owner, function()
+    if debug.getinfo(2, "f").func ~= call_function then error(LOCK, 0) end
+    if type(hook) ~= "function" then return debug.sethook(owner) end
+    debug.sethook(owner, hook, mask, count)
+  end, "", 1)
+end
+
+--- Raises, to end the function. If it catches the error, the run still does not count.
+function Attempt:stop()
+  self.verdict = self.verdict or LOCK
+  if running() == self.owner then
+    self.caught = self.caught + 1
+    if self.caught == MAX_CAUGHT then force_out(self) end
+  end
+  error(self.verdict, 0)
+end
+
+--- Makes the function stop at its next call.
+function Attempt:note_pool_call()
+  self.uses_pool = true
+end
+
+local function enter(tx)
+  local self = tx[ATTEMPT]
+  if not self then
+    errors.check_self(tx)
+    errors.misuse "the transaction has ended"
+  end
+  if self.verdict or self.uses_pool or self.owner ~= running() then self:stop() end
+  return self
+end
+
+-- ---- sending the list ----
+
+local function note_wait(self, seconds)
+  local left = self.settings.busy_timeout
+  if seconds < MIN_WAIT_SECONDS and seconds < left / 2 then return end
+  self.settings = setmetatable({ busy_timeout = math.max(left - seconds, 0) },
+    { __index = self.settings })
+end
+
+-- Sets the verdict. The pool has already retried what was certainly not applied.
+local function send(self, flags)
+  local manager, texts = self.manager, self.texts
+  self.flags, self.sent_at, self.is_sending, self.verdict = flags, math.huge, true, LOCK
+  texts[1] = texts[1] or "COMMIT"
+  local outcome, err = manager:send(self)
+  for i = #texts, 1, -1 do texts[i] = nil end
+  self.is_sending, self.method_settings = false, false
+  if flags ~= READS then note_wait(self, manager.pool.loop.now() - self.sent_at) end
+  if outcome == trial.DONE then
+    self.verdict, self.confirmed = false, #self.infos
+  elseif outcome == trial.CONFLICT then
+    self.verdict = CONFLICT
+  elseif err and (err.ambiguous or err.retryable and err.kind ~= "busy") then
+    self.verdict = err
+  end
+end
+
+local function try_out(self)
+  self.trials = self.trials + 1
+  if self.trials > MAX_TRIALS or not loops.can_wait(self.manager.pool.loop) then self:stop() end
+  send(self, self.writes and TRIAL or READS)
+  if self.verdict then self:stop() end
+end
+
+-- ---- what the function gets in place of a connection ----
+
+local methods, Tx = { strict = strict.new }, { __name = "dqlite.optimistic_transaction" }
+
+function methods:in_transaction() return Attempt.of(self) ~= false end
+
+function Tx.give_up(tx) enter(tx):stop() end
+
+Tx.__tostring, Tx.__newindex = Tx.give_up, Tx.give_up
+Tx.__index = function(tx, name) return methods[name] or Tx.give_up(tx) end
+
+-- Only the field that the function reads must stay the same.
+function Tx.observe(tx, i, field)
+  if field ~= "rows_affected" and field ~= "last_insert_id" then return nil end
+  local self = enter(tx)
+  if self.confirmed < i then try_out(self) end
+  local value = self.answers[i][field]
+  if field == "rows_affected" then
+    self.expected[i] = self.expected[i] or self.bodies[i]:sub(COUNT_OFFSET)
+  elseif self.infos[i].inserts then
+    if not value then self:stop() end
+    self.expected[i] = self.bodies[i]
+  end
+  return value
+end
+
+-- Returns the parameters in the form of a plan. Mistakes are left to the run under the lock.
+local function read_arguments(self, info, ...)
+  local params, opts = options.split(info.params, ...)
+  if opts then
+    if opts.timeout or opts.busy_timeout or opts.consistency or info.no_rows then self:stop() end
+    self.method_settings = options.call(opts, self.manager.pool.settings, "fetch")
+  end
+  params = copy(params)
+  if params and check_params(info.numbering, info.text, params) then return params end
+  if params or not check_params(info.numbering, info.text, ...) then self:stop() end
+  return (...)
+end
+
+for _, name in ipairs(calls.NAMES) do
+  local has_counts = name == "execute" or name == "query"
+  methods[name] = function(tx, text, ...)
+    local self = enter(tx)
+    self.verdict = LOCK -- in case this call raises
+    local info, i = examined[text], #self.infos + 1
+    if info.problem or not info.can_group or i > extensions.LIST_MAX_STATEMENTS
+      or info.returning and has_counts or info.no_rows and name ~= "execute"
+      or not self.manager:admits(self, info) then
+      self:stop()
+    end
+    self.params[i], self.infos[i] = read_arguments(self, info, ...), info
+    self.texts[#self.texts + 1], self.writes = text, self.writes or info.writes
+    local result
+    if info.yields_rows then
+      self.method = name
+      try_out(self)
+      result, self.expected[i] = self.answers[i], self.bodies[i]
+    else
+      self.results[i], result = lazy.new(tx, i)
+    end
+    self.verdict = false
+    return result
+  end
+end
+
+-- ---- a run ----
+
+-- The function may have failed over a lazy result, or after a write that would have failed first.
+-- A trial with writes relies on the lease.
+local function conclude(self, ok, ...)
+  if ok and self.writes and not errors.is_failure(...) then return send(self, 0) end
+  local is_settled = ok and self.confirmed == #self.infos
+    and self.settings.consistency ~= "linearizable"
+  local is_late = ok and self.manager.pool.loop.now() >= self.call.deadline
+  if self.writes and not is_settled or is_late then self.verdict = LOCK end
+end
+
+function finish(self, tx, ok, ...)
+  tx[ATTEMPT] = false
+  self.manager:leave(self)
+  if not ok and (self.is_sending or type((...)) == "string" and (...):find "interrupted!$") then
+    error((...), 0) -- the caller was cancelled
+  end
+  self.verdict = self.verdict or self.uses_pool and LOCK
+  if not self.verdict then conclude(self, ok, ...) end
+  for i = #self.infos, 1, -1 do
+    if self.results[i] then lazy.fill(self.results[i], self.answers[i]) end
+    self.infos[i], self.params[i], self.expected[i] = nil, nil, nil
+    self.answers[i], self.bodies[i], self.results[i], self.texts[i] = nil, nil, nil, nil
+  end
+  return ok, ...
+end
+
+--- Runs the function, and commits if that is possible. The outcome is in `verdict`.
+---@param fn function
+---@return boolean ok
+---@return any ... as from pcall
+function Attempt:run(fn)
+  local tx = setmetatable({ [ATTEMPT] = self }, Tx)
+  self.confirmed, self.trials, self.caught, self.method_settings = 0, 0, 0, false
+  self.verdict, self.writes, self.is_sending, self.uses_pool = false, false, false, false
+  self.manager:enter(self, tx)
+  return call_function(self, fn, tx)
+end
+
+return Attempt
