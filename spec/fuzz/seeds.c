@@ -287,6 +287,9 @@ int main(int argc, char **argv)
   write_vectors("spec/vectors/hostile.txt", 1);
   write_statements();
   write_addresses();
+  write_seed("csv", "file", bytes_of(","),
+             bytes_of("id,\"a \"\"b\"\"\n\",\r\n-1.5,2024-02-29 09:30:00.5Z, "
+                      "\n123456789012345678,09:30+05:30,\"open"));
   write_unchanged("raft", "spec/vectors/raft_messages.txt", "");
   write_unchanged("segment", "spec/vectors/node_files.txt", "segment");
   write_unchanged("snapshot", "spec/vectors/node_files.txt", "snapshot");

@@ -3,11 +3,13 @@
 #define _DARWIN_C_SOURCE /* TIOCGWINSZ */
 
 #include <fcntl.h>
+#include <limits.h>
 #include <stdbool.h>
 #include <string.h>
 #include <sys/ioctl.h>
 #include <unistd.h>
 #include <wchar.h>
+#include <wctype.h>
 
 #include "terminal/terminal.h"
 
@@ -64,6 +66,24 @@ static int measure(lua_State *L)
   return 2;
 }
 
+/* lower(character) -> that UTF-8 character in lower case | nothing */
+static int lower(lua_State *L)
+{
+  size_t len, size = (size_t)-1;
+  const char *text = luaL_checklstring(L, 1, &len);
+  char bytes[MB_LEN_MAX];
+  mbstate_t state;
+  wchar_t character;
+  memset(&state, 0, sizeof state);
+  locale_t previous = uselocale(dql_utf8_locale() ? utf8 : (locale_t)0);
+  if (mbrtowc(&character, text, len, &state) == len)
+    size = wcrtomb(bytes, (wchar_t)towlower((wint_t)character), &state);
+  uselocale(previous);
+  if (size == (size_t)-1) return 0;
+  lua_pushlstring(L, bytes, size);
+  return 1;
+}
+
 /* is_terminal(descriptor) -> boolean */
 static int is_terminal(lua_State *L)
 {
@@ -87,6 +107,7 @@ void dql_register_screen(lua_State *L)
 {
   static const luaL_Reg functions[] = {{"columns", columns},
                                        {"is_terminal", is_terminal},
+                                       {"lower", lower},
                                        {"measure", measure},
                                        {NULL, NULL}};
   dql_setfuncs(L, functions);

@@ -156,7 +156,9 @@ static bool add_csv(lua_State *L, luaL_Buffer *out)
   size_t len;
   const char *text = lua_tolstring(L, VALUE, &len);
   bool is_quoted = strcspn(text, "\",\r\n") < len;
-  if (!is_quoted && strchr("-0123456789x", *text)) { /* or the text is empty */
+  bool may_be_boolean = !strcmp(text, "true") || !strcmp(text, "false");
+  /* strchr also finds the NUL of an empty text. */
+  if (!is_quoted && (strchr("-0123456789x", *text) || may_be_boolean)) {
     call_with_value(L, NEEDS_QUOTES);
     is_quoted = lua_toboolean(L, -1);
     lua_pop(L, 1);

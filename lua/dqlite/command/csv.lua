@@ -1,201 +1,186 @@
 --- A streaming CSV reader, for files from spreadsheets and databases. As in the command's own
--- output, an empty unquoted field is NULL, and an unquoted x'00ff' is a BLOB.
+-- output, an empty unquoted field is NULL.
 -- @module dqlite.command.csv
 
 local core = require "dqlite.core"
-local errors = require "dqlite.error"
-local values = require "dqlite.command.values"
+local terminal = require "dqlite.util.native".load "dqlite.terminal_core"
 
-local math, string, error, ipairs = math, string, error, ipairs
-local select, setmetatable, tonumber, type = select, setmetatable, tonumber, type
-local byte, find, match, sub = string.byte, string.find, string.match, string.sub
-local null = core.null
+local math, string, error, ipairs, setmetatable = math, string, error, ipairs, setmetatable
+local byte, find, sub, csv_record = string.byte, string.find, string.sub, terminal.csv_record
 
-local READ_BYTES = 64 * 1024
+local READ_BYTES = 256 * 1024
 local MAX_RECORD_BYTES = 64 * 1024 * 1024 -- servers accept no more by default
-local MAX_CAPTURES = 32 -- Lua's limit for one pattern
 
-local COMMA, QUOTE, CR, LF, X = (',"\r\nx'):byte(1, -1)
+local CR, LF, QUOTE = ('\r\n"'):byte(1, -1)
 
 local BYTE_ORDER_MARK = "^\239\187\191"
 local NOT_UTF8 = "the file is not UTF-8: save it as UTF-8, or convert it, for example with"
   .. " `iconv -f %s -t UTF-8`"
-local SUSPECT = "[%z\128-\255]" -- NUL and non-ASCII bytes, which call for an encoding check
+local COMPRESSED = "the file is compressed with %s: unpack it first"
+local WORKBOOK = "the file is a workbook or a ZIP archive: save or unpack it as CSV"
 
--- ---- one record ----
+-- How other kinds of files begin.
+local SIGNATURES = {
+  { "^\31\139", COMPRESSED:format "gzip" },
+  { "^\40\181\47\253", COMPRESSED:format "zstd" },
+  { "^\2537zXZ", COMPRESSED:format "xz" },
+  { "^BZh%d1AY&SY", COMPRESSED:format "bzip2" },
+  { "^PK\3\4", WORKBOOK },
+  { "^\208\207\17\224", WORKBOOK },
+  { "^\255\254", NOT_UTF8:format "UTF-16" },
+  { "^\254\255", NOT_UTF8:format "UTF-16" },
+  { "^%Z%z%Z%z", NOT_UTF8:format "UTF-16LE" },
+  { "^%z%Z%z%Z", NOT_UTF8:format "UTF-16BE" },
+}
 
--- Converts an unquoted field: empty becomes NULL, and x'..' a BLOB. Numeric text becomes a number
--- only if `min_length` is given and the text is at least that long.
-local function plain(text, min_length)
-  if text == "" then return null end
-  if byte(text) == X and #text % 2 == 1 and find(text, "^x'%x*'$") then
-    return core.blob((text:sub(3, -2):gsub("%x%x", function(digits)
-      return string.char(tonumber(digits, 16))
-    end)))
-  end
-  return min_length and #text >= min_length and values.parse(text) or text
-end
-
--- Parses the quoted field whose opening quote is at `from`. Returns its value and the position
--- after the closing quote, or nil if more input is needed.
-local function quoted(text, from)
-  local stop, is_doubled = find(text, '"', from + 1, true), false
-  while stop and byte(text, stop + 1) == QUOTE do
-    stop, is_doubled = find(text, '"', stop + 2, true), true
-  end
-  if not stop or stop == #text then return nil end
-  local value = sub(text, from + 1, stop - 1)
-  if is_doubled then value = value:gsub('""', '"') end
-  return value, stop + 1
-end
-
--- Returns the position after the line ending at `at`, or nil if the buffer ends too early. A lone
--- CR is a line ending only if the first line ends that way, as in files from old programs.
-local function next_line(self, at)
-  local text = self.text
-  if byte(text, at) == LF then return at + 1 end
-  if at == #text then return nil end
-  if byte(text, at + 1) == LF then return at + 2 end
-  if self.line == 1 then self.ends_with_cr = true end
-  if self.ends_with_cr then return at + 1 end
-  error("a field that contains a carriage return (CR) must be quoted", 0)
-end
-
--- Returns the fields of the record at `at`, its number of lines, and the position of the next
--- record. Returns nil if the buffer ends too early.
-local function parse(self, at)
-  local text, numbers, fields, n, lines = self.text, self.numbers, {}, 0, 1
-  while true do
-    local value, stop
-    n = n + 1
-    if byte(text, at) == QUOTE then
-      value, stop = quoted(text, at)
-      if stop and find(value, "\n", 1, true) then
-        lines = lines + select(2, value:gsub("\n", ""))
-      end
-    else
-      stop = find(text, "[,\r\n]", at)
-      value = stop and plain(sub(text, at, stop - 1), numbers[n])
-    end
-    if not stop then return nil end
-    fields[n] = value
-    local char = byte(text, stop)
-    if char == LF or char == CR then return fields, lines, next_line(self, stop) end
-    if char ~= COMMA then error('a quote within a quoted field must be doubled: ""', 0) end
-    at = stop + 1
-  end
-end
-
--- Like `parse`, but several times faster. Returns nil unless the line is free of quotes and has the
--- expected number of fields.
-local function parse_plain(self, at)
-  local fields, numbers = { match(self.text, self.plain, at) }, self.numbers
-  local n = #fields
-  local following = fields[n]
-  if not following then return nil end
-  fields[n] = nil
-  for i = 1, n - 1 do
-    local text, min_length = fields[i], numbers[i]
-    if min_length or text == "" or byte(text) == X then fields[i] = plain(text, min_length) end
-  end
-  return fields, 1, following
-end
-
--- ---- the file ----
-
+---@class dqlite.command.CSVReader
+---@field file file*
+---@field text string the buffer
+---@field at integer where its unparsed input starts
+---@field invalid_at number its first NUL, or byte that is no part of a whole character
+---@field is_eof boolean
+---@field dropped integer how many bytes of the file precede the buffer
+---@field line integer the line on which the last record started
+---@field lines integer the number of lines in that record
+---@field allows_cr boolean a lone CR ends a line
+---@field separator string
+---@field rest integer[] the fields of the last record that the caller has to convert: their
+--- positions, negated for quoted fields
 local Reader = {}
 Reader.__index = Reader
 
 -- Refills the buffer, which ends in the middle of a record. The read size doubles for long records,
 -- so that parsing them again stays linear.
+---@param self dqlite.command.CSVReader
 local function read_more(self)
   local rest = sub(self.text, self.at)
   if self.is_eof then error("unclosed quote", 0) end
   if #rest > MAX_RECORD_BYTES then
     error("the record exceeds 64 MB: check for an unclosed quote", 0)
   end
-  local more, reason = self.file:read(math.max(READ_BYTES, #rest))
+  local size = math.max(READ_BYTES, #rest)
+  local more, reason = self.file:read(size)
   if reason then error(reason, 0) end
-  self.is_eof = not more
-  -- At the end of the file, append a newline if the last line lacks one.
-  self.text, self.at = rest .. (more or rest ~= "" and "\n" or ""), 1
-  self.is_suspect = find(self.text, SUSPECT) ~= nil
+  local text = rest .. (more or "")
+  self.is_eof = #text < #rest + size
+  if self.is_eof and text ~= "" and byte(text, -1) ~= LF then text = text .. "\n" end
+  self.text, self.at, self.dropped = text, 1, self.dropped + self.at - 1
+  self.invalid_at = math.min(find(text, "\0", 1, true) or math.huge,
+    core.find_non_utf8(text) or math.huge)
 end
 
-local function check_encoding(record)
-  if find(record, "%z") then error(NOT_UTF8:format "UTF-16", 0) end
-  if errors.to_utf8(record) ~= record then error(NOT_UTF8:format "WINDOWS-1252", 0) end
+-- Consumes the buffer up to the position `following`.
+---@param self dqlite.command.CSVReader
+---@param following integer
+local function advance(self, following)
+  if following > self.invalid_at then
+    error(byte(self.text, self.invalid_at) == 0 and "a text cannot contain a NUL byte: remove it"
+      or NOT_UTF8:format "WINDOWS-1252", 0)
+  end
+  self.at = following
+end
+
+-- Returns the position after the line ending at `at`, or nil if the buffer ends too early.
+---@param self dqlite.command.CSVReader
+---@param at integer
+---@return integer?
+local function next_line(self, at)
+  local char, following = byte(self.text, at, at + 1)
+  if char == LF then return at + 1 end
+  if char ~= CR then error('a quote within a quoted field must be doubled: ""', 0) end
+  if following == LF then return at + 2 end
+  if not following then return nil end
+  if self.allows_cr then return at + 1 end
+  error("a field that contains a carriage return (CR) must be quoted", 0)
+end
+
+--- Reads the beginning of the file.
+function Reader:start()
+  read_more(self)
+  for _, each in ipairs(SIGNATURES) do
+    if find(self.text, each[1]) then error(each[2], 0) end
+  end
+  if find(self.text, BYTE_ORDER_MARK) then self.at = 4 end
+end
+
+---@class dqlite.command.CSVLine
+---@field number integer
+---@field at integer its position in the buffer
+---@field text string
+
+--- Returns an iterator over the lines that `start` has read, without regard to quotes.
+---@return fun(): dqlite.command.CSVLine?
+function Reader:first_lines()
+  local at, number = self.at, 0
+  return function()
+    local stop = find(self.text, "[\r\n]", at)
+    if not stop then return nil end
+    number = number + 1
+    local line = { number = number, at = at, text = sub(self.text, at, stop - 1) }
+    at = stop + (sub(self.text, stop, stop + 1) == "\r\n" and 2 or 1)
+    return line
+  end
+end
+
+--- Returns the fields that a record on one of those lines would have; none if it is malformed.
+---@param line dqlite.command.CSVLine
+---@param separator string
+---@return any[]
+function Reader:peek(line, separator)
+  local fields, stop = csv_record(self.text, line.at, separator, "", self.rest)
+  return fields and find(self.text, "^[\r\n]", stop) and fields or {}
+end
+
+--- Skips the lines above the header, and the header. A lone CR is a line ending only if the header
+-- ends that way, as in files from old programs.
+---@param line dqlite.command.CSVLine
+---@param separator string
+function Reader:skip_header(line, separator)
+  for each in self:first_lines() do
+    advance(self, each.at)
+    self.line = each.number
+    if each.number == line.number then break end
+  end
+  self.separator = separator
+  self:next ""
+  self.allows_cr = byte(self.text, self.at - 1) == CR
 end
 
 --- Reads a record.
--- @treturn table|nil its fields; nil at the end of the file
--- @treturn number its size in bytes
-function Reader:next()
-  self.line = self.line + self.lines
+---@param modes string see src/terminal/csv.c
+---@return any[]? fields nil at the end of the file
+---@return integer rest the number of entries in the field `rest`
+---@return boolean is_empty the fields have only spaces. In a single column, "" counts as a value
+function Reader:next(modes)
+  self.line, self.lines = self.line + self.lines, 0
   while not (self.is_eof and self.at > #self.text) do
-    local at = self.at
-    local fields, lines, following
-    if self.plain then fields, lines, following = parse_plain(self, at) end
-    if not fields then fields, lines, following = parse(self, at) end
+    local text, at = self.text, self.at
+    local fields, stop, lines, rest, is_blank =
+      csv_record(text, at, self.separator, modes, self.rest)
+    local following = stop and next_line(self, stop)
     if following then
-      if self.is_suspect then check_encoding(sub(self.text, at, following - 1)) end
-      self.at, self.lines = following, lines
-      return fields, following - at
+      advance(self, following)
+      self.lines = lines
+      return fields, rest, is_blank and (#modes > 1 or byte(text, at) ~= QUOTE)
     end
     read_more(self)
   end
+  return nil, 0, false
 end
 
---- Removes empty fields from the end of a record: some programs end each line with a comma.
--- @tparam table fields
--- @tparam number width the minimum number of fields to keep
--- @treturn table the fields
-function Reader.trim(fields, width)
-  for i = #fields, width + 1, -1 do
-    if fields[i] ~= null and fields[i] ~= "" then break end
-    fields[i] = nil
-  end
-  return fields
-end
-
---- Reads the first line.
--- @treturn {string,...} the names of the columns
-function Reader:names()
-  read_more(self)
-  if find(self.text, BYTE_ORDER_MARK) then self.at = 4 end
-  local names, seen = Reader.trim(self:next() or {}, 0), {}
-  if not names[1] then error("the header has no column names", 0) end
-  for i, name in ipairs(names) do
-    if type(name) ~= "string" or name == "" then
-      error(("column %d has no name"):format(i), 0)
-    elseif seen[name:lower()] then
-      error(("the header lists column %s twice"):format(errors.visible(name)), 0)
-    end
-    seen[name:lower()] = true
-  end
-  local width = #names
-  if width < MAX_CAPTURES then
-    self.plain = "^" .. ('([^",\r\n]*),'):rep(width):sub(1, -2) .. "\r?\n()"
-  end
-  return names
+--- Returns how many bytes have been parsed.
+---@return integer
+function Reader:position()
+  return self.dropped + self.at - 1
 end
 
 --- Creates a CSV reader. Its methods raise a message for invalid input; its field `line` then holds
 -- the line number of the offending record.
--- @tparam file file
--- @tparam table numbers by column index, the minimum length at which an unquoted field that looks
--- like a number becomes one. The caller may fill it in after reading the header
--- @treturn table
-return function(file, numbers)
+---@param file file*
+---@return dqlite.command.CSVReader
+return function(file)
   return setmetatable({
-    file = file,
-    text = "", -- the buffer; the unparsed input starts at `at`
-    at = 1,
-    is_eof = false,
-    is_suspect = false, -- the buffer has NUL or non-ASCII bytes, so check the encoding
-    line = 1, -- the line on which the last record started
-    lines = 0, -- the number of lines in that record
-    ends_with_cr = false,
-    numbers = numbers,
+    file = file, text = "", at = 1, invalid_at = math.huge, is_eof = false, dropped = 0,
+    line = 1, lines = 0, allows_cr = true, separator = ",", rest = {},
   }, Reader)
 end

@@ -65,10 +65,11 @@ function JSON:finish()
   write(self.has_rows and "]\n" or "[]\n")
 end
 
--- True if a text would be read back as NULL, a BLOB or a number unless it is quoted.
+-- True if a text would be read back as NULL, a BLOB, a number or a boolean unless it is quoted.
 ---@param text string
 ---@return boolean
 local function needs_quotes(text)
+  if text == "true" or text == "false" then return true end
   return text == "" or text:find "^x'%x*'$" ~= nil or values.parse(text) ~= text
 end
 

@@ -1,6 +1,7 @@
 --- `luadqlite sql`: runs statements, and prints their rows as they come.
 -- @module dqlite.command.sql
 
+local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local dot_commands = require "dqlite.command.dot_commands"
 local errors = require "dqlite.error"
@@ -126,23 +127,38 @@ function sql.define(command)
     :argname "VALUE":count "*"
   command:option("--format", "The output format: table (default), vertical, csv or json.")
     :argname "FORMAT":choices(formats.NAMES)
-  command:option("--insert-into", "Import a CSV file whose first line names the columns.")
-    :args(2):argname { "TABLE", "FILE" }
+  command:option("--insert-into", "Import a CSV file whose header names the columns.")
+    :args(2):argname { "TABLE", "FILE" }:overwrite(false)
+  command:option("--dates", "How the CSV file orders 02/01/2026: dmy or mdy.")
+    :argname "ORDER":choices { "dmy", "mdy" }
+  command:option("--decimal", "The decimal sign in the CSV file: point or comma.")
+    :argname "SIGN":choices { "point", "comma" }
   command:flag("--verbatim", "Take the input as it is: accept SQL that is not UTF-8, or import CSV"
     .. " exactly as --format csv writes it.")
   command:epilog(EXAMPLES)
 end
 
-local function insert(self, args, context)
-  local count, blank = require "dqlite.command.csv_import"(self.conn, args.insert_into[1],
-    args.insert_into[2], function(file) return track(context, file) end)
-  if not count then error(blank, 0) end
-  context:progress()
-  if blank > 0 then
-    io.stderr:write("luadqlite: blank lines skipped at the end of the file: ", blank,
-      ". To import them as NULLs, put a comma on each line\n")
+-- Refuses arguments that would have no effect.
+local function check_arguments(args, context)
+  local convention = args.dates and "--dates" or args.decimal and "--decimal"
+  if convention and (args.verbatim or not args.insert_into) then
+    context:misuse(convention .. " works only with --insert-into, and without --verbatim")
   end
-  output.write(count, count == 1 and " row" or " rows", " inserted\n")
+  local extra = args.sql or args.param[1] and "--param"
+  if extra and args.insert_into then
+    context:misuse(("--insert-into takes one file and no SQL, but '%s' was also given")
+      :format(errors.visible(extra)))
+  end
+end
+
+local function insert(self, args, context)
+  local settings = { verbatim = args.verbatim, dates = args.dates, decimal = args.decimal,
+    is_guarded = classes.state_of(self.conn).core:is_guarded() }
+  local summary, err = require "dqlite.command.csv_import"(self.conn, args.insert_into[1],
+    args.insert_into[2], settings, function(file) return track(context, file) end)
+  if not summary then error(err, 0) end
+  context:progress()
+  output.write(summary, "\n")
 end
 
 local function run(self, args, context)
@@ -159,10 +175,11 @@ local function run_dot_command(args, context, format)
 end
 
 function sql.run(args, context)
+  check_arguments(args, context)
   local format = args.format or context.json and "json" or "table"
   if not (args.sql or args.insert_into) and output.is_terminal(0) then
     return require "dqlite.command.prompt"(context, args, format)
-  elseif args.sql and not args.insert_into and dot_commands.is_command(args.sql) then
+  elseif args.sql and dot_commands.is_command(args.sql) then
     return run_dot_command(args, context, format)
   end
   context:progress "looking for the leader"

@@ -121,9 +121,10 @@ local SQL = {
   { [[luadqlite sql shop "CREATE TABLE blank (a, d DATE)"
       printf 'a,d\n1,""\n2,' | luadqlite sql shop --insert-into blank -
       luadqlite sql shop "SELECT * FROM blank" --format csv
-      luadqlite sql shop "DROP TABLE blank"]], '2 rows inserted\na,d\n1,""\n2,\n' },
+      luadqlite sql shop "DROP TABLE blank"]], '2 rows inserted\na,d\n1,\n2,\n' },
   { [[printf 'a,c\n4,true\n5,maybe' | luadqlite sql shop --insert-into t -]],
-    "luadqlite: -, line 3: column c is declared BOOLEAN, and 'maybe' would crash unguarded nodes."
+    "luadqlite: -, line 3: column c: 'maybe' is not true, false, yes, no or an integer."
+      .. " Correct it, or use --verbatim to store values as they are written."
       .. " Rows inserted so far: 0\nstatus 1\n" },
   { [[printf 'a\n4\n1\n' | luadqlite sql shop --insert-into t -]],
     "luadqlite: -, line 3: constraint: UNIQUE constraint failed: t.a"
@@ -159,8 +160,7 @@ END]], "a\na;\\x0ab\nn\n0\nluadqlite: line 4: sql: near \"SELEKT\": syntax error
       luadqlite sql shop "SELECT count(*) AS same FROM v JOIN w ON v.rowid = w.rowid
         WHERE v.a IS w.a AND v.b IS w.b AND v.c IS w.c"]], "8 rows inserted\nsame\n8\n" },
   { [[printf 'c\nx\n\n\n' | luadqlite sql shop --insert-into w -]],
-    "luadqlite: blank lines skipped at the end of the file: 2."
-    .. " To import them as NULLs, put a comma on each line\n1 row inserted\n" },
+    "1 row inserted, 2 lines skipped (0 titles, 2 empty)\n" },
   { [[printf 'c\nx\n' | luadqlite sql shop --insert-into w -]], "1 row inserted\n" },
   { "luadqlite sql none --insert-into t $HOME/csv",
     "luadqlite: there is no database none, or it has no tables\nstatus 1\n" },

@@ -1,0 +1,271 @@
+--- Converts the fields of a CSV file to the values of one column, by its declared type
+-- (docs/luadqlite.md, "Import a CSV file").
+-- @module dqlite.command.csv_column
+
+local core = require "dqlite.core"
+local csv_text = require "dqlite.command.csv_text"
+local errors = require "dqlite.error"
+local terminal = require "dqlite.util.native".load "dqlite.terminal_core"
+local values = require "dqlite.command.values"
+
+local math, string, error, ipairs, setmetatable = math, string, error, ipairs, setmetatable
+local tonumber, type, null = tonumber, type, core.null
+
+---@class dqlite.command.CSVOptions
+---@field verbatim? boolean
+---@field dates? "dmy"|"mdy"
+---@field decimal? "point"|"comma"
+---@field is_guarded boolean the leader can read any value from a date or boolean column
+
+---@class dqlite.command.ColumnInfo
+---@field name string
+---@field type string as declared
+---@field is_required boolean NOT NULL
+---@field is_rowid boolean the INTEGER PRIMARY KEY
+---@field is_generated boolean
+
+---@class dqlite.command.CSVColumn
+---@field info dqlite.command.ColumnInfo
+---@field options dqlite.command.CSVOptions
+---@field kind "text"|"number"|"date"|"boolean"|"blob"|"other"
+---@field is_real boolean SQLite stores its integers as floats
+---@field has_commas boolean the file is comma-separated
+---@field convention? string "dmy", "mdy", "point" or "comma", once it is settled
+---@field settled_by? integer the line that did so, unless it was an option
+---@field assumed? string a value such as 1.200, if it has settled the decimal sign
+---@field mode string what the reader converts by itself: see src/terminal/csv.c
+local Column = {}
+Column.__index = Column
+
+-- ---- types ----
+
+-- The kinds of the words in a declared type. SQLite's affinity would also make numbers of STRING,
+-- UUID, JSON and POINT.
+local KINDS = {}
+for kind, words in ([[
+  number: INT INTEGER TINYINT SMALLINT MEDIUMINT BIGINT UINT SERIAL SMALLSERIAL BIGSERIAL
+    REAL FLOAT FLOATING DOUBLE NUMERIC NUMBER NUM DECIMAL DEC MONEY SMALLMONEY;
+  date: DATE DATETIME TIMESTAMP TIMESTAMPTZ SMALLDATETIME DATETIMEOFFSET;
+  boolean: BOOLEAN BOOL;
+  blob: BLOB TINYBLOB MEDIUMBLOB LONGBLOB BYTEA BINARY VARBINARY;]]):gmatch "(%l+):([^;]*)" do
+  for word in words:gmatch "%u+" do KINDS[word] = kind end
+end
+
+---@param declared string in capitals
+---@return string
+local function kind_of(declared)
+  if declared:find "CHAR" or declared:find "CLOB" or declared:find "TEXT" then return "text" end
+  if declared:find "%[" then return "other" end -- an array of PostgreSQL
+  for word in declared:gmatch "%u+" do
+    if KINDS[word] then return KINDS[word] end
+  end
+  return "other"
+end
+
+-- ---- errors ----
+
+local MAX_SHOWN_BYTES = 100
+local VERBATIM = "Correct it, or use --verbatim to store values as they are written"
+
+---@param self dqlite.command.CSVColumn
+---@param text string
+---@param problem string
+---@param advice? string
+local function refuse(self, text, problem, advice)
+  if #text > MAX_SHOWN_BYTES then text = text:sub(1, MAX_SHOWN_BYTES) .. "..." end
+  error(("column %s: '%s' %s. %s"):format(errors.visible(self.info.name), errors.visible(text),
+    problem, advice or VERBATIM), 0)
+end
+
+-- ---- values with two meanings ----
+
+local CHOICES = {
+  number = { "point", "comma", option = "--decimal", read = csv_text.number },
+  date = { "dmy", "mdy", option = "--dates", read = csv_text.date },
+}
+
+-- Returns the meaning that fits the column's convention, or nil while that is open. A text with
+-- only one of the two meanings settles it.
+---@param self dqlite.command.CSVColumn
+---@param text string
+---@param line integer
+---@param meanings string[] one or both of two
+---@return string?
+local function choose(self, text, line, meanings)
+  local choice, first, second = CHOICES[self.kind], meanings[1], meanings[2]
+  if first == second then return first end
+  if not self.convention then
+    if first and second then return nil end
+    self.convention, self.settled_by = choice[first and 1 or 2], line
+    if self.convention == "point" then self.mode = "n" end
+  end
+  local meaning = meanings[self.convention == choice[1] and 1 or 2]
+  if meaning then return meaning end
+  refuse(self, text, ("contradicts %s %s%s"):format(choice.option, self.convention,
+    self.settled_by and (", which line %d implies"):format(self.settled_by) or ""),
+    self.assumed and ("If the point in %s separates thousands, use --decimal comma")
+      :format(self.assumed))
+end
+
+-- ---- the kinds ----
+
+-- Before Lua 5.3, a large whole number is a parameter only as a dqlite.real.
+---@param text string
+local function real_of(text)
+  local number = tonumber(text) --[[@as number]]
+  return math.abs(number) < 2 ^ 53 and number or core.real(number)
+end
+
+-- Each function takes the column, the field, the field simplified, and its line.
+local convert = {}
+
+---@param self dqlite.command.CSVColumn
+---@param text string
+---@param simple string
+---@param line integer
+function convert.number(self, text, simple, line)
+  local with_point, with_comma = csv_text.number(simple)
+  if not (with_point or with_comma) then refuse(self, text, "is not a number") end
+  local is_plain = with_comma and simple:find "^[+-]?%d+%.%d+$"
+  if is_plain and self.has_commas and not self.options.decimal then
+    with_comma = nil
+    if self.convention ~= "point" then self.assumed = simple end
+  end
+  local number = choose(self, text, line, { with_point, with_comma })
+  if not number then return nil end
+  if number:find "%." then return real_of(number) end
+  return csv_text.integer(number) or self.is_real and real_of(number .. ".0")
+    or refuse(self, text, "does not fit into 64 bits, and would lose digits",
+      "Use a TEXT column, or --verbatim to round it")
+end
+
+---@param self dqlite.command.CSVColumn
+---@param text string
+---@param simple string
+---@param line integer
+function convert.date(self, text, simple, line)
+  if terminal.is_date(simple) or simple:lower() == "now" then return simple end
+  local day_first, month_first = csv_text.date(simple)
+  if day_first or month_first then return choose(self, text, line, { day_first, month_first }) end
+  local has_short_year = simple:find "^%d%d?[-/. ]%w+[-/. ]%d%d%f[%D]"
+  return not simple:find "%.000$" and csv_text.integer(simple)
+    or refuse(self, text, has_short_year and "needs a year of four digits" or "is not a date")
+end
+
+local BOOLEANS = { ["true"] = 1, t = 1, yes = 1, y = 1, on = 1, -- PostgreSQL's spellings
+  ["false"] = 0, f = 0, no = 0, n = 0, off = 0 }
+
+---@param self dqlite.command.CSVColumn
+---@param text string
+---@param simple string
+function convert.boolean(self, text, simple)
+  return BOOLEANS[simple:lower()] or csv_text.integer(simple)
+    or refuse(self, text, "is not true, false, yes, no or an integer")
+end
+
+local MARKERS = { ["\\n"] = true, null = true, na = true, ["n/a"] = true, [""] = true }
+
+---@param self dqlite.command.CSVColumn
+---@param text string
+local function convert_marker(self, text)
+  if self.info.is_rowid then
+    refuse(self, text, "is not a key", "Correct it, or leave the field empty to get a new key")
+  end
+  if not self.info.is_required then return null end
+  if text == "" and self.kind ~= "boolean" then return text end
+  refuse(self, text, "means NULL, but the column is NOT NULL")
+end
+
+local BYTES = setmetatable({}, { __index = function(known, digits)
+  known[digits] = string.char(tonumber(digits, 16))
+  return known[digits]
+end })
+
+---@param digits string?
+---@return userdata?
+local function blob_of(digits)
+  return digits and #digits % 2 == 0 and core.blob((digits:gsub("..", BYTES))) or nil
+end
+
+-- Reads a field as the command's own export writes it.
+---@param self dqlite.command.CSVColumn
+---@param text string
+---@param is_quoted boolean
+local function convert_exported(self, text, is_quoted)
+  if is_quoted then return text end
+  if self.kind == "boolean" and (text == "true" or text == "false") then return BOOLEANS[text] end
+  return blob_of(text:match "^x'(%x*)'$") or self.kind == "text" and text or values.parse(text)
+end
+
+-- Unguarded nodes crash on other values in these types (docs/older-nodes.md, Dates and booleans).
+local FRAGILE = { BOOLEAN = true, DATE = true, DATETIME = true, TIMESTAMP = true }
+
+---@param self dqlite.command.CSVColumn
+---@param text string
+---@param is_quoted boolean
+local function convert_verbatim(self, text, is_quoted)
+  local value = convert_exported(self, text, is_quoted)
+  if self.options.is_guarded or not FRAGILE[self.info.type:upper()] then return value end
+  if csv_text.integer(text) or value ~= text and BOOLEANS[text] then return value end
+  if self.kind == "date" and type(value) == "string" and not tonumber(text) then return value end
+  refuse(self, text, "would crash this unguarded node when it is read", "Correct it")
+end
+
+--- Converts a field that the reader has left. Raises a message if it does not fit the column.
+---@param text string
+---@param is_quoted boolean
+---@param line integer
+---@return any value nil if it has two meanings so far
+function Column:convert(text, is_quoted, line)
+  if self.options.verbatim then return convert_verbatim(self, text, is_quoted) end
+  local kind = self.kind
+  if kind == "boolean" and BOOLEANS[text] then return BOOLEANS[text] end
+  if convert[kind] then
+    local simple = csv_text.simplify(text)
+    if MARKERS[simple:lower()] then return convert_marker(self, text) end
+    return convert[kind](self, text, simple, line)
+  elseif kind == "blob" and text:find "^ *\\\\?[xN]" then -- COPY may double the backslash
+    return blob_of(text:match "^ *\\\\?x(%x*) *$") or refuse(self, text, "is not a BLOB")
+  end
+  return convert_exported(self, text, is_quoted)
+end
+
+--- Converts a field that had two meanings, at the end of its batch. Raises if it still has.
+---@param text string
+---@param line integer
+---@return any
+function Column:resolve(text, line)
+  local value = self:convert(text, false, line)
+  if value then return value end
+  local choice = CHOICES[self.kind]
+  local meanings = { choice.read(csv_text.simplify(text)) }
+  for i, each in ipairs(meanings) do
+    meanings[i] = self.kind == "number" and values.text(tonumber(each)) or each
+  end
+  refuse(self, text, "has two meanings", ("Use %s %s for %s, or %s %s for %s"):format(
+    choice.option, choice[1], meanings[1], choice.option, choice[2], meanings[2]))
+end
+
+local MODES = { text = "t", number = "i", date = "d", boolean = "i", blob = "b", other = "u" }
+local VERBATIM_MODES = { text = "u", number = "n", blob = "u" }
+
+---@param info dqlite.command.ColumnInfo
+---@param options dqlite.command.CSVOptions
+---@param separator string
+---@return dqlite.command.CSVColumn
+return function(info, options, separator)
+  local declared = info.type:upper()
+  local kind = kind_of(declared)
+  local convention = kind == "number" and options.decimal or kind == "date" and options.dates or nil
+  return setmetatable({
+    info = info,
+    options = options,
+    kind = kind,
+    is_real = not declared:find "INT"
+      and (declared:find "REAL" or declared:find "FLOA" or declared:find "DOUB") ~= nil,
+    has_commas = separator == ",",
+    convention = convention,
+    mode = options.verbatim and VERBATIM_MODES[kind] or convention == "point" and "n"
+      or MODES[kind],
+  }, Column)
+end

@@ -1,0 +1,155 @@
+--- The table into which a CSV file is imported: its columns, and the insertion of a batch.
+-- @module dqlite.command.csv_table
+
+local dqlite = require "dqlite"
+local errors = require "dqlite.error"
+local statement_info = require "dqlite.client.statement_info"
+local values = require "dqlite.command.values"
+
+local math, table, assert, error, ipairs = math, table, assert, error, ipairs
+local setmetatable, quote_name = setmetatable, dqlite.quote_name
+
+---@class dqlite.command.CSVTable
+---@field conn dqlite.Connection
+---@field name string
+---@field columns dqlite.command.ColumnInfo[]
+local Table = {}
+Table.__index = Table
+
+---@param self dqlite.command.CSVTable
+---@param pragma string
+---@param name? string of another table
+---@return table[]
+local function describe(self, pragma, name)
+  return assert(self.conn:fetch(("PRAGMA %s(%s)"):format(pragma, quote_name(name or self.name))))
+end
+
+-- ---- finding the row that violates a foreign key ----
+
+---@class dqlite.command.ForeignKey
+---@field parent string
+---@field from string[]
+---@field to string[]
+
+---@param self dqlite.command.CSVTable
+---@return dqlite.command.ForeignKey[]
+local function foreign_keys(self)
+  local keys = {}
+  for _, each in ipairs(describe(self, "foreign_key_list")) do
+    local key = keys[each.id + 1] or { parent = each.table, from = {}, to = {} }
+    keys[each.id + 1], key.from[each.seq + 1], key.to[each.seq + 1] = key, each.from, each.to
+    for _, column in ipairs(each.to and {} or describe(self, "table_info", each.table)) do
+      if column.pk > 0 then key.to[column.pk] = column.name end
+    end
+  end
+  return keys
+end
+
+local ORPHAN_SQL = "SELECT column1 FROM (VALUES %s) AS v WHERE %s"
+  .. " AND NOT EXISTS (SELECT 1 FROM %s AS p WHERE %s) LIMIT 1"
+
+-- Returns the index of the first row that refers to no row through this key.
+---@param self dqlite.command.CSVTable
+---@param key dqlite.command.ForeignKey
+---@param positions integer[] those of the key's columns in a row
+---@param rows any[][]
+---@return integer?
+local function find_orphan(self, key, positions, rows)
+  local present, equal = {}, {}
+  for i, name in ipairs(key.to) do
+    present[i] = ("v.column%d IS NOT NULL"):format(i + 1)
+    equal[i] = ("p.%s = v.column%d"):format(quote_name(name), i + 1)
+  end
+  local tuple = ",(?" .. (",?"):rep(#positions) .. ")"
+  local step = math.floor(statement_info.MAX_PORTABLE_PARAMS / (#positions + 1))
+  for first = 1, #rows, step do
+    local last, params = math.min(first + step - 1, #rows), {}
+    for i = first, last do
+      params[#params + 1] = i
+      for _, position in ipairs(positions) do params[#params + 1] = rows[i][position] end
+    end
+    local index = self.conn:fetchval(ORPHAN_SQL:format(tuple:rep(last - first + 1):sub(2),
+      table.concat(present, " AND "), quote_name(key.parent), table.concat(equal, " AND ")), params)
+    if index then return index end
+  end
+end
+
+-- Adds the row and its values to the error of a foreign key. The rows must have been inserted.
+---@param self dqlite.command.CSVTable
+---@param names string[]
+---@param rows any[][]
+---@param err dqlite.Error
+---@return dqlite.Error
+local function locate(self, names, rows, err)
+  local position_of, found = {}, { index = nil }
+  for i, name in ipairs(names) do position_of[name:lower()] = i end
+  for _, key in ipairs(foreign_keys(self)) do
+    local positions, shown = {}, {}
+    for _, name in ipairs(key.from) do positions[#positions + 1] = position_of[name:lower()] end
+    local index = #positions == #key.to and find_orphan(self, key, positions, rows)
+    if index and index < (found.index or math.huge) then
+      for i, position in ipairs(positions) do shown[i] = values.text(rows[index][position]) end
+      found.index, found.message = index, errors.visible(("%s: column %s: '%s' is not in %s, nor in"
+        .. " this batch"):format(err.message, table.concat(key.from, ", "),
+        table.concat(shown, ", "), key.parent))
+    end
+  end
+  return errors.with(err, found)
+end
+
+-- ---- inserting ----
+
+---@param err dqlite.Error?
+---@return boolean
+local function is_missing_parent(err)
+  return err ~= nil and err.name == "SQLITE_CONSTRAINT_FOREIGNKEY"
+end
+
+--- Inserts rows in one transaction. A row may refer to a later one.
+---@param names string[] of the columns
+---@param rows any[][]
+---@return dqlite.Error? err with `index` if a particular row is at fault
+function Table:insert(names, rows)
+  local conn, quoted = self.conn, {}
+  for i, name in ipairs(names) do quoted[i] = quote_name(name) end
+  local text = ("INSERT INTO %s (%s) VALUES (%s)"):format(quote_name(self.name),
+    table.concat(quoted, ", "), ("?, "):rep(#names):sub(1, -3))
+  local _, err = conn:executemany(text, rows)
+  if not is_missing_parent(err) then return err end
+  local function insert_deferred()
+    local done, failed = conn:execute "PRAGMA defer_foreign_keys = ON"
+    if not done then return nil, failed end
+    return conn:executemany(text, rows)
+  end
+  _, err = conn:transaction(insert_deferred)
+  if not is_missing_parent(err) then return err end
+  -- The failure of a COMMIT names no row, so look for it in a transaction that is rolled back.
+  conn:transaction(function()
+    if insert_deferred() then err = locate(self, names, rows, assert(err)) end
+    return nil, err
+  end)
+  return err
+end
+
+--- Reads the columns of a table or a view. Raises a message if there is none.
+---@param conn dqlite.Connection
+---@param name string
+---@return dqlite.command.CSVTable
+return function(conn, name)
+  local self = setmetatable({ conn = conn, name = name, columns = {} }, Table)
+  local list, keys = describe(self, "table_xinfo"), 0
+  if not list[1] then error(("there is no table %s"):format(errors.visible(name)), 0) end
+  for _, each in ipairs(list) do keys = math.max(keys, each.pk) end
+  for _, each in ipairs(list) do
+    if each.hidden ~= 1 then -- as in a virtual table
+      self.columns[#self.columns + 1] = {
+        name = each.name,
+        type = each.type,
+        is_required = each.notnull == 1,
+        is_rowid = each.pk == 1 and keys == 1 and each.type:upper() == "INTEGER",
+        is_generated = each.hidden > 1,
+      }
+    end
+  end
+  return self
+end

@@ -1,0 +1,187 @@
+--- Reads numbers and dates as people and other programs spell them. A text can have two meanings,
+-- so each function returns two values, of which either or both may be nil.
+-- @module dqlite.command.csv_text
+
+local core = require "dqlite.core"
+local terminal = require "dqlite.util.native".load "dqlite.terminal_core"
+
+local math, ipairs, pcall, tonumber = math, ipairs, pcall, tonumber
+local is_date = terminal.is_date
+
+---@class dqlite.command.csv_text
+local csv_text = {}
+
+local TYPOGRAPHY = {
+  ["\194\160"] = " ", -- no-break space
+  ["\226\128\137"] = " ", -- thin space
+  ["\226\128\175"] = " ", -- narrow no-break space
+  ["\239\187\191"] = " ", -- byte order mark
+  ["\226\128\153"] = "'", -- apostrophe
+  ["\226\136\146"] = "-", -- minus sign
+}
+
+--- Replaces typographic characters by those of ASCII, and removes surrounding spaces.
+---@param text string
+---@return string
+function csv_text.simplify(text)
+  if text:find "[\194\226\239]" then text = text:gsub("[\194\226\239][\128-\191]+", TYPOGRAPHY) end
+  local first = text:find "%S"
+  return first and text:match(".*%S", first) or ""
+end
+
+-- ---- numbers ----
+
+--- Returns an integer of up to 64 bits, also from 12.0, as a parameter that is exact in every Lua.
+---@param text string
+---@return any
+function csv_text.integer(text)
+  local sign, digits = text:gsub("%.0*$", ""):match "^([+-]?)(%d+)$"
+  if not sign then return nil end
+  digits = (sign == "-" and sign or "") .. digits:match "^0*(%d.*)"
+  if #digits <= 15 then return tonumber(digits) end
+  local ok, integer = pcall(core.int64, digits)
+  return ok and integer or nil
+end
+
+-- Returns the digits of a whole number with thousands separators. In India, only the last group has
+-- three digits, as in 12,34,567.
+---@param text string
+---@return string?
+local function ungroup(text)
+  local first, mark, rest = text:match "^([1-9]%d?%d?)([,. '])(.*)%d%d%d$"
+  if not first then return nil end
+  local is_grouped = rest:gsub("%d%d%d[" .. mark .. "]", "") == ""
+    or #first < 3 and mark == "," and rest:gsub("%d%d,", "") == ""
+  return is_grouped and (text:gsub("%D", "")) or nil
+end
+
+-- Returns a number in Lua's syntax, given its decimal sign. It has no "." if it is an integer.
+---@param text string
+---@param point "."|","
+---@return string?
+local function respell(text, point)
+  local sign, whole, fraction, exponent =
+    text:match("^([+-]?)([^eE" .. point .. "]*)[" .. point .. "]?(%d*)(.*)$")
+  if whole .. fraction == "" or exponent ~= "" and not exponent:find "^[eE][+-]?%d+$" then
+    return nil
+  end
+  if whole:find "%D" then whole = exponent == "" and ungroup(whole) end
+  if not whole or text:find ",$" then return nil end
+  if exponent == "" and not fraction:find "[1-9]" then return sign .. "0" .. whole end
+  return sign .. whole .. "." .. fraction .. exponent
+end
+
+local INFINITY = { inf = true, infinity = true }
+
+--- Reads a number.
+---@param text string
+---@return string? with_point its meaning if the decimal sign is a point, in Lua's syntax
+---@return string? with_comma
+function csv_text.number(text)
+  local sign, word = text:match "^([+-]?)(%a+)$"
+  if word and INFINITY[word:lower()] then return sign .. "9.e999", sign .. "9.e999" end
+  return respell(text, "."), respell(text, ",")
+end
+
+-- ---- dates ----
+
+local MONTHS, WEEKDAYS = { sept = 9 }, {}
+for i, name in ipairs { "january", "february", "march", "april", "may", "june", "july", "august",
+  "september", "october", "november", "december" } do
+  MONTHS[name], MONTHS[name:sub(1, 3)] = i, i
+end
+for name in ("monday tuesday wednesday thursday friday saturday sunday"):gmatch "%a+" do
+  WEEKDAYS[name], WEEKDAYS[name:sub(1, 3)] = "", ""
+end
+local ORDINALS = { st = "", nd = "", rd = "", th = "" }
+local UTC = { [""] = true, z = true, utc = true, gmt = true }
+local DAY_SECONDS = 24 * 3600
+
+-- Returns the seconds by which a zone such as +01, +0530 or +05:53:28 is ahead of UTC.
+---@param zone string
+---@return number?
+local function offset_of(zone)
+  if UTC[zone] then return 0 end
+  local name, sign, hours, rest = zone:match "^(%a*)([+-])(%d%d)(.*)$"
+  if not (UTC[name] and tonumber(hours) <= 15) then return nil end
+  local minutes, seconds = rest:match "^:([0-5]%d):([0-5]%d)$"
+  minutes = rest == "" and 0 or minutes or rest:match "^:?([0-5]%d)$"
+  return minutes and (sign == "-" and -1 or 1) * (hours * 3600 + minutes * 60 + (seconds or 0))
+end
+
+-- Returns a time as seconds since midnight UTC, which may lie outside the day, and its fraction.
+---@param text string
+---@return number?
+---@return string?
+local function read_time(text)
+  local hour, minute, rest = text:match "^(%d%d?):([0-5]%d)(.*)$"
+  if not hour then return nil end
+  local second, fraction = rest:match "^:([0-5]%d)" or "", rest:match "^:%d%d[.,](%d+)"
+  rest = rest:match("^ *(.*)", 1 + (#second > 0 and 3 or 0) + (fraction and #fraction + 1 or 0))
+  local half, zone = rest:match "^([ap])%.?m%.? *(.*)$"
+  local hours, offset = tonumber(hour), offset_of(zone or rest)
+  if not offset or hours > (half and 12 or 23) or half and hours == 0 then return nil end
+  if half then hours = hours % 12 + (half == "p" and 12 or 0) end
+  return hours * 3600 + minute * 60 + (tonumber(second) or 0) - offset,
+    fraction and "." .. fraction or ""
+end
+
+-- Returns a day as YYYY-MM-DD, or nil if the calendar lacks it. `shift` is -1, 0 or 1 days.
+---@param year string|number
+---@param month string|number
+---@param day string|number
+---@param shift number
+---@return string?
+local function format_day(year, month, day, shift)
+  local text = ("%04d-%02d-%02d"):format(year, month, day) ---@type string?
+  if not is_date(text) then return nil end
+  if shift == 0 then return text end
+  text = format_day(year, month, day + shift, 0)
+  if text then return text end
+  local months = year * 12 + month - 1 + shift
+  for candidate = shift > 0 and 1 or 31, 1, -1 do
+    text = format_day(math.floor(months / 12), months % 12 + 1, candidate, 0)
+    if text then return text end
+  end
+end
+
+---@param text string
+---@param shift number
+---@return string? day_first
+---@return string? month_first
+local function read_day(text, shift)
+  local a, _, b, c = text:match "^(%d+)([-/.]) ?(%d%d?)%2 ?(%d+)%.?$"
+  if a and #a <= 2 and #c == 4 then
+    return format_day(c, b, a, shift), format_day(c, a, b, shift)
+  elseif not a then
+    text = text:gsub("^(%a+),? *", WEEKDAYS):gsub("%f[%a](%a%a)%f[%A]", ORDINALS)
+    a, b, c = text:match "^(%w+)[-/., ]+(%w+)[-/., ]+(%d+)$"
+    if MONTHS[a] then a, b = b, a end
+    if a and #c == 4 then a, c = c, a end
+    b = MONTHS[b]
+  end
+  local day = b and a:find "^%d%d%d%d$" and c:find "^%d%d?$" and format_day(a, b, c, shift) or nil
+  return day, day
+end
+
+local MAX_DATE_BYTES = 80
+
+--- Reads a date that SQLite does not understand, and spells it as its date() or datetime() would:
+-- a time with an offset becomes UTC. Two digits are no year, since they do not say the century.
+---@param text string
+---@return string? day_first its meaning if the day precedes the month
+---@return string? month_first
+function csv_text.date(text)
+  if #text > MAX_DATE_BYTES then return nil end
+  text = text:lower()
+  local day, clock = text:match "^(.-%d%.?),?[ t]+(%d+:.*)$"
+  if not day then return read_day(text, 0) end
+  local seconds, fraction = read_time(clock)
+  if not seconds then return nil end
+  local day_first, month_first = read_day(day, math.floor(seconds / DAY_SECONDS))
+  local time = (" %02d:%02d:%02d%s"):format(math.floor(seconds / 3600) % 24,
+    math.floor(seconds / 60) % 60, seconds % 60, fraction)
+  return day_first and day_first .. time, month_first and month_first .. time
+end
+
+return csv_text

@@ -1,0 +1,57 @@
+/* CSV fields: each lies within the input, no prefix of the input yields
+ * another one, and numbers are what strtod reads. The input is the separator,
+ * then the file. */
+#include <stdlib.h>
+
+#include "fuzz.h"
+#include "terminal/csv_scan.h"
+
+static struct dqc_bytes bytes_between(const char *start, const char *end)
+{
+  return (struct dqc_bytes){(const uint8_t *)start, (size_t)(end - start)};
+}
+
+static void check_value(const struct dql_csv_field *field)
+{
+  struct dqc_bytes copy = fuzz_copy(bytes_between(field->start, field->end));
+  const char *start = (const char *)copy.ptr, *end = start + copy.len;
+  bool is_number = dql_csv_number(start, end) != DQL_CSV_OTHER;
+  bool is_date = dql_csv_is_date(start, end);
+  HOLDS(is_number + is_date + dql_csv_is_blank(start, end) <= 1);
+  fuzz_drop(copy);
+  if (!is_number) return;
+  char *stop;
+  HOLDS(strtod(field->start, &stop) < 2e18 && stop == field->end);
+}
+
+/* The binding relies on quotes coming in pairs. */
+static void check_quotes(const struct dql_csv_field *field)
+{
+  bool has_quotes = false;
+  for (const char *at = field->start; at < field->end; at++) {
+    if (*at != '"') continue;
+    has_quotes = true;
+    at++;
+    HOLDS(at < field->end && *at == '"');
+  }
+  HOLDS(has_quotes == field->has_doubled_quotes);
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+{
+  struct dqc_bytes input = {data, size};
+  char separator = ",;\t|"[fuzz_byte(&input) % 4];
+  if (input.len == 0) return 0;
+  struct dqc_bytes copy = fuzz_copy(input);
+  const char *at = (const char *)copy.ptr, *end = at + copy.len, *stop;
+  struct dql_csv_field field, cut;
+  for (; (stop = dql_csv_scan(at, end, separator, &field)); at = stop + 1) {
+    HOLDS(stop < end && field.start == at + field.is_quoted);
+    HOLDS(field.start <= field.end && field.end + field.is_quoted == stop);
+    HOLDS(dql_csv_scan(at, stop, separator, &cut) == NULL);
+    if (field.is_quoted) check_quotes(&field);
+    if (field.start < field.end) check_value(&field);
+  }
+  fuzz_drop(copy);
+  return 0;
+}

@@ -1,0 +1,155 @@
+-- `luadqlite sql --insert-into` with a real node: keys, kinds of tables, arguments, and the round
+-- trip of random tables. SCALE=20 SEED=n runs more of those. Needs no DQLITE_SERVERS.
+local cluster = require "spec.support.cluster"
+local dqlite = require "dqlite"
+local operator = require "spec.live.command.operator"
+local scale = require "spec.support.scale"
+local scratch = require "spec.support.scratch"
+
+local TABLES, SEED = scale.count(20), tonumber(os.getenv "SEED" or 1)
+
+local place, shell, conn
+
+local function import(schema, text, options)
+  assert(conn:script("DROP TABLE IF EXISTS t; " .. schema))
+  scratch.write(place.path .. "/f.csv", text)
+  return shell("luadqlite sql shop --insert-into t f.csv " .. (options or ""))
+end
+
+local function select_all(sql)
+  return table.concat(assert(conn:fetchcol(sql)), " ")
+end
+
+-- ---- random tables ----
+
+local TYPES = { "", "TEXT", "VARCHAR(9)", "INTEGER", "REAL", "DECIMAL(9,2)", "BLOB", "BOOLEAN",
+  "DATE", "DATETIME", "TIMESTAMPTZ", "UUID", "JSON", "STRING" }
+local NAMES = { "a", " a", "a ", "a;b", "b", "a,b", 'say "a"', "a\nb", "a\r", "a\tb", "5", "", "É",
+  "é", "x'00'", "sep=;", "\239\187\191c", "true", "select" }
+local TEXTS = { "", " ", "NULL", "\\N", "NA", "n/a", "true", "false", "t", "yes", "007", "5", "1.5",
+  "1.200", "1,500", "1e5", "Inf", "9e999", "02/01/2026", "2026-02-30", "2026-01-05 09:30:00+01",
+  "\\x00", "x'00'", '"', "a,b", "a;b", "a", "\r", "\n", "\r\n", " é ", "Total" }
+local OTHERS = { dqlite.null, dqlite.blob "", dqlite.blob "\0\255", 0, 1, dqlite.real(3), -7,
+  dqlite.int64 "9223372036854775807", dqlite.int64 "-9223372036854775808",
+  dqlite.int64 "9007199254740993", 0.1 + 0.2, 5e-324, dqlite.real(1.7976931348623157e308),
+  dqlite.real(2 ^ 63), dqlite.real(1e15), dqlite.real(math.huge), dqlite.real(-math.huge) }
+
+local function pick(list) return list[math.random(#list)] end
+
+local function random_value()
+  local kind = math.random(4)
+  if kind == 1 then return dqlite.real((math.random() - 0.5) * 10 ^ math.random(-300, 300)) end
+  if kind == 2 then return math.random(180e6) / 1e6 end
+  return pick(kind == 3 and TEXTS or OTHERS)
+end
+
+-- Fills the table `source`, and creates `copy`. Returns an expression that describes a row.
+local function create_random_tables()
+  local columns, described, updates, first = {}, {}, {}, math.random(#NAMES)
+  for i = 1, pick { 1, 1, 2, 6, #NAMES } do
+    local name, declared = dqlite.quote_name(NAMES[(first + i) % #NAMES + 1]), pick(TYPES)
+    columns[i] = name .. " " .. declared
+    -- Before Lua 5.3, 3.0 is printed as 3.
+    described[i] = (math.type and "+%s, typeof(%s)" or "+%s, typeof(%s) IN ('integer', 'real')")
+      :format(name, name) .. (", typeof(%s) = 'blob'"):format(name)
+    if declared == "BOOLEAN" then -- any integer other than 0 is read as true
+      updates[#updates + 1] = ("UPDATE source SET %s = %s <> 0 WHERE typeof(%s) = 'integer';")
+        :format(name, name, name)
+    end
+  end
+  local rows = {}
+  for i = 1, 40 do
+    rows[i] = {}
+    for k = 1, #columns do rows[i][k] = i % 20 == 0 and dqlite.null or random_value() end
+  end
+  local has_parent = math.random(3) == 1
+  if has_parent then
+    columns[#columns + 1] = "id INTEGER PRIMARY KEY, parent REFERENCES SELF, twice AS (2 * id)"
+    updates[#updates + 1] = "UPDATE source SET parent = id * 7 % 40 + 1;"
+    described[#described + 1] = "id, parent, twice"
+  end
+  for _, name in ipairs { "source", "copy" } do
+    assert(conn:script(("DROP TABLE IF EXISTS %s; CREATE TABLE %s (%s)"):format(name, name,
+      (table.concat(columns, ", "):gsub("SELF", name)))))
+  end
+  assert(conn:executemany(("INSERT INTO source VALUES (%s%s)"):format(("?, "):rep(#rows[1] - 1),
+    has_parent and "?, NULL, NULL" or "?"), rows))
+  for _, update in ipairs(updates) do assert(conn:execute(update)) end
+  return table.concat(described, ", ")
+end
+
+describe("--insert-into", function()
+  setup(function()
+    place = scratch.new()
+    local nodes
+    shell, nodes = operator(place.path)
+    conn = assert(dqlite.connect(nodes:addresses(), { database = "shop" }))
+  end)
+
+  teardown(function()
+    conn:close()
+    cluster.stop_all()
+    place:close()
+  end)
+
+  local STAFF = "CREATE TABLE t (name TEXT PRIMARY KEY, boss TEXT REFERENCES t %s) WITHOUT ROWID"
+
+  it("accepts a row that refers to a later one", function()
+    assert.equal("3 rows inserted\n", import(STAFF:format "", "name,boss\nana,ben\nben,cy\ncy,\n"))
+  end)
+
+  it("names the row that refers to a missing one, and stores nothing", function()
+    local lines = { "name,boss" }
+    for i = 1, 300 do lines[i + 1] = ("n%d,n%d"):format(i, i == 200 and 999 or 300) end
+    for _, clause in ipairs { "", "(name) DEFERRABLE INITIALLY DEFERRED" } do
+      assert.matches("line 201: .*column boss: 'n999' is not in t.* so far: 0\nstatus 1\n$",
+        import(STAFF:format(clause), table.concat(lines, "\n")))
+      assert.equal("", select_all "SELECT name FROM t")
+    end
+    assert.matches("line 4: .*UNIQUE", import(STAFF:format "", "name,boss\na,b\nb,\nb,\n"))
+    assert.matches("lines 2 to 3: .*FOREIGN KEY",
+      import(STAFF:format "DEFAULT 'x'", "name\na\nb\n"))
+  end)
+
+  it("stores numbers exactly, and dates that SQLite understands", function()
+    assert.equal("2 rows inserted\n", import("CREATE TABLE t (n INTEGER, r REAL, d DATETIME)",
+      "n;r;d\n9.007.199.254.740.993;1e20;2026-01-05 00:30:00+01\n123456789012345679;Inf;5.1.2026\n",
+      "--dates dmy --decimal comma"))
+    assert.equal("9007199254740993 2026-01-04 23:30:00 123456789012345679 2026-01-05 00:00:00",
+      select_all "SELECT quote(n) || ' ' || datetime(d) FROM t WHERE r IN (1e20, 9e999)")
+  end)
+
+  it("fills strict tables, views with a trigger, and virtual tables", function()
+    assert.equal("1 row inserted\n", import("CREATE TABLE t (n INT, r REAL, b BLOB, a ANY) STRICT",
+      'n,r,b,a\n"1,000,000",NA,\\x01,007\n'))
+    assert.matches("line 3: .*REAL value in INT column t.n",
+      import("CREATE TABLE t (n INT) STRICT", "n\n1\n1.5\n"))
+    assert.equal("1 row inserted\n", import("CREATE VIRTUAL TABLE t USING fts5 (a)", "a\npen\n"))
+    assert.equal("1 row inserted\n", import([[CREATE TABLE under (n INT); CREATE VIEW t AS
+      SELECT n FROM under; CREATE TRIGGER fill INSTEAD OF INSERT ON t BEGIN
+      INSERT INTO under VALUES (new.n); END]], "n\n1 000\n"))
+    assert.equal("1000", select_all "SELECT quote(n) FROM under")
+    assert(conn:execute "DROP VIEW t")
+  end)
+
+  it("refuses arguments that it would ignore", function()
+    for _, extra in ipairs { "g.csv", "'SELECT 1'", "--param 1", "--insert-into t f.csv",
+      "--verbatim --dates dmy", "--verbatim --decimal comma" } do
+      assert.matches("status 2\n$", import("CREATE TABLE t (a)", "a\n1\n", extra))
+      assert.equal("", select_all "SELECT a FROM t")
+    end
+    assert.matches("only with %-%-insert%-into", shell "luadqlite sql shop 'SELECT 1' --dates dmy")
+  end)
+
+  for seed = SEED, SEED + TABLES - 1 do
+    it("loads an export unchanged with --verbatim, seed " .. seed, function()
+      math.randomseed(seed)
+      local row = create_random_tables()
+      assert.matches("^40 rows inserted[^\n]*\n$", shell [[
+        luadqlite sql shop "SELECT * FROM source" --format csv >f.csv &&
+        luadqlite sql shop --insert-into copy f.csv --verbatim]])
+      assert.same({}, { (table.unpack or unpack)(assert(conn:fetchall(
+        ("SELECT rowid, %s FROM source EXCEPT SELECT rowid, %s FROM copy"):format(row, row)))) })
+    end)
+  end
+end)

@@ -1,0 +1,140 @@
+/* Turns CSV records into tables, for dqlite.command.csv. It converts the
+ * values that need no decision, and lists the others for Lua. */
+#define _XOPEN_SOURCE 700
+
+#include <limits.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "terminal/csv_scan.h"
+#include "terminal/terminal.h"
+
+/* What is taken as it stands in a column. dqlite.command.csv_column has the
+ * same letters. */
+enum mode {
+  TEXT = 't', /* everything */
+  UNTYPED = 'u', /* all but what our export writes for a number or a BLOB */
+  INTEGERS = 'i', /* integers */
+  NUMBERS = 'n', /* also fractions with a point */
+  DATES = 'd', /* integers, and dates that SQLite understands */
+  BLOBS = 'b' /* nothing */
+};
+
+enum { INPUT = 1, AT, SEPARATOR, MODES, REST, FIELDS };
+
+static void push_text(lua_State *L, const struct dql_csv_field *field)
+{
+  if (!field->has_doubled_quotes) {
+    lua_pushlstring(L, field->start, (size_t)(field->end - field->start));
+    return;
+  }
+  luaL_Buffer text;
+  luaL_buffinit(L, &text);
+  for (const char *at = field->start; at < field->end; at += 1 + (*at == '"'))
+    luaL_addchar(&text, *at);
+  luaL_pushresult(&text);
+}
+
+/* Pushes a number if the mode takes this one. The command never sets
+ * LC_NUMERIC, and a field is followed by a byte that ends a number. */
+static bool push_number(lua_State *L, const struct dql_csv_field *field,
+                        char mode)
+{
+  enum dql_csv_number form = dql_csv_number(field->start, field->end);
+  if (form == DQL_CSV_FRACTION && mode == NUMBERS) {
+    lua_pushnumber(L, strtod(field->start, NULL));
+  } else if (form == DQL_CSV_INTEGER || form == DQL_CSV_LONG_INTEGER) {
+#if DQL_INTEGERS
+    lua_pushinteger(L, strtoll(field->start, NULL, 10));
+#else
+    if (form == DQL_CSV_LONG_INTEGER) push_text(L, field); /* for SQLite */
+    if (form == DQL_CSV_INTEGER) lua_pushnumber(L, strtod(field->start, NULL));
+#endif
+  } else {
+    return false;
+  }
+  return true;
+}
+
+/* Pushes a field. Returns false if Lua has yet to convert it. */
+static bool push_field(lua_State *L, const struct dql_csv_field *field,
+                       char mode)
+{
+  if (field->start == field->end && !field->is_quoted) {
+    lua_pushlightuserdata(L, NULL); /* dqlite.null */
+    return true;
+  }
+  bool has_numbers = mode == INTEGERS || mode == NUMBERS || mode == DATES;
+  if (has_numbers && push_number(L, field, mode)) return true;
+  push_text(L, field);
+  if (mode == UNTYPED)
+    return field->is_quoted || !strchr("-0123456789x", *field->start);
+  return mode == TEXT ||
+         (mode == DATES && dql_csv_is_date(field->start, field->end));
+}
+
+static lua_Integer count_lines(const struct dql_csv_field *field)
+{
+  lua_Integer lines = 0;
+  const char *at = field->start;
+  for (; (at = memchr(at, '\n', (size_t)(field->end - at))); at++) lines++;
+  return lines;
+}
+
+/* csv_record(input, at, separator, modes, rest) -> the fields of the record at
+ * position `at`, the position of the byte after them, the number of lines,
+ * the number of entries in `rest`, and whether all fields are blank | nothing,
+ * if the input ends too early.
+ * `modes` has a letter for each column; further fields are TEXT. `rest` gets
+ * the columns that Lua has to convert, negated if their field is quoted. */
+static int csv_record(lua_State *L)
+{
+  size_t len, width;
+  const char *input = luaL_checklstring(L, INPUT, &len);
+  lua_Integer first = luaL_checkinteger(L, AT), lines = 1;
+  char separator = *luaL_checkstring(L, SEPARATOR);
+  const char *modes = luaL_checklstring(L, MODES, &width);
+  luaL_argcheck(L, len < INT_MAX && width < INT_MAX, INPUT, "too long");
+  luaL_argcheck(L, first >= 1 && first <= (lua_Integer)len + 1, AT, "range");
+  luaL_checktype(L, REST, LUA_TTABLE);
+  lua_settop(L, REST);
+  lua_createtable(L, (int)width, 0);
+  const char *at = input + first - 1;
+  int column = 0, rest = 0;
+  bool is_blank = true;
+  do {
+    struct dql_csv_field field;
+    char mode = (char)(column < (int)width ? modes[column] : TEXT);
+    at = dql_csv_scan(at, input + len, separator, &field);
+    if (!at) return 0;
+    column++;
+    if (!push_field(L, &field, mode)) {
+      lua_pushinteger(L, field.is_quoted ? -column : column);
+      lua_rawseti(L, REST, ++rest);
+    }
+    lua_rawseti(L, FIELDS, column);
+    if (field.is_quoted) lines += count_lines(&field);
+    is_blank = is_blank && dql_csv_is_blank(field.start, field.end);
+  } while (*at++ == separator);
+  lua_pushinteger(L, at - input);
+  lua_pushinteger(L, lines);
+  lua_pushinteger(L, rest);
+  lua_pushboolean(L, is_blank);
+  return 5;
+}
+
+/* is_date(text) -> see dql_csv_is_date */
+static int is_date(lua_State *L)
+{
+  size_t len;
+  const char *text = luaL_checklstring(L, 1, &len);
+  lua_pushboolean(L, dql_csv_is_date(text, text + len));
+  return 1;
+}
+
+void dql_register_csv(lua_State *L)
+{
+  static const luaL_Reg functions[] = {
+      {"csv_record", csv_record}, {"is_date", is_date}, {NULL, NULL}};
+  dql_setfuncs(L, functions);
+}

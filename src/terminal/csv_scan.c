@@ -1,0 +1,129 @@
+#include "terminal/csv_scan.h"
+
+#include <stddef.h>
+#include <string.h>
+
+/* ---- fields ---- */
+
+static const char *scan_quoted(const char *at, const char *end,
+                               struct dql_csv_field *field)
+{
+  field->start = at;
+  while ((at = memchr(at, '"', (size_t)(end - at))) && at + 1 < end) {
+    field->end = at;
+    if (at[1] != '"') return at + 1;
+    field->has_doubled_quotes = true;
+    at += 2;
+  }
+  return NULL;
+}
+
+const char *dql_csv_scan(const char *at, const char *end, char separator,
+                         struct dql_csv_field *field)
+{
+  field->is_quoted = at < end && *at == '"';
+  field->has_doubled_quotes = false;
+  if (field->is_quoted) return scan_quoted(at + 1, end, field);
+  field->start = at;
+  while (at < end && *at != separator && *at != '\r' && *at != '\n') at++;
+  field->end = at;
+  return at < end ? at : NULL;
+}
+
+/* ---- values ---- */
+
+struct cursor {
+  const char *at, *end;
+};
+
+static bool take(struct cursor *c, char wanted)
+{
+  if (c->at == c->end || *c->at != wanted) return false;
+  c->at++;
+  return true;
+}
+
+/* Returns how many digits it has skipped. */
+static ptrdiff_t take_digits(struct cursor *c)
+{
+  const char *start = c->at;
+  while (c->at < c->end && *c->at >= '0' && *c->at <= '9') c->at++;
+  return c->at - start;
+}
+
+/* Returns a number of exactly that many digits, or -1. */
+static int take_number(struct cursor *c, int digits)
+{
+  const char *at = c->at;
+  int number = 0;
+  if (take_digits(c) != digits) return -1;
+  for (; at < c->at; at++) number = 10 * number + (*at - '0');
+  return number;
+}
+
+static bool take_two_digits(struct cursor *c, int max)
+{
+  int number = take_number(c, 2);
+  return number >= 0 && number <= max;
+}
+
+bool dql_csv_is_blank(const char *at, const char *end)
+{
+  while (at < end && (*at == ' ' || *at == '\t')) at++;
+  return at == end;
+}
+
+enum dql_csv_number dql_csv_number(const char *at, const char *end)
+{
+  struct cursor c = {at, end};
+  take(&c, '-');
+  ptrdiff_t digits = take_digits(&c);
+  if (digits == 0 || digits > 18) return DQL_CSV_OTHER;
+  if (c.at == end) return digits > 15 ? DQL_CSV_LONG_INTEGER : DQL_CSV_INTEGER;
+  if (digits > 15 || !take(&c, '.') || !take_digits(&c)) return DQL_CSV_OTHER;
+  return c.at == end ? DQL_CSV_FRACTION : DQL_CSV_OTHER;
+}
+
+/* The forms are those of https://sqlite.org/lang_datefunc.html. SQLite also
+ * accepts February 30, and reads it as a day in March. */
+static bool take_day(struct cursor *c)
+{
+  static const int days[] = {31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31};
+  take(c, '-');
+  int year = take_number(c, 4);
+  if (year < 0 || !take(c, '-')) return false;
+  int month = take_number(c, 2);
+  if (month < 1 || month > 12 || !take(c, '-')) return false;
+  bool is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+  int day = take_number(c, 2);
+  return day >= 1 && day <= days[month - 1] + (month == 2 && is_leap);
+}
+
+static bool take_clock(struct cursor *c, int max_hours)
+{
+  return take_two_digits(c, max_hours) && take(c, ':') &&
+         take_two_digits(c, 59);
+}
+
+static bool is_time(struct cursor c)
+{
+  if (!take_clock(&c, 24)) return false;
+  if (take(&c, ':')) {
+    if (!take_two_digits(&c, 59)) return false;
+    if (take(&c, '.') && !take_digits(&c)) return false;
+  }
+  if (c.at == c.end) return true;
+  while (take(&c, ' ')) continue;
+  if (take(&c, '+') || take(&c, '-'))
+    return take_clock(&c, 14) && c.at == c.end;
+  return (take(&c, 'Z') || take(&c, 'z')) && c.at == c.end;
+}
+
+bool dql_csv_is_date(const char *at, const char *end)
+{
+  struct cursor c = {at, end};
+  if (!take_day(&c)) return is_time((struct cursor){at, end});
+  if (c.at == end) return true;
+  while (take(&c, ' ') || take(&c, 'T')) continue;
+  return is_time(c);
+}

@@ -1,0 +1,40 @@
+/* Scans the fields of a CSV file. It knows no Lua, and allocates nothing. */
+#ifndef DQL_CSV_SCAN_H
+#define DQL_CSV_SCAN_H
+
+#include <stdbool.h>
+
+#pragma GCC visibility push(hidden)
+
+struct dql_csv_field {
+  const char *start, *end; /* without the surrounding quotes */
+  bool is_quoted;
+  bool has_doubled_quotes;
+};
+
+enum dql_csv_number {
+  DQL_CSV_OTHER,
+  DQL_CSV_INTEGER, /* -12, with up to 15 digits: exact in every Lua */
+  DQL_CSV_LONG_INTEGER, /* up to 18 digits, which always fit into 64 bits */
+  DQL_CSV_FRACTION /* -12.5, with up to 15 digits before the point */
+};
+
+/* Scans the field at `at`. Returns the address of the byte after it, which is
+ * before `end`, or NULL if more input is needed. Only a quote at the start of
+ * a field opens one, so 5" is a text. */
+const char *dql_csv_scan(const char *at, const char *end, char separator,
+                         struct dql_csv_field *field);
+
+/* True if there are only spaces and tabs. */
+bool dql_csv_is_blank(const char *at, const char *end);
+
+/* Recognizes the most common spellings of a number. */
+enum dql_csv_number dql_csv_number(const char *at, const char *end);
+
+/* True for a day of the calendar, a time, or both, in a form that SQLite's
+ * date functions understand. */
+bool dql_csv_is_date(const char *at, const char *end);
+
+#pragma GCC visibility pop
+
+#endif
