@@ -1,53 +1,18 @@
-/* The loops over the values and bytes that the command prints. In Lua, they take
- * ten times as long as fetching the rows. */
+/* The loops over the values and bytes that the command prints. In Lua, they
+ * take ten times as long as fetching the rows. */
 #define _XOPEN_SOURCE 700
 
-#include <inttypes.h>
 #include <math.h>
-#include <stdlib.h>
 
-#include "core/decimal.h"
+#include "terminal/number.h"
 #include "terminal/terminal.h"
-
-/* ---- numbers ---- */
-
-/* Before Lua 5.3, a whole number up to 2^53 counts as an integer. */
-static bool to_integer(lua_State *L, int index, int64_t *integer)
-{
-#if DQL_INTEGERS
-  if (!lua_isinteger(L, index)) return false;
-  *integer = lua_tointeger(L, index);
-  return true;
-#else
-  double number = lua_tonumber(L, index);
-  if (!(fabs(number) <= 9007199254740992.0)) return false;
-  *integer = (int64_t)number;
-  return (double)*integer == number;
-#endif
-}
-
-/* Writes a number so that it reads back exactly, and returns true if it is an
- * integer. Infinity becomes 9e999, which SQLite accepts. */
-static bool format_number(lua_State *L, int index, dqc_decimal_text text)
-{
-  const size_t size = sizeof(dqc_decimal_text);
-  int64_t integer;
-  if (to_integer(L, index, &integer))
-    return snprintf(text, size, "%" PRId64, integer) > 0;
-  double real = lua_tonumber(L, index);
-  snprintf(text, size, "%.15g", real);
-  if (strtod(text, NULL) != real) snprintf(text, size, "%.17g", real);
-  if (!strpbrk(dqc_use_decimal_point(text), ".e")) strcat(text, ".0");
-  if (isinf(real)) strcpy(text, real > 0 ? "9e999" : "-9e999");
-  return false;
-}
 
 /* number_text(number) -> its text, and whether it is an integer */
 static int number_text(lua_State *L)
 {
   dqc_decimal_text text;
   luaL_checktype(L, 1, LUA_TNUMBER);
-  bool is_integer = format_number(L, 1, text);
+  bool is_integer = dql_format_number(L, 1, text);
   lua_pushstring(L, text);
   lua_pushboolean(L, is_integer);
   return 2;
@@ -111,13 +76,11 @@ static bool has_only_printable(const char *text, size_t len)
   return len == 0;
 }
 
-/* is_printable(text) -> true if it has only the characters from " " to "~" */
-static int is_printable(lua_State *L)
+static lua_Integer count(const char *text, size_t len)
 {
-  size_t len;
-  const char *text = luaL_checklstring(L, 1, &len);
-  lua_pushboolean(L, has_only_printable(text, len));
-  return 1;
+  lua_Integer characters = 0;
+  for (size_t i = 0; i < len; i++) characters += (text[i] & 0xC0) != 0x80;
+  return characters;
 }
 
 /* count_characters(text) -> the number of its UTF-8 characters */
@@ -125,15 +88,38 @@ static int count_characters(lua_State *L)
 {
   size_t len;
   const char *text = luaL_checklstring(L, 1, &len);
-  lua_Integer count = 0;
-  for (size_t i = 0; i < len; i++) count += (text[i] & 0xC0) != 0x80;
-  lua_pushinteger(L, count);
+  lua_pushinteger(L, count(text, len));
   return 1;
 }
 
 /* ---- rows ---- */
 
-enum { ROW = 1, PREFIXES, FORMAT, NEEDS_QUOTES, VALUE };
+/* The arguments of the functions for rows, and a place for the current value.
+ * FORMAT returns the text of a value that is not formatted here. */
+enum { ROW = 1, COLUMNS, FORMAT, OPTION, VALUE };
+
+/* Returns the length of COLUMNS. */
+static int begin_row(lua_State *L, luaL_Buffer *out)
+{
+  luaL_checktype(L, ROW, LUA_TTABLE);
+  luaL_checktype(L, COLUMNS, LUA_TTABLE);
+  lua_settop(L, VALUE);
+  luaL_buffinit(L, out);
+  return (int)lua_rawlen(L, COLUMNS);
+}
+
+/* Moves a value of the row to VALUE, and returns its type. A number is written
+ * to `number`. NaN counts as nil. */
+static int select_value(lua_State *L, int column, dqc_decimal_text number)
+{
+  lua_rawgeti(L, ROW, column);
+  lua_replace(L, VALUE);
+  int type = lua_type(L, VALUE);
+  if (type != LUA_TNUMBER) return type;
+  if (isnan(lua_tonumber(L, VALUE))) return LUA_TNIL;
+  dql_format_number(L, VALUE, number);
+  return type;
+}
 
 static void call_with_value(lua_State *L, int function)
 {
@@ -159,7 +145,7 @@ static bool add_csv(lua_State *L, luaL_Buffer *out)
   bool may_be_boolean = !strcmp(text, "true") || !strcmp(text, "false");
   /* strchr also finds the NUL of an empty text. */
   if (!is_quoted && (strchr("-0123456789x", *text) || may_be_boolean)) {
-    call_with_value(L, NEEDS_QUOTES);
+    call_with_value(L, OPTION);
     is_quoted = lua_toboolean(L, -1);
     lua_pop(L, 1);
   }
@@ -168,23 +154,17 @@ static bool add_csv(lua_State *L, luaL_Buffer *out)
   return true;
 }
 
-/* add_string returns false to leave a string to the function at FORMAT. */
+/* add_string returns false to leave a string to FORMAT. */
 static int join(lua_State *L, bool add_string(lua_State *, luaL_Buffer *))
 {
   luaL_Buffer out;
   dqc_decimal_text number;
-  luaL_checktype(L, ROW, LUA_TTABLE);
-  luaL_checktype(L, PREFIXES, LUA_TTABLE);
-  lua_settop(L, VALUE);
-  luaL_buffinit(L, &out);
-  for (int i = 1, n = (int)lua_rawlen(L, PREFIXES); i <= n; i++) {
-    lua_rawgeti(L, PREFIXES, i);
+  for (int i = 1, n = begin_row(L, &out); i <= n; i++) {
+    lua_rawgeti(L, COLUMNS, i);
     luaL_addvalue(&out);
-    lua_rawgeti(L, ROW, i);
-    lua_replace(L, VALUE);
-    int type = lua_type(L, VALUE);
-    if (type == LUA_TNUMBER && !isnan(lua_tonumber(L, VALUE))) {
-      format_number(L, VALUE, number);
+    if (i == n) break;
+    int type = select_value(L, i, number);
+    if (type == LUA_TNUMBER) {
       luaL_addstring(&out, number);
     } else if (type != LUA_TSTRING || !add_string(L, &out)) {
       call_with_value(L, FORMAT);
@@ -195,29 +175,66 @@ static int join(lua_State *L, bool add_string(lua_State *, luaL_Buffer *))
   return 1;
 }
 
-/* csv_row(row, prefixes, format, needs_quotes) -> the values, each after its
- * prefix. format(value) returns the text of one that is no number or string.
- * needs_quotes(text) is asked if a text might be read as another type. */
+/* csv_row(row, separators, format, needs_quotes) -> the values between the
+ * separators, of which there is one more. needs_quotes(text) is asked if a
+ * text might be read as another type. */
 static int csv_row(lua_State *L)
 {
   return join(L, add_csv);
 }
 
-/* json_row(row, prefixes, format): the same, but `format` also gets the strings
- * that may not be UTF-8. */
+/* json_row(row, separators, format) -> likewise */
 static int json_row(lua_State *L)
 {
   return join(L, add_json);
+}
+
+/* Adds a value as it is shown in a table, and returns its characters. */
+static lua_Integer add_cell(lua_State *L, luaL_Buffer *out, int column)
+{
+  dqc_decimal_text number;
+  size_t len = 0;
+  int type = select_value(L, column, number);
+  const char *text = type == LUA_TSTRING ? lua_tolstring(L, VALUE, &len) : "";
+  if (type == LUA_TNUMBER) {
+    text = number;
+    len = strlen(number);
+  } else if (type != LUA_TSTRING || !has_only_printable(text, len)) {
+    call_with_value(L, FORMAT);
+    lua_replace(L, VALUE);
+    text = luaL_checklstring(L, VALUE, &len);
+  }
+  luaL_addlstring(out, text, len);
+  return count(text, len);
+}
+
+/* table_row(row, widths, format, gap) -> the values, of which all but the last
+ * are padded to their width in characters, and followed by `gap` */
+static int table_row(lua_State *L)
+{
+  luaL_Buffer out;
+  const char *gap = luaL_checkstring(L, OPTION);
+  for (int i = 1, n = begin_row(L, &out); i <= n; i++) {
+    lua_rawgeti(L, COLUMNS, i);
+    lua_Integer padding = lua_tointeger(L, -1);
+    lua_pop(L, 1);
+    padding -= add_cell(L, &out, i);
+    if (i == n) break;
+    while (padding-- > 0) luaL_addchar(&out, ' ');
+    luaL_addstring(&out, gap);
+  }
+  luaL_pushresult(&out);
+  return 1;
 }
 
 void dql_register_text(lua_State *L)
 {
   static const luaL_Reg functions[] = {{"count_characters", count_characters},
                                        {"csv_row", csv_row},
-                                       {"is_printable", is_printable},
                                        {"json_row", json_row},
                                        {"json_string", json_string},
                                        {"number_text", number_text},
+                                       {"table_row", table_row},
                                        {NULL, NULL}};
   dql_setfuncs(L, functions);
 }

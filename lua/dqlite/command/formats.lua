@@ -24,8 +24,7 @@ local GAP = "  "
 ---@field row fun(self, row: any[])
 ---@field finish fun(self)
 ---@field columns string[]
----@field has_rows boolean a row has been written as JSON
----@field keys? string[] what precedes the value of each column, except in a table
+---@field keys? string[] the text around the values, except in a table; set by the first row
 ---@field indent? string for the continuation lines of a value in the vertical format
 ---@field width_of fun(text: string): integer
 ---@field max_width integer|false
@@ -37,7 +36,7 @@ local GAP = "  "
 local JSON = {}
 JSON.__index = JSON
 
--- Returns what precedes each value: its column's name as a JSON key. A repeated name gets a number,
+-- Returns the text around the values, with the column names as keys. A repeated name gets a number,
 -- as in SQLite's subqueries, since most parsers drop one of two values with the same key.
 ---@param columns string[]
 ---@return string[]
@@ -49,20 +48,21 @@ local function keys_of(columns)
       n = n + 1
       key = json.encode(name .. ":" .. n)
     end
-    keys[i], used[key] = (i > 1 and "," or "") .. key .. ":", true
+    keys[i], used[key] = (i > 1 and "," or "{") .. key .. ":", true
   end
+  keys[#keys + 1] = "}"
   return keys
 end
 
 ---@param row any[]
 function JSON:row(row)
+  local before = self.keys and ",\n" or "["
   self.keys = self.keys or keys_of(self.columns)
-  write(self.has_rows and ",\n{" or "[{", terminal.json_row(row, self.keys, json.encode), "}")
-  self.has_rows = true
+  write(before, terminal.json_row(row, self.keys, json.encode))
 end
 
 function JSON:finish()
-  write(self.has_rows and "]\n" or "[]\n")
+  write(self.keys and "]\n" or "[]\n")
 end
 
 -- True if a text would be read back as NULL, a BLOB, a number or a boolean unless it is quoted.
@@ -74,16 +74,11 @@ local function needs_quotes(text)
 end
 
 ---@param self dqlite.command.Writer
----@param row any[]
-local function write_csv(self, row)
-  write(terminal.csv_row(row, self.keys, values.text, needs_quotes), "\n")
-end
-
----@param self dqlite.command.Writer
 local function write_header(self)
   self.keys = {}
   for i = 1, #self.columns do self.keys[i] = i > 1 and "," or "" end
-  write_csv(self, self.columns)
+  self.keys[#self.keys + 1] = "\n"
+  self:row(self.columns)
 end
 
 ---@class dqlite.command.CSVWriter: dqlite.command.Writer
@@ -93,7 +88,7 @@ CSV.__index = CSV
 ---@param row any[]
 function CSV:row(row)
   if not self.keys then write_header(self) end
-  write_csv(self, row)
+  write(terminal.csv_row(row, self.keys, values.text, needs_quotes))
 end
 
 function CSV:finish()
@@ -173,7 +168,7 @@ end
 local function cell_of(value)
   if value == null then return "NULL" end
   local text = values.text(value)
-  return terminal.is_printable(text) and text or errors.visible(text)
+  return text:find "^[ -~]*$" and text or errors.visible(text)
 end
 
 -- Like cell_of, but at most `width` columns wide. Only the beginning of a long value is formatted.
@@ -195,6 +190,9 @@ Table.__index = Table
 
 ---@param row any[]
 function Table:row(row)
+  if self.widths and not self.max_width then
+    return write(terminal.table_row(row, self.widths, cell_of, GAP), "\n")
+  end
   local cells = {}
   for i = 1, #self.columns do
     cells[i] = self.max_width and short_cell_of(row[i], self.max_width) or cell_of(row[i])
@@ -249,7 +247,6 @@ formats.NAMES = { "table", "vertical", "csv", "json" }
 function formats.writer(format, columns)
   local self = setmetatable({
     columns = columns,
-    has_rows = false,
     -- Programs that parse the output count characters, not columns.
     width_of = output.is_terminal(1) and output.width or terminal.count_characters,
     max_width = output.is_terminal(1) and math.max(output.terminal_width(), MIN_COLUMN_WIDTH),

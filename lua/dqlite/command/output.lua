@@ -27,20 +27,21 @@ end
 -- even if a subcommand has caught the error.
 output.failure = nil
 
-local function check(done, reason)
-  if done then return end
+local function fail(reason)
   output.failure = output.failure or reason
   error(reason, 0)
 end
 
 --- Writes its arguments to standard output. Raises an error if that fails.
 function output.write(...)
-  check(io.write(...))
+  local done, reason = io.write(...)
+  if not done then fail(reason) end
 end
 
 --- Flushes standard output. Raises an error if that fails.
 function output.flush()
-  check(io.flush())
+  local done, reason = io.flush()
+  if not done then fail(reason) end
 end
 
 --- Returns the text of an error, with a hint about --timeout if it is a timeout.

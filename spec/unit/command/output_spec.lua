@@ -34,6 +34,52 @@ describe("the command", function()
   end)
 end)
 
+describe("a number", function()
+  it("is printed with the digits that %.15g gives, or 17 if those do not read back", function()
+    math.randomseed(1)
+    for _ = 1, 20000 do
+      local digits = {}
+      for i = 1, math.random(15) do digits[i] = math.random(9) end
+      local short = tonumber(("%s%se%d"):format(math.random(2) == 1 and "-" or "",
+        table.concat(digits), math.random(-22, -1)))
+      if short % 1 ~= 0 then assert.equal(("%.15g"):format(short), values.text(short)) end
+      assert.equal(short / 3, tonumber(values.text(short / 3)))
+    end
+  end)
+
+  it("is printed exactly at the limits of the formats", function()
+    for _, text in ipairs { "0", "-1", "10", "0.0001", "9.999e-05", "-0.5", "99999999999999.9",
+      "0.30000000000000004", "1e+100", "9e999", "-9e999", "-9007199254740992" } do
+      assert.equal(text, values.text(tonumber(text)))
+    end
+    if math.type then
+      assert.same({ "-9223372036854775808", "100.0", "-0.0", "100000000000000.0", "1e+15" },
+        { values.text(math.mininteger), values.text(100.0), values.text(-0.0), values.text(1e14),
+          values.text(1e15) })
+    end
+  end)
+end)
+
+describe("a table in a file", function()
+  it("has the same form after the rows that determine its widths", function()
+    local ROWS = { { 1.5, "é", "a\nb" }, { require "dqlite.core".null, "\255", 7 }, { "", 12, "" } }
+    local saved, parts = { output.is_terminal, io.write }, {}
+    function output.is_terminal() return false end
+    rawset(io, "write", function(...) return table.insert(parts, table.concat { ... }) or true end)
+    local ok, err = pcall(function()
+      local writer = row_formats.writer("table", { "a", "b", "c" })
+      for i = 0, 299 do writer:row(ROWS[i % 3 + 1]) end
+      writer:row { "too wide", 1, 2 }
+    end)
+    output.is_terminal = saved[1]
+    rawset(io, "write", saved[2])
+    assert(ok, err)
+    assert.equal("a     b     c\n"
+      .. ("1.5   é     a\\x0ab\nNULL  \\xff  7\n      12    \n"):rep(100) .. "too wide  1     2\n",
+      table.concat(parts))
+  end)
+end)
+
 describe("long values on a terminal", function()
   local VALUES = { -- each with the beginning of its cell
     ["x'ffff"] = require "dqlite.core".blob(("\255"):rep(20000)), aaaaaa = ("a"):rep(20000),
