@@ -13,7 +13,7 @@ local probe = require "dqlite.cluster.probe"
 local server_version = require "dqlite.command.server_version"
 local cluster_state = require "dqlite.cluster.state"
 
-local ipairs = ipairs
+local ipairs, math = ipairs, math
 
 local write_probe = {
   DATABASE = probe.STATUS_DATABASE,
@@ -50,8 +50,18 @@ function write_probe.connect(client, database)
   }
 end
 
+--- Returns a random number by which a write can be recognized in a node's files.
+function write_probe.new_marker()
+  return math.floor(1 + core.random() * (2 ^ 31 - 1))
+end
+
+--- Stores a marker as the application_id of the probe's database.
+function write_probe.set_marker(conn, marker)
+  return conn:execute(("PRAGMA application_id = %d"):format(marker))
+end
+
 local function increment(conn, marker)
-  if marker then conn:execute(("PRAGMA application_id = %d"):format(marker)) end
+  if marker then write_probe.set_marker(conn, marker) end
   local number, err = conn:fetchval "PRAGMA user_version"
   if not number then return nil, err end
   conn:execute("PRAGMA user_version = " .. number + 1)

@@ -9,6 +9,7 @@
 
 #include "node/lua/module.h"
 #include "node/lua/values.h"
+#include "node/os/spawn.h"
 #include "node/server/activity.h"
 
 /* open_log(seconds [, stderr_prefix]): sends events to the host from now on,
@@ -47,6 +48,13 @@ static int core_wall_clock(lua_State *L)
   return 1;
 }
 
+/* raise_file_limit() -> how many descriptors the process may now have */
+static int core_raise_file_limit(lua_State *L)
+{
+  lua_pushnumber(L, (lua_Number)dqn_raise_file_limit());
+  return 1;
+}
+
 /* notify(text): as sd_notify(3) does, if a service manager has asked for it */
 static int core_notify(lua_State *L)
 {
@@ -68,6 +76,7 @@ static const luaL_Reg functions[] = {
     {"log", core_log},
     {"is_output_blocked", core_is_output_blocked},
     {"wall_clock", core_wall_clock},
+    {"raise_file_limit", core_raise_file_limit},
     {"notify", core_notify},
     {NULL, NULL}};
 

@@ -36,12 +36,13 @@ struct start {
 
 /* The usual limit is 1024 descriptors, for programs that use select(). A node
  * needs one for each client. */
-static void raise_limit(void)
+uint64_t dqn_raise_file_limit(void)
 {
   struct rlimit files;
-  if (getrlimit(RLIMIT_NOFILE, &files) != 0) return;
-  files.rlim_cur = files.rlim_max;
-  setrlimit(RLIMIT_NOFILE, &files);
+  if (getrlimit(RLIMIT_NOFILE, &files) != 0) return 0;
+  struct rlimit raised = {files.rlim_max, files.rlim_max};
+  return setrlimit(RLIMIT_NOFILE, &raised) == 0 ? raised.rlim_cur
+                                                : files.rlim_cur;
 }
 
 /* Closes all descriptors but 0 to 2. close_range needs Linux 5.9, and some
@@ -72,7 +73,7 @@ static int become(void *data)
   prctl(PR_SET_PDEATHSIG, SIGALRM); /* when the thread of the host ends */
   if (getppid() != start->host) return 127;
   setsid(); /* Ctrl-C is for the host, which then stops the child */
-  raise_limit();
+  dqn_raise_file_limit();
   memset(&action, 0, sizeof action);
   action.sa_handler = SIG_DFL;
   for (i = 1; i < NSIG; i++) sigaction(i, &action, NULL);

@@ -13,6 +13,7 @@
 
 #include <stdbool.h>
 #include <stddef.h>
+#include <stdint.h>
 #include <sys/types.h>
 
 #pragma GCC visibility push(hidden)
@@ -46,6 +47,10 @@ bool dqn_kill(const struct dqn_process *process);
 /* Waits for the end of the process. Takes its exit status, unless the host has
  * taken it. Returns the signal that has killed it, or 0. */
 int dqn_reap(const struct dqn_process *process);
+
+/* Raises this process's limit of descriptors as far as it may, and returns
+ * it. */
+uint64_t dqn_raise_file_limit(void);
 
 #pragma GCC visibility pop
 

@@ -1,0 +1,61 @@
+--- The archived versions of pages, against which new ones are stored. The pages are on disk, but
+-- their checksums are in memory, so a damaged or outdated page counts as unknown and never reaches
+-- the archive. The functions raise a message if a file cannot be written.
+-- @module dqlite.command.archive_cache
+
+local backup_files = require "dqlite.command.backup_files"
+local page_files = require "dqlite.command.page_files"
+
+local math, pcall, setmetatable = math, pcall, setmetatable
+local storage = backup_files.storage
+
+---@class dqlite.command.archive_cache
+local archive_cache = {}
+
+-- One string has the checksums of a group of pages, which takes less memory than numbers would.
+local GROUP_PAGES, DIGITS = 32, 8
+local UNKNOWN = (" "):rep(GROUP_PAGES * DIGITS)
+
+---@class dqlite.command.ArchiveCache
+---@field dir string
+---@field files dqlite.command.PageFiles? nil while it is empty
+---@field sums table<string, table<number, string>> by database and group
+local Cache = {}
+Cache.__index = Cache
+
+---@param dir string is created when it is needed
+---@return dqlite.command.ArchiveCache
+function archive_cache.new(dir)
+  return setmetatable({ dir = dir, sums = {} }, Cache)
+end
+
+--- Forgets all pages, and releases their disk space. It never fails.
+function Cache:clear()
+  if self.files then pcall(self.files.close, self.files) end
+  self.files, self.sums = nil, {}
+  pcall(backup_files.remove_tree, self.dir)
+end
+
+--- Stores a page.
+---@param database string
+---@param number number
+---@param page string
+---@param checksum number of the page
+---@return string? previous the version that was stored before, if it is intact
+function Cache:swap(database, number, page, checksum)
+  if not self.files then
+    backup_files.expect(storage().make_directory(self.dir))
+    self.files = page_files.new(self.dir)
+  end
+  self.sums[database] = self.sums[database] or {}
+  local groups, at = self.sums[database], number % GROUP_PAGES * DIGITS
+  local group = math.floor(number / GROUP_PAGES) + 1
+  local sums = groups[group] or UNKNOWN
+  local expected = sums:sub(at + 1, at + DIGITS)
+  local old = expected:find "%x" and self.files:get(database, number)
+  self.files:put(database, number, page)
+  groups[group] = ("%s%08x%s"):format(sums:sub(1, at), checksum, sums:sub(at + DIGITS + 1))
+  if old and ("%08x"):format(storage().checksum(old)) == expected then return old end
+end
+
+return archive_cache

@@ -1,0 +1,105 @@
+--- Commits the archiver's marks (dqlite.node.tail), and dates them.
+-- @module dqlite.command.archive_marks
+
+local certificates = require "dqlite.command.certificates"
+local core = require "dqlite.core"
+local errors = require "dqlite.error"
+local extract = require "dqlite.command.extract"
+local node_core = require "dqlite.node_core"
+local server_version = require "dqlite.command.server_version"
+local write_probe = require "dqlite.command.write_probe"
+
+local ipairs, math, setmetatable = ipairs, math, setmetatable
+
+---@class dqlite.command.archive_marks
+local archive_marks = {}
+
+local TIMEOUT_SECONDS = 3
+local LEADER_CLOCK = "SELECT (julianday('now') - 2440587.5) * 86400000"
+
+--- Why nothing can be archived. A refusal does not pass by itself.
+---@class dqlite.command.Trouble
+---@field message string
+---@field is_refusal boolean?
+---@field is_fatal boolean? even for an archiver that has been working
+
+---@class dqlite.command.ArchiveMarks
+---@field context table of the command
+---@field time number that of the latest mark, in milliseconds
+---@field offset number? of the marks' times from the monotonic clock; it never decreases
+---@field conn table?
+local Marks = {}
+Marks.__index = Marks
+
+---@param context table
+---@param time number the end of the archive; all marks are later
+---@return dqlite.command.ArchiveMarks
+function archive_marks.new(context, time)
+  return setmetatable({ context = context, time = time }, Marks)
+end
+
+local function refusal(message)
+  return { message = message, is_refusal = true }
+end
+
+local function explain(err)
+  local problem, advice = certificates.explain(err)
+  if problem then return refusal(("%s: %s"):format(problem, advice)) end
+  if err.name ~= "SQLITE_PERM" then return { message = errors.describe(err) } end
+  return refusal(err.message .. ". Use the nodes' certificate, or one created with --admin")
+end
+
+local function find_trouble(cluster, health)
+  if health.leader then
+    if server_version.is_safe(cluster, health.nodes) then return nil end
+    return refusal("a member is not guarded, and the archiver's own database could harm it. Run all"
+      .. " members with lua-dqlite (docs/existing-clusters.md)")
+  end
+  for _, node in ipairs(health.nodes) do
+    if certificates.explain(node.error) then return explain(node.error) end
+  end
+  return { message = "no leader can be reached: see `luadqlite status`" }
+end
+
+local function connect(self, tail)
+  local cluster = extract.open_cluster(self.context, tail.dir, tail:members(), TIMEOUT_SECONDS)
+  local health, err = cluster:health()
+  local trouble = not health and explain(err) or health and find_trouble(cluster, health)
+  cluster:close()
+  if trouble then return trouble end
+  self.conn, err = write_probe.connect(write_probe.client(cluster, health), write_probe.DATABASE)
+  return err and explain(err)
+end
+
+-- After a jump of the clock, either reading may be the right one, so marks get the later. If it was
+-- set back while no archiver ran, only the leader's clock can tell how much time has passed.
+local function date(self, mark)
+  local clock, now = node_core.wall_clock() * 1000, core.now() * 1000
+  if not self.offset and clock < self.time then
+    self.offset = math.max(self.time, self.conn:fetchval(LEADER_CLOCK) or 0) - now
+  end
+  self.offset = math.max(self.offset or -math.huge, clock - now)
+  self.time = math.max(math.floor(now + self.offset + 0.5), self.time) + 1
+  mark.time, mark.ahead = self.time, math.floor(self.time - clock)
+  return mark
+end
+
+--- Commits a new mark. A value is never tried twice, since a failed attempt may remain in the log
+-- of a deposed leader. The clock is read last: other databases can commit until the mark does.
+---@param tail dqlite.node.Tail
+---@return dqlite.node.Mark?
+---@return dqlite.command.Trouble?
+function Marks:write(tail)
+  local is_reused = self.conn ~= nil
+  local trouble = not is_reused and connect(self, tail)
+  if trouble then return nil, trouble end
+  local mark = { value = write_probe.new_marker(), snapshot_index = tail:snapshot_index() }
+  local done, err = write_probe.set_marker(self.conn, mark.value)
+  if done then return date(self, mark) end
+  self.conn:close()
+  self.conn = nil
+  if is_reused then return self:write(tail) end -- the leader may have changed
+  return nil, explain(err)
+end
+
+return archive_marks

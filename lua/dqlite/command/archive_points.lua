@@ -1,0 +1,221 @@
+--- Finds the points of an archive, and the times that they cover (docs/internals/archive.md). The
+-- functions raise a message if a file that they need is missing or damaged.
+-- @module dqlite.command.archive_points
+
+local archive_format = require "dqlite.command.archive_format"
+local backup_files = require "dqlite.command.backup_files"
+local core = require "dqlite.core"
+local times = require "dqlite.command.times"
+
+local error, ipairs, math, pcall, select, table = error, ipairs, math, pcall, select, table
+local expect, storage = backup_files.expect, backup_files.storage
+
+---@class dqlite.command.archive_points
+local archive_points = { IDLE = ".dqlite-idle" }
+
+local SLACK_MS = 5000 -- for a restart or an election
+local ENOENT = 2
+
+---@class dqlite.command.Range
+---@field from number
+---@field to number
+---@field points number
+---@field bytes number
+
+-- ---- chains, each of which is the path of its directory ----
+
+local function is_chain(name)
+  return select(2, archive_format.parse_name(name)) == ""
+end
+
+---@param path string
+---@return boolean
+function archive_points.is_archive(path)
+  for _, name in ipairs(core.list_files(path) or {}) do
+    if is_chain(name) then return true end
+  end
+  return false
+end
+
+---@param dir string
+---@return string[] chains oldest first
+function archive_points.chains(dir)
+  local chains = {}
+  for _, name in ipairs(backup_files.list(dir)) do
+    if is_chain(name) then chains[#chains + 1] = dir .. "/" .. name end
+  end
+  return chains
+end
+
+local function point_named(chain, name)
+  local time, suffix = archive_format.parse_name(name)
+  return { path = chain .. "/" .. name, name = name, time = time, is_base = suffix == ".base" }
+end
+
+---@param chain string
+---@return dqlite.command.Point base unread; it may be missing
+function archive_points.base_of(chain)
+  return point_named(chain, chain:match "[^/]+$" .. ".base")
+end
+
+---@param chain string may have been pruned just now
+---@return dqlite.command.Point[] points unread, oldest first
+function archive_points.list(chain)
+  local points, names, reason, code = { archive_points.base_of(chain) }, storage().list(chain)
+  names = code == ENOENT and {} or expect(names, reason)
+  table.sort(names)
+  for _, name in ipairs(names) do
+    if select(2, archive_format.parse_name(name)) == ".delta" then
+      points[#points + 1] = point_named(chain, name)
+    end
+  end
+  return points
+end
+
+local function read_cluster(chain)
+  local base = archive_points.base_of(chain)
+  if pcall(archive_format.read, base) then return base.cluster end
+  for _, point in ipairs(archive_points.list(chain)) do
+    if pcall(archive_format.read, point) then return point.cluster end
+  end
+end
+
+--- Refuses a directory with the chains of several clusters.
+---@param dir string
+---@return string? id of the archive's cluster, if any file tells it
+function archive_points.cluster_of(dir)
+  local id, first
+  for _, chain in ipairs(archive_points.chains(dir)) do
+    local found = read_cluster(chain)
+    if not id then id, first = found, chain end
+    expect((found or id) == id, ("%s and %s are from different clusters: move the directories of"
+      .. " one of them elsewhere"):format(first, chain))
+  end
+  return id
+end
+
+-- ---- points ----
+
+--- Returns the point without pages that says until when `last`, the newest one, has been current.
+---@param dir string
+---@param last dqlite.command.Point
+---@return dqlite.command.Point?
+function archive_points.read_idle(dir, last)
+  local ok, idle = pcall(archive_format.read, { path = dir .. "/" .. archive_points.IDLE })
+  return ok and idle.previous == last.name and idle or nil
+end
+
+--- Follows the names of the previous points, so that none can be left out.
+---@param point dqlite.command.Point
+---@return dqlite.command.Point[] points from the base up to this one
+function archive_points.trace(point)
+  local backward, points = { archive_format.read(point) }, {}
+  while not point.is_base do
+    local before = point_named(point.path:match "^(.*)/", point.previous)
+    expect(before.time and before.time < point.time and not before.name:find "/",
+      point.path .. " is damaged")
+    point = archive_format.read(before)
+    backward[#backward + 1] = point
+  end
+  for i = #backward, 1, -1 do points[#points + 1] = backward[i] end
+  return points
+end
+
+local function find_missing(point, after)
+  if after.previous == "none" or after.previous <= point.name then return nil end
+  return ("the file %s, which comes before %s, is missing"):format(after.previous, after.path)
+end
+
+-- Returns the time until which a point may stand for the state of the cluster: until the next one,
+-- unless the archiver has missed rounds.
+local function covered_until(point, after)
+  if after.previous ~= point.name then return point.time end
+  return after.time - after.since <= 2 * after.every + SLACK_MS and after.time or after.since
+end
+
+-- Returns the last point at or before a time, and the first after it.
+local function find_neighbors(dir, time)
+  local chains, after = archive_points.chains(dir), nil
+  for i = #chains, 1, -1 do
+    local points = archive_points.list(chains[i])
+    for k = #points, 1, -1 do
+      if points[k].time <= time then return points[k], after end
+      after = points[k]
+    end
+  end
+  return nil, after
+end
+
+local function find_objection(point, after, time)
+  if not point then return "the archive begins at " .. times.format(after.time) end
+  if time == point.time or time == times.LATEST then return nil end
+  if not after or time > after.time then
+    return ("the archive ends at %s. Specify that time or 'latest', or wait for the archiver")
+      :format(times.format((after or point).time))
+  end
+  local limit = covered_until(point, archive_format.read(after))
+  if time <= limit then return nil end
+  return find_missing(point, after) or ("nothing was archived between %s and %s. Specify one of"
+    .. " these times"):format(times.format(limit), times.format(after.time))
+end
+
+--- Refuses a time that the archive does not cover, since the point before it may be much older.
+---@param dir string
+---@param time number or times.LATEST
+---@return dqlite.command.Point[] points those that make up the state at that time
+---@return number current_at the latest time, up to the given one, at which that state was current
+function archive_points.find(dir, time)
+  archive_points.cluster_of(dir)
+  local point, after = find_neighbors(dir, time)
+  expect(point or after, dir .. " contains no archive")
+  after = after or archive_points.read_idle(dir, point)
+  local objection = find_objection(point, after, time)
+  if objection then error(("cannot restore %s: %s"):format(times.describe(time), objection), 0) end
+  local is_continued = after and after.previous == point.name
+  return archive_points.trace(point), math.min(is_continued and after.since or point.time, time)
+end
+
+-- ---- surveys ----
+
+---@class dqlite.command.Survey
+---@field ranges dqlite.command.Range[] the times that can be restored
+---@field faults string[]
+---@field last dqlite.command.Point?
+---@field range dqlite.command.Range? the one that ends with `last`
+
+local function extend(survey, point, is_good)
+  local range = survey.range
+  if range and point.previous then
+    range.to = math.min(covered_until(survey.last, point), point.time - (is_good and 0 or 1))
+  end
+  if is_good and not (range and range.to == point.time) then
+    range = { from = point.time, to = point.time, points = 0, bytes = 0 }
+    table.insert(survey.ranges, range)
+  end
+  if is_good then
+    range.points, range.bytes = range.points + 1, range.bytes + (storage().size(point.path) or 0)
+  end
+  survey.last, survey.range = point, is_good and range or nil
+end
+
+--- Adds a chain to a survey. Without `check`, it reads only the first record of each file.
+---@param survey dqlite.command.Survey
+---@param chain string
+---@param check? fun(point: dqlite.command.Point): string? returns what is wrong with a point
+function archive_points.survey(survey, chain, check)
+  local is_good = {}
+  for _, point in ipairs(archive_points.list(chain)) do
+    local ok, result = pcall(archive_format.read, point)
+    local missing = ok and survey.last and find_missing(survey.last, point)
+    local has_history = ok and (point.is_base or is_good[point.previous])
+    local fault = not ok and result or has_history and check and check(point)
+    if storage().size(chain) then -- otherwise it has just been pruned
+      if missing then table.insert(survey.faults, missing) end
+      if fault then table.insert(survey.faults, fault) end
+    end
+    is_good[point.name] = has_history and not fault
+    extend(survey, point, is_good[point.name])
+  end
+end
+
+return archive_points

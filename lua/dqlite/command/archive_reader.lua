@@ -1,0 +1,98 @@
+--- Turns the points of an archive into SQLite files, for `restore --at` and `archive --verify`.
+-- The functions raise a message if that fails.
+-- @module dqlite.command.archive_reader
+
+local archive_format = require "dqlite.command.archive_format"
+local archive_points = require "dqlite.command.archive_points"
+local backup_files = require "dqlite.command.backup_files"
+local copy = require "dqlite.command.copy"
+local errors = require "dqlite.error"
+local native = require "dqlite.util.native"
+local page_files = require "dqlite.command.page_files"
+local times = require "dqlite.command.times"
+
+local error, ipairs, pcall, table = error, ipairs, pcall, table
+
+---@class dqlite.command.archive_reader
+local archive_reader = {}
+
+--- Calls `use` with an empty directory in TMPDIR, which is removed even if the process is killed.
+---@generic A, B
+---@param use fun(dir: string): A, B?
+---@return A, B?
+function archive_reader.with_directory(use)
+  local handle, dir = native.load "dqlite.node_core".transient_directory()
+  backup_files.expect(handle, dir)
+  local ok, result, err = pcall(use, dir)
+  handle:close()
+  if ok then return result, err end
+  local is_ours = errors.describe(result):find(dir, 1, true) == 1
+  error(is_ours and result .. " (TMPDIR needs room for the restored data)" or result, 0)
+end
+
+-- Returns what is wrong with a point. Raises any other failure.
+local function apply(context, point, files, wanted)
+  context:progress("reading " .. point.name)
+  local ok, err = pcall(archive_format.apply, point, files, wanted)
+  if ok then return nil end
+  if files.failure or not errors.describe(err):find(point.path, 1, true) then error(err, 0) end
+  return err
+end
+
+--- Writes the databases as of the last of some points.
+---@param context table of the command
+---@param points dqlite.command.Point[] from archive_points.find
+---@param dir string an empty directory
+---@param wanted? string the name of one database
+---@return dqlite.command.Copy[]
+function archive_reader.rebuild(context, points, dir, wanted)
+  local files = page_files.new(dir)
+  for _, point in ipairs(points) do
+    local fault = apply(context, point, files, wanted)
+    if fault then
+      error(fault .. ". `luadqlite archive --list --verify` shows which times can be restored", 0)
+    end
+  end
+  context:progress()
+  return files:finish()
+end
+
+-- Replays a chain, and checks its last state as a backup is checked. An older chain often ends
+-- during a large restore, which is no fault of the archive.
+local function verify_chain(context, survey, chain, is_newest, dir)
+  local files = page_files.new(dir)
+  archive_points.survey(survey, chain, function(point) return apply(context, point, files) end)
+  for _, each in ipairs(survey.range and files:finish() or {}) do
+    local fault, kind = copy.find_fault(context, each.path, chain, each.database)
+    if fault and (kind or is_newest) then
+      table.insert(survey.faults, ("%s at %s: %s"):format(errors.visible(each.database),
+        times.format(survey.last.time), fault))
+    end
+  end
+  files:close()
+end
+
+--- Finds the times that can be restored, and what is wrong with an archive.
+---@param context table of the command
+---@param dir string
+---@param is_thorough? boolean rebuild every point
+---@return dqlite.command.Survey
+function archive_reader.survey(context, dir, is_thorough)
+  archive_points.cluster_of(dir)
+  local survey, chains = { ranges = {}, faults = {} }, archive_points.chains(dir)
+  for i, chain in ipairs(chains) do
+    if is_thorough then
+      archive_reader.with_directory(function(temporary)
+        return verify_chain(context, survey, chain, i == #chains, temporary)
+      end)
+    else
+      archive_points.survey(survey, chain)
+    end
+  end
+  local idle = survey.range and archive_points.read_idle(dir, survey.last)
+  if idle then survey.range.to = idle.time end
+  context:progress()
+  return survey
+end
+
+return archive_reader

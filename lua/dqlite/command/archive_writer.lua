@@ -1,0 +1,217 @@
+--- Adds points to an archive, and removes old chains (docs/internals/archive.md). The methods raise
+-- a message if a file cannot be written.
+-- @module dqlite.command.archive_writer
+
+local archive_cache = require "dqlite.command.archive_cache"
+local archive_format = require "dqlite.command.archive_format"
+local archive_points = require "dqlite.command.archive_points"
+local backup_files = require "dqlite.command.backup_files"
+local core = require "dqlite.core"
+local node_core = require "dqlite.node_core"
+
+local error, ipairs, math, os, pcall, setmetatable = error, ipairs, math, os, pcall, setmetatable
+local expect, storage = backup_files.expect, node_core.storage
+
+---@class dqlite.command.archive_writer
+local archive_writer = {}
+
+local IDLE_MS = 300e3 -- between points without changes, which only copies of the archive need
+-- A chain ends when its deltas outweigh its base, or have many files, or began a day ago.
+local MAX_DELTAS_PER_BASE, MIN_CHAIN_BYTES, MAX_POINTS, MAX_CHAIN_MS = 4, 64e6, 10000, 86400e3
+local RESERVE_SHARE, MAX_RESERVE_BYTES = 0.05, 1e9 -- stays free, since a node may share the disk
+local CHECK_PAGES = 256
+
+---@class dqlite.command.ArchiveSettings
+---@field dir string
+---@field staging string
+---@field cluster string
+---@field every number in seconds
+---@field keep number? in seconds
+---@field log fun(level: string, text: string)
+---@field on_work fun() called often during long work
+
+---@class dqlite.command.ArchiveWriter
+---@field settings dqlite.command.ArchiveSettings
+---@field cache dqlite.command.ArchiveCache
+---@field chain table? the one that can be continued
+---@field last dqlite.command.Point? the newest file
+---@field current dqlite.command.Point? `last`, or the idle point after it
+---@field origin number the uptime, less the monotonic clock
+---@field is_bad table<string, boolean> by the path of a base
+local Writer = {}
+Writer.__index = Writer
+
+local function uptime(self)
+  return math.floor(self.origin + core.now() * 1000)
+end
+
+local function new_chain(dir, base, size)
+  return { dir = dir, uptime = base.uptime, base_bytes = size, points = 1, bytes = 0 }
+end
+
+local function add_delta(chain, size, has_pages)
+  chain.points, chain.bytes = chain.points + 1, chain.bytes + size
+  chain.has_changes = chain.has_changes or has_pages
+end
+
+-- ---- starting ----
+
+local function find_uptime(chains)
+  for i = #chains, 1, -1 do
+    local points = archive_points.list(chains[i])
+    for k = #points, 1, -1 do
+      if pcall(archive_format.read, points[k]) then return points[k].uptime end
+    end
+  end
+  return 0
+end
+
+--- Returns a writer that starts a new chain, unless `resume` succeeds.
+---@param settings dqlite.command.ArchiveSettings
+---@return dqlite.command.ArchiveWriter
+function archive_writer.new(settings)
+  local chains = archive_points.chains(settings.dir)
+  local points = chains[1] and archive_points.list(chains[#chains]) or {}
+  local last = points[#points]
+  local idle = last and archive_points.read_idle(settings.dir, last)
+  if last then pcall(archive_format.read, last) end
+  return setmetatable({ settings = settings, last = last, current = idle or last, is_bad = {},
+    cache = archive_cache.new(settings.staging .. "/image"),
+    origin = (idle and idle.uptime or find_uptime(chains)) - core.now() * 1000 }, Writer)
+end
+
+local function load_chain(self)
+  local chain
+  for _, point in ipairs(archive_points.trace(self.last)) do
+    local has_pages, size = false, expect(storage.size(point.path))
+    archive_format.read(point, function()
+      has_pages = true
+      self.settings.on_work()
+    end)
+    if chain then add_delta(chain, size, has_pages) end
+    chain = chain or new_chain(point.path:match "^(.*)/", point, size)
+  end
+  self.chain = chain
+end
+
+--- Continues the newest chain if all of it is intact.
+function Writer:resume()
+  if not self.last then return end
+  local ok, err = pcall(load_chain, self)
+  if not ok then self.settings.log("warning", err .. ", so a new base is needed") end
+end
+
+-- ---- writing ----
+
+local function is_full(self)
+  local chain, max_ms = self.chain, math.min((self.settings.keep or math.huge) * 1000, MAX_CHAIN_MS)
+  return chain.bytes > math.max(MAX_DELTAS_PER_BASE * chain.base_bytes, MIN_CHAIN_BYTES)
+    or chain.points >= MAX_POINTS or chain.has_changes and uptime(self) - chain.uptime > max_ms
+end
+
+---@param is_final? boolean there is no time for a base
+---@return dqlite.command.Point? position where the log continues; nil if a base is due
+function Writer:position(is_final)
+  local is_intact = self.chain and storage.size(self.last.path)
+  return is_intact and (is_final or not is_full(self)) and self.current or nil
+end
+
+local function check_room(dir)
+  local free, size = node_core.disk_space(dir)
+  if free and free < math.min(size * RESERVE_SHARE, MAX_RESERVE_BYTES) then
+    error(("the disk of %s is nearly full: free some space, or lower --keep"):format(dir), 0)
+  end
+end
+
+local function write_file(self, point, each_page)
+  return archive_format.write(point, self.cache, function(on_page)
+    local count = 0
+    each_page(function(...)
+      if count % CHECK_PAGES == 0 then
+        check_room(self.settings.dir)
+        self.settings.on_work()
+      end
+      count = count + 1
+      on_page(...)
+    end)
+  end)
+end
+
+local function write_base(self, point, each_page)
+  local new = self.settings.staging .. "/new"
+  local dir = self.settings.dir .. "/" .. archive_format.name(point.time)
+  self.cache:clear()
+  if storage.is_directory(new) then backup_files.remove_tree(new) end
+  expect(storage.make_directory(new))
+  point.name = archive_format.name(point.time, ".base")
+  point.path = new .. "/" .. point.name
+  local size = write_file(self, point, each_page)
+  expect(storage.rename(new, dir))
+  point.path, self.chain = dir .. "/" .. point.name, new_chain(dir, point, size)
+  self.settings.log("info", ("wrote a base of %s: %s"):format(core.format_size(size), dir))
+end
+
+local function write_delta(self, point, each_page, has_pages)
+  point.name = archive_format.name(point.time, ".delta")
+  point.path = self.chain.dir .. "/" .. point.name
+  add_delta(self.chain, write_file(self, point, each_page), has_pages)
+end
+
+--- Stores changes as a point. If there are none, it usually replaces the idle point instead.
+---@param changes dqlite.node.Changes
+---@param each_page fun(on_page: dqlite.command.OnPage) reads them
+---@param is_final? boolean the archiver is about to end
+function Writer:store(changes, each_page, is_final)
+  local settings, mark = self.settings, changes.mark
+  local is_idle = not changes.is_base and not changes.has_pages
+  ---@type dqlite.command.Point
+  local point = { path = settings.dir .. "/" .. archive_points.IDLE, cluster = settings.cluster,
+    previous = self.last and self.last.name or "none", time = mark.time, ahead = mark.ahead,
+    since = self.current and not is_idle and self.current.time or mark.time,
+    every = settings.every * 1000, uptime = uptime(self), index = changes.index, mark = mark.value }
+  if is_idle and not is_final and point.uptime - self.last.uptime < IDLE_MS then
+    write_file(self, point, each_page)
+    self.current = point
+    return
+  end
+  local write = changes.is_base and write_base or write_delta
+  local ok, err = pcall(write, self, point, each_page, changes.has_pages)
+  if not ok then
+    self.cache:clear()
+    error(err, 0)
+  end
+  self.last, self.current = point, point
+  os.remove(settings.dir .. "/" .. archive_points.IDLE)
+end
+
+-- ---- pruning ----
+
+-- Age is measured in uptime, which no change of the clock affects.
+local function can_replace_older(self, base)
+  if self.is_bad[base.path] or not pcall(archive_format.read, base) then return false end
+  if uptime(self) - base.uptime < self.settings.keep * 1000 then return false end
+  local ok, err = pcall(archive_format.read, base, self.settings.on_work)
+  if not ok then
+    self.is_bad[base.path] = true
+    self.settings.log("warning", err .. ", so the chain before it is kept")
+  end
+  return ok
+end
+
+--- Removes the chains before the newest intact base that is older than `keep`.
+function Writer:prune()
+  local settings = self.settings
+  local chains = settings.keep and archive_points.chains(settings.dir) or {}
+  for i = #chains, 2, -1 do
+    if can_replace_older(self, archive_points.base_of(chains[i])) then
+      archive_points.cluster_of(settings.dir)
+      for older = 1, i - 1 do
+        backup_files.discard(chains[older], settings.staging)
+        settings.log("info", "removed " .. chains[older])
+      end
+      return
+    end
+  end
+end
+
+return archive_writer
