@@ -21,7 +21,7 @@ static void check_value(const struct dql_csv_field *field)
   fuzz_drop(copy);
   if (!is_number) return;
   char *stop;
-  HOLDS(strtod(field->start, &stop) < 2e18 && stop == field->end);
+  HOLDS(strtod(field->start, &stop) < 9.3e18 && stop == field->end);
 }
 
 /* The binding relies on quotes coming in pairs. */

@@ -78,9 +78,13 @@ enum dql_csv_number dql_csv_number(const char *at, const char *end)
   struct cursor c = {at, end};
   take(&c, '-');
   ptrdiff_t digits = take_digits(&c);
-  if (digits == 0 || digits > 18) return DQL_CSV_OTHER;
+  if (digits == 0 || digits > 19) return DQL_CSV_OTHER;
+  if (digits == 19 && memcmp(c.at - 19, "9223372036854775807", 19) > 0)
+    return DQL_CSV_OTHER;
   if (c.at == end) return digits > 15 ? DQL_CSV_LONG_INTEGER : DQL_CSV_INTEGER;
   if (digits > 15 || !take(&c, '.') || !take_digits(&c)) return DQL_CSV_OTHER;
+  if (take(&c, 'e') && !(take(&c, '-') && take_digits(&c)))
+    return DQL_CSV_OTHER;
   return c.at == end ? DQL_CSV_FRACTION : DQL_CSV_OTHER;
 }
 

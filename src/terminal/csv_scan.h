@@ -15,8 +15,8 @@ struct dql_csv_field {
 enum dql_csv_number {
   DQL_CSV_OTHER,
   DQL_CSV_INTEGER, /* -12, with up to 15 digits: exact in every Lua */
-  DQL_CSV_LONG_INTEGER, /* up to 18 digits, which always fit into 64 bits */
-  DQL_CSV_FRACTION /* -12.5, with up to 15 digits before the point */
+  DQL_CSV_LONG_INTEGER, /* with more digits, within 64 bits */
+  DQL_CSV_FRACTION /* -12.5 or 1.5e-07, less than 10^15 */
 };
 
 /* Scans the field at `at`. Returns the address of the byte after it, which is

@@ -77,6 +77,12 @@ local function refuse(self, text, problem, advice)
     problem, advice or VERBATIM), 0)
 end
 
+---@param self dqlite.command.CSVColumn
+---@param text string
+local function refuse_key(self, text)
+  refuse(self, text, "is not a key", "Correct it, or leave the field empty to get a new key")
+end
+
 -- ---- values with two meanings ----
 
 local CHOICES = {
@@ -97,14 +103,16 @@ local function choose(self, text, line, meanings)
   if not self.convention then
     if first and second then return nil end
     self.convention, self.settled_by = choice[first and 1 or 2], line
-    if self.convention == "point" then self.mode = "n" end
+    if self.convention == "point" and not self.info.is_rowid then self.mode = "n" end
   end
   local meaning = meanings[self.convention == choice[1] and 1 or 2]
   if meaning then return meaning end
+  if self.assumed then
+    refuse(self, text, ("and line %d have different decimal signs"):format(self.settled_by),
+      ("If the point in %s separates thousands, use --decimal comma"):format(self.assumed))
+  end
   refuse(self, text, ("contradicts %s %s%s"):format(choice.option, self.convention,
-    self.settled_by and (", which line %d implies"):format(self.settled_by) or ""),
-    self.assumed and ("If the point in %s separates thousands, use --decimal comma")
-      :format(self.assumed))
+    self.settled_by and (", which line %d implies"):format(self.settled_by) or ""))
 end
 
 -- ---- the kinds ----
@@ -133,6 +141,7 @@ function convert.number(self, text, simple, line)
   end
   local number = choose(self, text, line, { with_point, with_comma })
   if not number then return nil end
+  if self.info.is_rowid and tonumber(number) % 1 ~= 0 then refuse_key(self, text) end
   if number:find "%." then return real_of(number) end
   return csv_text.integer(number) or self.is_real and real_of(number .. ".0")
     or refuse(self, text, "does not fit into 64 bits, and would lose digits",
@@ -168,9 +177,7 @@ local MARKERS = { ["\\n"] = true, null = true, na = true, ["n/a"] = true, [""] =
 ---@param self dqlite.command.CSVColumn
 ---@param text string
 local function convert_marker(self, text)
-  if self.info.is_rowid then
-    refuse(self, text, "is not a key", "Correct it, or leave the field empty to get a new key")
-  end
+  if self.info.is_rowid then refuse_key(self, text) end
   if not self.info.is_required then return null end
   if text == "" and self.kind ~= "boolean" then return text end
   refuse(self, text, "means NULL, but the column is NOT NULL")
@@ -219,7 +226,8 @@ end
 function Column:convert(text, is_quoted, line)
   if self.options.verbatim then return convert_verbatim(self, text, is_quoted) end
   local kind = self.kind
-  if kind == "boolean" and BOOLEANS[text] then return BOOLEANS[text] end
+  local common = kind == "boolean" and BOOLEANS[text] or kind == "date" and csv_text.timestamp(text)
+  if common then return common end
   if convert[kind] then
     local simple = csv_text.simplify(text)
     if MARKERS[simple:lower()] then return convert_marker(self, text) end
@@ -265,7 +273,7 @@ return function(info, options, separator)
       and (declared:find "REAL" or declared:find "FLOA" or declared:find "DOUB") ~= nil,
     has_commas = separator == ",",
     convention = convention,
-    mode = options.verbatim and VERBATIM_MODES[kind] or convention == "point" and "n"
-      or MODES[kind],
+    mode = options.verbatim and VERBATIM_MODES[kind]
+      or convention == "point" and not info.is_rowid and "n" or MODES[kind],
   }, Column)
 end

@@ -74,6 +74,8 @@ local function find_orphan(self, key, positions, rows)
   end
 end
 
+local NO_PARENT = "%s: column %s: '%s' is not in table %s by the end of this batch"
+
 -- Adds the row and its values to the error of a foreign key. The rows must have been inserted.
 ---@param self dqlite.command.CSVTable
 ---@param names string[]
@@ -81,7 +83,7 @@ end
 ---@param err dqlite.Error
 ---@return dqlite.Error
 local function locate(self, names, rows, err)
-  local position_of, found = {}, { index = nil }
+  local position_of, found = {}, {}
   for i, name in ipairs(names) do position_of[name:lower()] = i end
   for _, key in ipairs(foreign_keys(self)) do
     local positions, shown = {}, {}
@@ -89,9 +91,8 @@ local function locate(self, names, rows, err)
     local index = #positions == #key.to and find_orphan(self, key, positions, rows)
     if index and index < (found.index or math.huge) then
       for i, position in ipairs(positions) do shown[i] = values.text(rows[index][position]) end
-      found.index, found.message = index, errors.visible(("%s: column %s: '%s' is not in %s, nor in"
-        .. " this batch"):format(err.message, table.concat(key.from, ", "),
-        table.concat(shown, ", "), key.parent))
+      found = { index = index, message = errors.visible(NO_PARENT:format(err.message,
+        table.concat(key.from, ", "), table.concat(shown, ", "), key.parent)) }
     end
   end
   return errors.with(err, found)

@@ -164,6 +164,17 @@ local function read_day(text, shift)
   return day, day
 end
 
+--- A shortcut for most of PostgreSQL's timestamps: those whose offset does not change the day.
+---@param text string
+---@return string?
+function csv_text.timestamp(text)
+  local day, hour, rest, offset = text:match "^([%d-]+ )(%d%d)(:%d%d:[%d.]+)([+-]0%d)$"
+  if not day or hour > "23" then return nil end
+  hour = tonumber(hour) - tonumber(offset)
+  local result = ("%s%02d%s"):format(day, hour, rest)
+  return hour < 24 and is_date(result) and result or nil
+end
+
 local MAX_DATE_BYTES = 80
 
 --- Reads a date that SQLite does not understand, and spells it as its date() or datetime() would:

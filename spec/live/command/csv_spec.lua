@@ -102,7 +102,7 @@ describe("--insert-into", function()
     local lines = { "name,boss" }
     for i = 1, 300 do lines[i + 1] = ("n%d,n%d"):format(i, i == 200 and 999 or 300) end
     for _, clause in ipairs { "", "(name) DEFERRABLE INITIALLY DEFERRED" } do
-      assert.matches("line 201: .*column boss: 'n999' is not in t.* so far: 0\nstatus 1\n$",
+      assert.matches("line 201: .*column boss: 'n999' is not in table t.* so far: 0\nstatus 1\n$",
         import(STAFF:format(clause), table.concat(lines, "\n")))
       assert.equal("", select_all "SELECT name FROM t")
     end
