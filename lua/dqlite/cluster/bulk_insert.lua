@@ -64,5 +64,9 @@ end
 return function(conn, target, rows, texts)
   if texts[1] then rows = { escape(rows[1], texts) } end
   if #rows[1] > MAX_PARAMS then return insert_wide(conn, target, rows, texts) end
-  return conn:executemany(statement(target, #rows[1], texts), rows)
+  local i = 0
+  return conn:executemany(statement(target, #rows[1], texts), function() -- a list would be copied
+    i = i + 1
+    return rows[i]
+  end)
 end
