@@ -6,9 +6,10 @@ local dqlite = require "dqlite"
 local errors = require "dqlite.error"
 local gather = require "dqlite.config.options".gather
 local lsqlite3_state = require "dqlite.lsqlite3.connection_state"
+local new_table = require "dqlite.core".new_table
 local statement_info = require "dqlite.client.statement_info"
 
-local error, ipairs, math, pairs, select = error, ipairs, math, pairs, select
+local error, math, pairs, select = error, math, pairs, select
 local setmetatable, type = setmetatable, type
 local unpack = table.unpack or unpack
 
@@ -63,12 +64,7 @@ local function check_number(self, number)
   end
 end
 
---- Binds a parameter. A string with a NUL is sent as a blob, and NaN as NULL.
--- @tparam int number from 1
--- @tparam Parameter value
--- @treturn int code
-function Statement:bind(number, value)
-  check_number(self, number)
+local function bind(self, number, value)
   local kind = type(value)
   if kind == "table" or kind == "function" then
     errors.misuse("a " .. kind .. " cannot be bound")
@@ -81,6 +77,15 @@ function Statement:bind(number, value)
     value = dqlite.real(value)
   end
   self.bound[number], self.result = value, false
+end
+
+--- Binds a parameter. A string with a NUL is sent as a blob, and NaN as NULL.
+-- @tparam int number from 1
+-- @tparam Parameter value
+-- @treturn int code
+function Statement:bind(number, value)
+  check_number(self, number)
+  bind(self, number, value)
   return OK
 end
 
@@ -102,7 +107,7 @@ function Statement:bind_values(...)
     errors.misuse(("incorrect number of parameters to bind (%d given, %d to bind)")
       :format(given, wanted))
   end
-  for i = 1, wanted do self:bind(i, (select(i, ...))) end
+  for i = 1, wanted do bind(self, i, (select(i, ...))) end
   return OK
 end
 
@@ -116,7 +121,7 @@ function Statement:bind_names(values)
     local name = self:bind_parameter_name(i)
     local value = name and values[name:sub(2)]
     if value == nil and not (name and name:find "^[:$]") then value = values[i] end
-    self:bind(i, value)
+    bind(self, i, value)
   end
   return OK
 end
@@ -186,8 +191,9 @@ local function at(self, list, column)
 end
 
 local function by_name(self, list)
-  local named = {}
-  for i, name in ipairs(self.names) do named[name] = list[i] end
+  local names = self.names
+  local named = new_table(#names)
+  for i = 1, #names do named[names[i]] = list[i] end
   return named
 end
 

@@ -33,6 +33,15 @@ static int copy(lua_State *L)
   return 1;
 }
 
+/* new_table(keys) -> an empty table with room for that many keys, which spares
+ * it from growing several times */
+static int new_table(lua_State *L)
+{
+  lua_Integer keys = luaL_checkinteger(L, 1);
+  lua_createtable(L, 0, keys > 0 && keys < MAX_PREALLOCATED ? (int)keys : 0);
+  return 1;
+}
+
 static int copy_from(lua_State *L, int statement)
 {
   int n = lua_gettop(L);
@@ -73,6 +82,7 @@ void dql_register_copy(lua_State *L)
   static const luaL_Reg functions[] = {{"copy", copy},
                                        {"copy_arguments", copy_arguments},
                                        {"keep_arguments", keep_arguments},
+                                       {"new_table", new_table},
                                        {NULL, NULL}};
   dql_setfuncs(L, functions);
 }
