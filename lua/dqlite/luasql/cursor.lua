@@ -75,14 +75,11 @@ end
 -- Copies a row into the table `into`: by position if `modes` is nil or contains "n", and by column
 -- name if it contains "a". Other letters are ignored, as in LuaSQL.
 local function fill(into, row, names, modes)
-  if modes == nil then
-    by_position(into, row, #names)
-    return into
-  end
+  if modes == nil or modes == "n" then return by_position(into, row, #names) end
+  if modes == "a" then return by_name(into, row, names) end
   modes = object.text(modes, 2, "fetch")
   if modes:find("n", 1, true) then by_position(into, row, #names) end
   if modes:find("a", 1, true) then by_name(into, row, names) end
-  return into
 end
 
 --- Fetches the next row. After the last row the cursor closes itself, and a further fetch raises an
@@ -104,7 +101,9 @@ function Cursor:fetch(into, modes)
   end
   to_luasql_values(row, #names)
   if type(into) ~= "table" then return advance(self, at, unpack(row, 1, #names)) end
-  return advance(self, at, fill(into, row, names, modes))
+  fill(into, row, names, modes)
+  self.at, self.rows[at] = at, nil
+  return into
 end
 
 --- Returns the names of the columns.
