@@ -12,6 +12,39 @@ local function each_version(fn)
   for _, version in ipairs(VERSIONS) do fn(fake.open(version)) end
 end
 
+describe("the cache of texts, after many that never repeat,", function()
+  after_each(fake.verify)
+
+  local SIZE = 16
+
+  local function count(server, request)
+    return select(2, ("\n" .. table.concat(server:log(), "\n")):gsub("\n" .. request, ""))
+  end
+
+  it("has kept a prepared statement until it is the oldest", function()
+    for period = 1, SIZE - 1 do
+      local conn, server = fake.open("1.18.6", { statement_cache = SIZE })
+      for _ = 1, 3 do assert(conn:fetch(READ, 1)) end
+      server:log()
+      for i = 1, 5 * SIZE do
+        assert(conn:fetch(READ .. " OR b = " .. i, 1))
+        if i % period == 0 then assert(conn:fetch(READ, 1)) end
+      end
+      assert.equal(5 * SIZE, count(server, "QUERY_SQL"), period)
+    end
+  end)
+
+  it("has room for as many statements as before", function()
+    local conn, server = fake.open("1.18.6", { statement_cache = SIZE })
+    for i = 1, 20 * SIZE do assert(conn:fetch(READ .. " OR b = " .. i, 1)) end
+    for _ = 1, 4 do
+      server:log()
+      for i = 1, SIZE do assert(conn:fetch(READ .. " AND a = " .. i, 1)) end
+    end
+    assert.equal(SIZE, count(server, "QUERY %d"))
+  end)
+end)
+
 describe("prepare", function()
   after_each(fake.verify)
 

@@ -107,24 +107,53 @@ bool dql_record_prepared(struct dql_session *s,
 
 /* ---- cached statements ---- */
 
-/* Evicts the least recently used statement whose DQL_CACHEABLE flag matches
- * `cacheable`; the two groups have separate capacities. The cache table is at
- * stack index `statements`. */
+/* Returns the value of an entry on top of the stack, if it is a cached
+ * statement whose DQL_CACHEABLE flag matches `cacheable`. These two groups have
+ * separate capacities. */
+static struct dql_statement *in_group(lua_State *L, bool cacheable)
+{
+  if (lua_type(L, -2) != LUA_TSTRING) return NULL;
+  struct dql_statement *each = lua_touserdata(L, -1);
+  return !(each->flags & DQL_CACHEABLE) == !cacheable ? each : NULL;
+}
+
+/* Evicts a group's unprepared statements that were last used before `limit`. */
+static void evict_unprepared(lua_State *L, struct dql_session *s,
+                             int statements, bool cacheable, uint64_t limit)
+{
+  for (lua_pushnil(L); lua_next(L, statements); lua_pop(L, 1)) {
+    struct dql_statement *each = in_group(L, cacheable);
+    if (!each || each->state != DQL_UNPREPARED || each->last_used >= limit)
+      continue;
+    each->state = DQL_CLOSED;
+    lua_pushvalue(L, -2);
+    lua_pushnil(L);
+    lua_rawset(L, statements);
+    s->cache.count[cacheable]--;
+  }
+}
+
+/* Evicts a group's least recently used statement. The cache table is at stack
+ * index `statements`. If that statement is not prepared, up to a quarter of the
+ * group goes with it, or a program whose texts never repeat would search the
+ * cache in each call. */
 static void evict_lru(lua_State *L, struct dql_session *s, int statements,
                       bool cacheable)
 {
   struct dql_statement *oldest = NULL;
   lua_pushnil(L); /* placeholder for the key of the oldest statement */
   for (lua_pushnil(L); lua_next(L, statements); lua_pop(L, 1)) {
-    if (lua_type(L, -2) != LUA_TSTRING) continue;
-    struct dql_statement *each = lua_touserdata(L, -1);
-    if (!(each->flags & DQL_CACHEABLE) != !cacheable) continue;
-    if (oldest && oldest->last_used <= each->last_used) continue;
+    struct dql_statement *each = in_group(L, cacheable);
+    if (!each || (oldest && oldest->last_used <= each->last_used)) continue;
     oldest = each;
     lua_pushvalue(L, -2);
     lua_replace(L, -4);
   }
-  if (oldest) {
+  if (oldest && oldest->state == DQL_UNPREPARED) {
+    lua_pop(L, 1);
+    evict_unprepared(L, s, statements, cacheable,
+                     oldest->last_used + 1 + s->cache.capacity[cacheable] / 4);
+  } else if (oldest) {
     if (oldest->state == DQL_PREPARED) dql_defer_finalize(s, oldest->id);
     oldest->state = DQL_CLOSED;
     lua_pushnil(L);
