@@ -76,4 +76,6 @@ return {
     peers = { libpq = luasql.fetch_all } },
   transaction(),
   once(),
+  transaction "optimistic",
+  once "optimistic",
 }
