@@ -12,7 +12,7 @@ local platform = require "dqlite.util.platform"
 local statement_info = require "dqlite.client.statement_info"
 local values = require "dqlite.command.values"
 
-local io, error, ipairs, pcall, type = io, error, ipairs, pcall, type
+local io, table, error, ipairs, pcall, type = io, table, error, ipairs, pcall, type
 
 -- How to return large integers, so that they keep all digits and can be told from text.
 local INT64 = platform.is_luajit and "cdata" or "wrap"
@@ -58,6 +58,19 @@ local function read_params(given, info)
   return params
 end
 
+-- A plan needs no values, so an EXPLAIN without any gets NULL for all parameters, as in SQLite's
+-- shell. They become ?1, since those in a logged text can be in any mix of styles.
+local function with_null_params(text)
+  local parts, from = {}, 1
+  for kind, _, first, last in core.tokens(text) do
+    if kind == "param" then
+      parts[#parts + 1], from = text:sub(from, first - 1) .. "?1", last + 1
+    end
+  end
+  text = table.concat(parts) .. text:sub(from)
+  return text, statement_info.examine(text), { core.null }
+end
+
 --- Runs a statement. In a transaction, rows are fetched as a whole, since the server holds the
 -- write lock until the last one is read (docs/queries-and-types.md).
 -- @tparam table conn
@@ -67,6 +80,9 @@ end
 function statement.execute(conn, text, given)
   local info = statement_info.examine(text)
   local params = read_params(given, info)
+  if info.params > 0 and not given[1] and core.scan(text).explain then
+    text, info, params = with_null_params(text)
+  end
   if info.yields_rows and not conn:in_transaction() then
     local next_row, columns = conn:rows(text, params, options.new { arrays = true, reuse = true })
     return { columns = columns, next_row = next_row }

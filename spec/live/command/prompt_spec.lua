@@ -92,6 +92,11 @@ describe("the prompt", function()
     screen:type(CTRL_D):expect "[status 0]"
   end)
 
+  it("explains a statement without values for its parameters", function()
+    enter(open(), "EXPLAIN QUERY PLAN DELETE FROM t WHERE a IN (?, :a, @b, $c, ?9);", "SEARCH t",
+      "shop> ")
+  end)
+
   it("prints no row counts into a pipe", function()
     local screen = launch "sql shop | cat"
     screen:expect "shop> "
