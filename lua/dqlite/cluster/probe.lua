@@ -57,7 +57,7 @@ function probe.describe_skew(skew)
     "synchronize the clocks of all machines, for example with systemd-timesyncd or chrony"
 end
 
--- ---- SHOW and KILL commands ----
+-- ---- SHOW, KILL and RESET commands ----
 
 local function name_rows(rows)
   local list = {}
@@ -131,6 +131,14 @@ end
 -- @return the client's row in a list, as from SHOW CLIENTS; empty if there was no such client
 function probe.kill(conn, id)
   return run_command(conn, "KILL " .. id)
+end
+
+--- Clears a node's totals of statements.
+-- @tparam table conn as for `show_on`
+-- @tparam[opt] string database by default, all
+-- @return the totals until now, as from SHOW STATEMENTS
+function probe.reset_statements(conn, database)
+  return run_command(conn, database and "RESET " .. database or "RESET")
 end
 
 return probe

@@ -87,4 +87,4 @@ function kill.run(args, context)
   return true
 end
 
-return { clients = clients, kill = kill }
+return { clients = clients, kill = kill, add_node_option = add_node_option, open_node = open_node }

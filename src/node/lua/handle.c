@@ -15,6 +15,7 @@
 #include "node/raft/dial.h"
 #include "node/sql/catalog.h"
 #include "node/sql/temp_files.h"
+#include "node/sql/totals.h"
 
 /* Lets the node answer what it has received (server/drain.h). The loop does not
  * run while the process exits. */
@@ -84,6 +85,7 @@ void dqn_handle_release(struct dqn_handle *handle)
     if (handle->engine) dqlite_node_destroy(handle->engine);
     dqn_unregister_node(&handle->node);
     dqn_free_catalog(&handle->node);
+    dqn_free_totals(&handle->node);
     dqn_proxy_stop(handle->acceptor);
     dqn_proxy_stop(handle->connector);
     if (handle->lock >= 0) unlock(handle->lock);
