@@ -258,3 +258,12 @@ describe("a user's store", function()
     end)
   end
 end)
+
+describe("a store whose path is mistyped", function()
+  it("is named in the error", function()
+    local dqlite = require "dqlite"
+    local _, err = dqlite.connect(dqlite.store.yaml "/no/such/cluster.yaml")
+    assert.equal("no node to contact: /no/such/cluster.yaml is missing or lists no nodes",
+      err.message)
+  end)
+end)

@@ -100,7 +100,7 @@ end
 function state.members(self)
   if self.members then return self.members end
   local err = self.store and read_store(self, self.settings)
-  if err or not self.known[1] then return nil, err or no_leader.no_nodes() end
+  if err or not self.known[1] then return nil, err or no_leader.no_nodes(self.store) end
   return self.known
 end
 

@@ -6,7 +6,7 @@ local errors = require "dqlite.error"
 local node_list = require "dqlite.util.node_list"
 local numbers = require "dqlite.util.number"
 
-local math, table, ipairs, pairs = math, table, ipairs, pairs
+local math, table, ipairs, pairs, rawget, type = math, table, ipairs, pairs, rawget, type
 
 local no_leader = {}
 
@@ -14,9 +14,13 @@ local MAX_NODES, MAX_REASON_BYTES = 20, 200 -- shown in the message; the bytes a
 local SILENT_SECONDS = 0.25 -- a node that takes longer to respond counts as silent
 
 --- Returns the error for a search with no nodes to try.
+-- @tparam[opt] table store
 -- @treturn table
-function no_leader.no_nodes()
-  return errors.new { kind = "no_leader", message = "no node to contact: the store is empty" }
+function no_leader.no_nodes(store)
+  local path = type(store) == "table" and rawget(store, "path")
+  local reason = type(path) == "string" and errors.visible(path) .. " is missing or lists no nodes"
+    or "the store is empty"
+  return errors.new { kind = "no_leader", message = "no node to contact: " .. reason }
 end
 
 local function shorten(text)

@@ -58,7 +58,7 @@ end
 -- @treturn string|nil the error message, with a line number
 function yaml.read(text)
   local nodes, number = {}, 0
-  for line in text:gsub("^\239\187\191", ""):gmatch "([^\n]*)\n?" do
+  for line in text:gsub("^\239\187\191", ""):gsub("\r\n?", "\n"):gmatch "([^\n]*)\n?" do
     number = number + 1
     local problem = read_line(nodes, line, number)
     if problem then return nil, ("line %d: %s"):format(number, problem) end

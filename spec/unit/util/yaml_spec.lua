@@ -28,6 +28,7 @@ local SAME = {
   ["- Address: 'a:1'\n  ID: '1'\n  Role: '0'\n"] = "single quotes",
   ["- Address: \"a:1\"\n  ID: \"1\"\n  Role: \"voter\"\n"] = "double quotes",
   ["- Address: a:1\r\n  ID: 1\r\n"] = "CRLF",
+  ["# nodes\r- Address: a:1\r  ID: 1\r"] = "CR line ends, and a comment",
   ["- Address: a:1\r\n  ID: 1\r"] = "a CR at the end",
   ["\239\187\191- Address: a:1\n  ID: 1\n"] = "a byte order mark",
   ["---\n- Address: a:1\n  ID: 1\n"] = "the start of a document",
