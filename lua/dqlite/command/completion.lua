@@ -2,6 +2,7 @@
 -- @module dqlite.command.completion
 
 local core = require "dqlite.core"
+local errors = require "dqlite.error"
 
 local ipairs = ipairs
 
@@ -26,11 +27,13 @@ local _, PRECEDES_TABLE = words "FROM INTO JOIN REFERENCES TABLE UPDATE VIEW"
 
 local completion = {}
 
---- Returns the entries of `list` that start with `word`, ignoring case.
+--- Returns the entries of `list` that start with `word`, ignoring case. The editor would print
+-- those with control characters as they are, so they are left out.
 function completion.matching(word, list)
   local found = {}
   for _, each in ipairs(list) do
-    if each:sub(1, #word):lower() == word:lower() then found[#found + 1] = each end
+    local is_match = each:sub(1, #word):lower() == word:lower()
+    if is_match and errors.escaped(each) == each then found[#found + 1] = each end
   end
   return found
 end

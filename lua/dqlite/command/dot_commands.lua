@@ -37,14 +37,16 @@ function dot_commands.list_tables(session, pattern)
 end
 
 local function print_list(session, list, pattern, suffix)
-  for _, text in ipairs(list) do output.write(output.printable(text), suffix) end
+  for _, text in ipairs(list) do output.write(text, suffix) end
   if list[1] then return end
   error(pattern and "No table matches " .. errors.visible(pattern) .. "."
     or handshake.missing(session.database, classes.state_of(session.conn).channel), 0)
 end
 
 local function show_tables(session, pattern)
-  print_list(session, dot_commands.list_tables(session, pattern), pattern, "\n")
+  local names = dot_commands.list_tables(session, pattern)
+  for i, name in ipairs(names) do names[i] = errors.escaped(name) end
+  print_list(session, names, pattern, "\n")
 end
 
 local function show_schema(session, pattern)

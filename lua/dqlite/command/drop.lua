@@ -69,7 +69,8 @@ function drop.run(args, context)
   release_memory(conn, size)
   conn:close()
   context:progress()
-  output.write(("%s: dropped, %s\n"):format(args.database, core.format_size(size)))
+  output.write(("%s: dropped, %s\n"):format(errors.visible(args.database),
+    core.format_size(size)))
   return true
 end
 

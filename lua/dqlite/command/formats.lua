@@ -9,7 +9,7 @@ local terminal = require "dqlite.util.native".load "dqlite.terminal_core"
 local values = require "dqlite.command.values"
 
 local math, table, ipairs, setmetatable, tostring = math, table, ipairs, setmetatable, tostring
-local type, null, write = type, core.null, output.write
+local type, null, write = type, core.null, output.write_raw
 
 ---@class dqlite.command.formats
 local formats = {}

@@ -127,7 +127,7 @@ end
 local function new_logger(format, node_core)
   local dropped = 0
   local function print_event(event)
-    pcall(output.write, format(event), "\n")
+    pcall(output.write_raw, format(event), "\n")
     pcall(output.flush)
   end
   return function(event)

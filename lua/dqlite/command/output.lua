@@ -4,7 +4,7 @@
 local errors = require "dqlite.error"
 local terminal = require "dqlite.util.native".load "dqlite.terminal_core"
 
-local io, error = io, error
+local concat, io, error = table.concat, io, error
 
 local output = {}
 
@@ -32,10 +32,21 @@ local function fail(reason)
   error(reason, 0)
 end
 
---- Writes its arguments to standard output. Raises an error if that fails.
-function output.write(...)
+--- Writes rows, JSON or colors to standard output as they are. Raises an error if that fails.
+function output.write_raw(...)
   local done, reason = io.write(...)
   if not done then fail(reason) end
+end
+
+--- Like `write_raw`, for messages, which are made `printable`. Names in them still need
+-- errors.visible, so that they stay on their line.
+function output.write(...)
+  output.write_raw(output.printable(concat { ... }))
+end
+
+--- Like `write`, to standard error. It never fails.
+function output.write_error(...)
+  io.stderr:write(output.printable(concat { ... }))
 end
 
 --- Flushes standard output. Raises an error if that fails.

@@ -11,7 +11,7 @@ local output = require "dqlite.command.output"
 local shell_statement = require "dqlite.command.statement"
 local statement_info = require "dqlite.client.statement_info"
 
-local io, error, pcall, setmetatable = io, error, pcall, setmetatable
+local error, pcall, setmetatable = error, pcall, setmetatable
 
 local ROLLED_BACK = "The transaction was rolled back."
 local UNTIL_ROLLBACK = "Writes are refused until you enter ROLLBACK."
@@ -26,8 +26,8 @@ Session.__index = Session
 function Session:say(...)
   self.context:progress()
   output.flush()
-  io.stderr:write(...)
-  io.stderr:write "\n"
+  output.write_error(...)
+  output.write_error "\n"
 end
 
 -- Shows that the statement is being cancelled, overwriting the ^C that the terminal has echoed.
