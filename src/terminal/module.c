@@ -16,6 +16,7 @@ int luaopen_dqlite_terminal_core(lua_State *L)
   lua_setfield(L, -2, "_VERSION");
   dql_register_csv(L);
   dql_register_editor(L);
+  dql_register_input(L);
   dql_register_interrupts(L);
   dql_register_screen(L);
   dql_register_text(L);

@@ -23,6 +23,7 @@ bool dql_is_interrupted(void);
 /* Each adds the functions of its file to the table on the stack. */
 void dql_register_csv(lua_State *L);
 void dql_register_editor(lua_State *L);
+void dql_register_input(lua_State *L);
 void dql_register_interrupts(lua_State *L);
 void dql_register_screen(lua_State *L);
 void dql_register_text(lua_State *L);

@@ -1,17 +1,22 @@
---- Implements conn:script: splits SQL text into statements and runs them one at a time.
+--- Implements conn:script: splits SQL text into statements and runs them in order. The text is
+-- scanned twice, first to check it, so that nothing has to be kept for each statement.
 -- @module dqlite.client.script
 
 local calls = require "dqlite.client.calls"
 local cleanup = require "dqlite.util.cleanup"
+local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local lifecycle = require "dqlite.client.lifecycle"
 local options = require "dqlite.config.options"
 local preflight = require "dqlite.client.preflight"
 local retry = require "dqlite.client.retry"
 local savepoints = require "dqlite.client.savepoint"
+local sql_text = require "dqlite.client.sql_text"
 local statement_info = require "dqlite.client.statement_info"
+local write_run = require "dqlite.client.write_run"
 
-local ipairs, type = ipairs, type
+local ipairs, tostring, type = ipairs, tostring, type
+local examine, next_statement = statement_info.examine, core.next_statement
 
 local script = {}
 
@@ -29,12 +34,16 @@ local function problem(conn, info)
 end
 
 -- Checks all statements before the first one runs.
-local function check(conn, list)
-  if #list == 0 then return errors.new { kind = "value", message = "the script is empty" } end
-  for i, info in ipairs(list) do
+local function check(conn, text, outline)
+  local position, fault = sql_text.find_fault(text, true)
+  local is_nul = position and text:byte(position) == 0 -- if it is in a statement, that has an index
+  for i, info in ipairs((is_nul or not fault) and outline or {}) do
     local wrong = calls.check_control(conn, info) or problem(conn, info)
-    if wrong then return with_index(i, wrong) end
+    if wrong then return with_index(outline.indexes[i], wrong) end
   end
+  local message = fault and ("line %d: %s"):format(sql_text.count_lines(text, position) + 1, fault)
+    or not outline[1] and "the script is empty"
+  return message and errors.new { kind = "value", message = message }
 end
 
 -- Runs one statement. Returns whether a transaction opened by the script is open afterwards, and
@@ -53,42 +62,96 @@ local function run_one(conn, info, opened)
   return info.kind == "begin" or opened or info.kind == "savepoint" and not was_open
 end
 
-local function run_all(conn, list)
-  local opened, has_committed = false, false
+-- Returns the simple writes from position `at` on that may be pipelined, and the position after
+-- them. A failure must be certain to roll them back.
+local function read_run(conn, text, at, opened)
+  local texts, level, limit = {}, conn.level, at + write_run.MAX_BYTES
+  local is_undone = opened or level and level.ends_on_failure
+  for i = 1, is_undone and write_run.is_possible(conn) and write_run.MAX_WRITES or 0 do
+    local statement, _, after, verb = next_statement(text, at)
+    if not verb or at > limit or level and level:must_inspect(statement) then break end
+    texts[i], at = statement, after
+  end
+  return texts, at
+end
+
+-- Returns how many of the writes have succeeded, and the error of the next one.
+local function run_writes(conn, texts)
+  local done, err = write_run.send(conn, texts)
+  while not err and done < #texts do
+    local _
+    _, err = run_one(conn, examine(texts[done + 1]))
+    if not err then done = done + 1 end
+  end
+  return done, err
+end
+
+local function run_all(conn, text, count)
+  local opened, has_committed, done, at = false, false, 0, 1
   local has_written = conn.core:transaction() -- perhaps, before the script
-  for i, info in ipairs(list) do
-    local err
-    opened, err = run_one(conn, info, opened)
+  while done < count do
+    local texts, after = read_run(conn, text, at, opened)
+    local info, succeeded, err
+    if texts[1] then
+      succeeded, err = run_writes(conn, texts)
+    else
+      local statement, _
+      statement, _, after = next_statement(text, at)
+      info = examine(statement)
+      opened, err = run_one(conn, info, opened)
+      succeeded = err and 0 or 1
+    end
+    done, at = done + succeeded, after
     if err then
       if opened and conn.core:transaction() then savepoints.undo(conn, "transaction") end
-      return nil, with_index(i, has_committed and retry.as_partial(err) or err)
+      return nil, with_index(done + 1, has_committed and retry.as_partial(err) or err)
     end
     local _, surely_open = conn.core:transaction()
-    if info.kind == "rollback" and info.control then has_written = false end
-    has_written = has_written or info.writes and not info.control and not info.alters
+    if info and info.kind == "rollback" and info.control then has_written = false end
+    has_written = has_written or not info or info.writes and not info.control and not info.alters
       or info.is_read and conn.core:has_write_lock() -- a function of an extension can then write
     has_committed = has_committed or has_written and not surely_open
   end
-  return #list
+  return count
 end
 
---- Splits a script into the infos of its statements. Raises unless it is a string.
+-- Statements with the same key pass the same checks, here and in a pool.
+local function key_of(info)
+  return info.kind .. info.verb .. tostring(info.problem or info.params > 0)
+    .. tostring(info.depends_on) .. (info.is_read and "r" or "") .. (info.writes and "w" or "")
+    .. (info.control and "c" or "")
+end
+
+--- Returns the outline of a script: the info of the first statement of each sort, their `indexes`,
+-- and the `count` of all statements. Raises unless the script is a string.
 function script.read(text)
   if type(text) ~= "string" then
     errors.misuse("a script must be a string, not a " .. type(text))
   end
-  return statement_info.split(text)
+  local outline, seen = { indexes = {}, count = 0 }, {}
+  local statement, _, at, verb = next_statement(text, 1)
+  while statement do
+    local key = verb or key_of(examine(statement))
+    outline.count = outline.count + 1
+    if not seen[key] then
+      local n = #outline + 1
+      seen[key], outline[n], outline.indexes[n] = true, examine(statement), outline.count
+    end
+    statement, _, at, verb = next_statement(text, at)
+  end
+  return outline
 end
 
---- See Connection:script. `list` is from `read`.
-function script.run(conn, text, list, opts)
+--- See Connection:script. `outline` is from `read`.
+function script.run(conn, text, outline, opts)
   lifecycle.check_usable(conn)
   local settings = opts == nil and conn.settings or options.call(opts, conn.settings)
-  local wrong = check(conn, list)
+  local wrong = check(conn, text, outline)
   if wrong then return lifecycle.reject(conn, wrong) end
   local ready, err = lifecycle.begin_with(conn, text, settings)
   if not ready then return lifecycle.reject(conn, err) end
-  return lifecycle.finish(conn, cleanup.on_close(conn.abandon_transaction, run_all, conn, list))
+  return lifecycle.finish(conn,
+    cleanup.on_close(conn.abandon_transaction, run_all, conn, text, outline.count))
 end
 
 return script

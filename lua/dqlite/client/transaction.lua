@@ -79,10 +79,18 @@ end
 --- Has a function approve each later statement of this level and of those inside it.
 -- @tparam function|false inspect called with the connection and the statement's info, within the
 -- call; returns true, or nil and the statement's error
+-- @tparam[opt] function is_exempt called with the text of a script's simple write; returns true if
+-- `inspect` would approve it
 -- @local
-function Level:set_inspector(inspect)
-  self.inspect = inspect
+function Level:set_inspector(inspect, is_exempt)
+  self.inspect, self.is_exempt = inspect, is_exempt
   if self.conn.level == self then self.conn:set_level(self) end
+end
+
+--- True if a script's simple write has to go through the inspector.
+-- @local
+function Level:must_inspect(text)
+  return self.inspect and not (self.is_exempt and self.is_exempt(text))
 end
 
 --- Ends the level and, if it is the current one, returns to the enclosing level.
@@ -122,6 +130,8 @@ local function new_level(conn, mode, scoped)
     owner = loops.running(), -- the coroutine that opened the level
     read_only = mode == "read" or parent and parent.read_only or false,
     inspect = parent and parent.inspect, -- see set_inspector
+    is_exempt = nil,
+    ends_on_failure = false, -- any failed statement rolls back the whole transaction
     failed = nil, -- the first error at this level
     unexpected = nil, -- the first one that is neither a constraint violation nor `error`
   }, Level)
@@ -323,6 +333,7 @@ function transaction.run(conn, fn, opts)
   for _ in type, level, nil, level do -- luacheck: ignore 512 (see Level:__close)
     local entered, err = enter(level, settings.mode)
     if not entered then return lifecycle.reject(conn, err) end
+    level.ends_on_failure = level.scope == "transaction" and settings.on_error ~= "commit"
     return leave(conn, level, settings, pcall(fn, conn.public))
   end
 end

@@ -1,11 +1,12 @@
 --- `luadqlite migrate`: applies the schema migrations in a directory (dqlite.shared.migrate).
 -- @module dqlite.command.migrate
 
+local errors = require "dqlite.error"
 local migration_list = require "dqlite.shared.migration_list"
 local migrations = require "dqlite.shared.migrate"
 local output = require "dqlite.command.output"
 
-local io, ipairs = io, ipairs
+local ipairs = ipairs
 
 local migrate = { summary = "Apply schema migrations from numbered files." }
 
@@ -18,6 +19,7 @@ function migrate.define(command)
       .. " `none`, apply them all although the database has tables.")
       :argname "VERSION")
   command:flag("--allow-newer", "Accept applied migrations that have no file, if none is pending.")
+  command:flag("--verbatim", "Accept pending migrations that are not UTF-8, and store their bytes.")
   command:epilog [[
 Each file is applied only once, no matter how often or where you run this command. If an applied
 file was edited, renumbered or removed, nothing is changed. --timeout covers all files together.]]
@@ -25,7 +27,7 @@ end
 
 local function warn(message)
   output.flush()
-  io.stderr:write("luadqlite: warning: ", message, "\n")
+  output.write_error("luadqlite: warning: ", message, "\n")
 end
 
 local function print_status(history, args, context)
@@ -34,14 +36,14 @@ local function print_status(history, args, context)
     rows[i] = { each.version, each.name, each.state, each.applied_at }
   end
   context:print_table({ "VERSION", "NAME", "STATE", "TIME" }, rows)
-  local _, conflict = migrations.check(history, args.allow_newer)
+  local _, conflict = migrations.check(history, args)
   if conflict then warn(conflict.message) end
 end
 
 local function print_version(history, args)
   local pending = #history:pending()
-  output.write(("%s: version %s%s\n"):format(args.database, history:latest(),
-    pending > 0 and (", %d pending"):format(pending) or ""))
+  output.write(("%s: version %s%s\n"):format(errors.visible(args.database),
+    errors.visible(history:latest()), pending > 0 and (", %d pending"):format(pending) or ""))
 end
 
 function migrate.run(args, context)
@@ -52,7 +54,7 @@ function migrate.run(args, context)
   if not pool then return nil, err end
   context:progress(args.status and "reading the history" or "migrating")
   local history, failed = (args.status and migrations.inspect or migrations.update)(pool, list,
-    { baseline = args.baseline, allow_newer = args.allow_newer }, warn)
+    { baseline = args.baseline, allow_newer = args.allow_newer, verbatim = args.verbatim }, warn)
   pool:close()
   if not history then return nil, failed end
   context:progress()

@@ -6,13 +6,15 @@ local core = require "dqlite.core"
 local dot_commands = require "dqlite.command.dot_commands"
 local errors = require "dqlite.error"
 local formats = require "dqlite.command.formats"
-local new_splitter = require "dqlite.command.splitter"
 local output = require "dqlite.command.output"
 local prompt_session = require "dqlite.command.prompt_session"
 local shell_statement = require "dqlite.command.statement"
+local sql_input = require "dqlite.command.sql_input"
+local sql_text = require "dqlite.client.sql_text"
 local statement_info = require "dqlite.client.statement_info"
+local write_run = require "dqlite.client.write_run"
 
-local io, table, error, pcall, require = io, table, error, pcall, require
+local table, error, ipairs, pcall, require = table, error, ipairs, pcall, require
 
 local EXAMPLES = [[
 Examples:
@@ -26,6 +28,8 @@ Examples:
    luadqlite sql shop          (interactive prompt; enter .help for help)]]
 
 local DOT_COMMAND = "a dot command works only at the prompt, or as in `luadqlite sql shop .schema`"
+
+local NO_COMMIT = "the transaction was rolled back because there was no COMMIT"
 
 local MIN_PROGRESS_BYTES = 100000 -- smaller input is too quick to need a progress line
 
@@ -87,32 +91,53 @@ end
 
 -- ---- several statements ----
 
--- Collects lines from the iterator `read`, and calls run(text) for each statement.
-local function run_lines(read, run)
-  local splitter = new_splitter()
-  for line in read do splitter:add(line, run) end
-  splitter:finish(run)
-end
-
 local function run_text(self, text)
-  run_lines(text:gmatch ".+", function(each) run_one(self, each) end)
+  local block = sql_input.split(text, 1, true, self.is_verbatim)
+  if block.fault then error(block.fault, 0) end
+  for _, each in ipairs(block.texts) do run_one(self, each) end
 end
 
--- Runs the statements on standard input. An error names the line on which its statement ends.
+-- Raises the error of a block's statement, with the line on which that begins.
+local function fail_at(self, block, i, err)
+  local text, below, hint = block.texts[i], 0, ""
+  if dot_commands.is_command(text) then err = DOT_COMMAND end
+  if errors.is_error(err) then below, hint = sql_text.locate(text, err) end
+  local line = block.line + sql_text.count_lines(block.source, block.starts[i]) + below
+  error(("line %d: %s%s"):format(line, output.describe(self.context:diagnose(err)), hint), 0)
+end
+
+-- True unless `adapt_dump` might have to continue after the statement has failed.
+local function is_final(text)
+  return not (text:find("Inf", 1, true) and text:find "%f[%w]Inf%f[%W]"
+    or text:find("sqlite_stat", 1, true))
+end
+
+-- Runs a block's next statement, or the simple writes from there on. Returns how many it has run.
+-- After a failure, the command closes the connection, which rolls the transaction back.
+local function run_next(self, block, first)
+  local conn, writes = classes.state_of(self.conn), {}
+  for i = first, not self.params[1] and write_run.is_possible(conn) and #block.texts or 0 do
+    if not (block.verbs[i] and is_final(block.texts[i])) then break end
+    writes[#writes + 1] = block.texts[i]
+  end
+  local done, err = write_run.perform(conn, writes)
+  if err then fail_at(self, block, first + done, shell_statement.explain(self.conn, err)) end
+  local count = writes[1] and #writes or 1
+  for i = first + done, first + count - 1 do
+    local ok, raised = pcall(run_one, self, block.texts[i])
+    if not ok then fail_at(self, block, i, raised) end
+  end
+  return count
+end
+
 local function run_input(self)
-  local number, bytes, progress = 0, 0, track(self.context, io.stdin)
   self.is_import = true
-  run_lines(function()
-    local line = io.read "*l"
-    if bytes >= MIN_PROGRESS_BYTES then progress(bytes) end
-    if line then number, bytes = number + 1, bytes + #line + 1 end
-    return line
-  end, function(text)
-    local ok, err = pcall(run_one, self, text)
-    if ok then return end
-    if dot_commands.is_command(text) then err = DOT_COMMAND end
-    error(("line %d: %s"):format(number, output.describe(self.context:diagnose(err))), 0)
-  end)
+  for block, bytes, size in sql_input.blocks(self.is_verbatim) do
+    local i = 1
+    while block.texts[i] do i = i + run_next(self, block, i) end
+    if block.fault then error(block.fault, 0) end
+    if bytes >= MIN_PROGRESS_BYTES then self.context:progress("importing", bytes, size) end
+  end
 end
 
 -- ---- the command ----
@@ -163,8 +188,8 @@ end
 
 local function run(self, args, context)
   if args.insert_into then return insert(self, args, context) end
-  if args.sql then return run_text(self, args.sql) end
-  return run_input(self)
+  if args.sql then run_text(self, args.sql) else run_input(self) end
+  if self.conn:in_transaction() then error(NO_COMMIT, 0) end
 end
 
 local function run_dot_command(args, context, format)
@@ -191,6 +216,7 @@ function sql.run(args, context)
     format = format,
     params = args.param,
     conn = conn,
+    is_verbatim = args.verbatim,
     is_import = false, -- the statements come from a file or a pipe
   }
   local ok, err = pcall(run, self, args, context)

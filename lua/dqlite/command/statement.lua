@@ -100,12 +100,17 @@ function statement.execute(conn, text, given)
   return { columns = result.columns, next_row = next_row }
 end
 
--- Raises a "missing database" error if the database has no tables. Servers create a database on
+-- Returns a "missing database" error if the database has no tables. Servers create a database on
 -- first use, so being empty is the only sign of a mistyped name.
 local function check_name(conn)
   if conn:is_open() and conn:fetchval("SELECT " .. contents.EXISTS) == 0 then
-    error(handshake.missing(conn.database, classes.state_of(conn).channel), 0)
+    return handshake.missing(conn.database, classes.state_of(conn).channel)
   end
+end
+
+--- Returns a statement's error, or a "missing database" error if that is the cause.
+function statement.explain(conn, err)
+  return errors.is_error(err) and err.message:find "^no such table" and check_name(conn) or err
 end
 
 local CATALOGS = {
@@ -125,11 +130,10 @@ end
 --- Calls `run`, which executes the statement `text`. If the statement queries the schema or fails
 -- with "no such table", and the database is empty, raises a "missing database" error instead.
 function statement.with_name_check(conn, text, run)
-  if lists_tables(text) then check_name(conn) end
+  local missing = lists_tables(text) and check_name(conn)
+  if missing then error(missing, 0) end
   local ok, err = pcall(run)
-  if ok then return end
-  if errors.is_error(err) and err.message:find "^no such table" then check_name(conn) end
-  error(err, 0)
+  if not ok then error(statement.explain(conn, err), 0) end
 end
 
 return statement

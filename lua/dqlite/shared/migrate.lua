@@ -1,5 +1,5 @@
---- Schema migrations. Each is applied and recorded in one transaction, which first compares the
--- whole history, so that concurrent callers and retries never apply one twice.
+--- Schema migrations. Each is applied and recorded in one transaction, which first checks the
+-- history, so that concurrent callers and retries never apply one twice.
 -- @module dqlite.shared.migrate
 
 local migration_checks = require "dqlite.shared.migration_checks"
@@ -13,10 +13,11 @@ local pool_options = require "dqlite.config.pool_options"
 local report = require "dqlite.loop.suspend".report
 local request = require "dqlite.client.request"
 local restore_mark = require "dqlite.shared.restore_mark"
+local sql_text = require "dqlite.client.sql_text"
 local strict = require "dqlite.client.strict"
 
 local error, getmetatable, ipairs, pcall = error, getmetatable, ipairs, pcall
-local setmetatable, type = setmetatable, type
+local concat, next, setmetatable, type = table.concat, next, setmetatable, type
 
 local migrations = {}
 
@@ -52,10 +53,14 @@ local Step = {}
 Step.__index = Step
 
 -- A step is one transaction, with its retries. `job` has the `pool`, the `list` of migrations, the
--- `deadline`, `allows_newer`, and the function `warn`.
-local function new_step(job)
+-- `deadline`, `allows_newer`, `is_verbatim`, and the function `warn`.
+local function new_step(job, previous)
   return setmetatable({
     job = job,
+    previous = previous, -- the `outcome` of the step before, until an attempt has used it
+    is_unchanged = false, -- the database is as that step has left it
+    is_clean = false, -- no foreign key has referred to a missing table, before the run or now
+    outcome = nil, -- the `history` and its `stamp`, if `is_clean`
     migration = nil, -- the one being applied
     is_applying = false, -- the last attempt ended inside the migration
     restore_error = nil, -- set if the last attempt found an unfinished restore
@@ -75,7 +80,8 @@ end
 
 local function name_in(err, migration, line)
   if not errors.is_error(err) then return err end
-  local place = line and ("%s, line %d"):format(migration.name, line) or migration.name
+  local name = errors.visible(migration.name)
+  local place = line and ("%s, line %d"):format(name, line) or name
   return errors.with(err, { message = ("%s: %s"):format(place, with_remedy(err)) })
 end
 
@@ -116,22 +122,31 @@ end
 -- A text shows in advance which tables it drops, so a large table is usually copied only once.
 function Step:run_text(conn, statements)
   local function fetchval(...) return conn:fetchval(...) end
-  for _, info in ipairs(statements.infos) do
+  for _, info in ipairs(statements.key_infos) do
     local done, err = self:require_keys(info, fetchval)
     if not done then return nil, err end
   end
-  if not statements.infos[1] then return true end
-  local done, err = conn:script(statements.script)
-  self.line = err and statements.lines[err.index]
-  return done, err
+  if not statements.texts[1] then return true end
+  local done, err = conn:script(concat(statements.texts, ";\n"))
+  if not (err and err.index) then return done, err end
+  local below, hint = sql_text.locate(statements.texts[err.index], err)
+  self.line = statements.lines[err.index] + below
+  return nil, errors.with(err, { message = err.message .. hint })
+end
+
+local function exempt_all()
+  return true
 end
 
 function Step:run_body(conn, body)
   local statements, unreadable
-  if type(body) == "string" then statements, unreadable, self.line = migration_text.read(body) end
+  if type(body) == "string" then
+    statements, unreadable, self.line = migration_text.read(body, self.job.is_verbatim)
+  end
   if unreadable then return nil, unreadable end
   local level = classes.state_of(conn).level
-  level:set_inspector(self:new_inspector(statements))
+  level:set_inspector(self:new_inspector(statements),
+    statements and statements.allows_strings and exempt_all or migration_checks.has_no_strings)
   local ok, done, err = pcall(function()
     if statements then return self:run_text(conn, statements) end
     return body(conn)
@@ -160,8 +175,12 @@ end
 -- may create that table. `old` has those from before the run, and `before` those from before this
 -- migration.
 function Step:check_dangling(conn, old, before, pending)
-  local dangling, err = migration_checks.count_dangling(conn)
+  local body, dangling, err = self.migration.body, before, nil
+  if before.rows[1] or type(body) ~= "string" or not migration_checks.keeps_references(body) then
+    dangling, err = migration_checks.count_dangling(conn)
+  end
   if not dangling then return nil, err end
+  self.is_clean = not (dangling.rows[1] or next(old.counts))
   local is_last = not pending[2]
   local own = migration_checks.find_new(before, dangling)
   local of_run = is_last and migration_checks.find_new(old, dangling)
@@ -173,33 +192,58 @@ function Step:check_dangling(conn, old, before, pending)
   local remaining = own
     or is_last and migration_checks.find_new(migration_checks.NO_VIOLATIONS, dangling)
   self.warning = remaining and ("%s: %s, unless a later migration repairs that")
-    :format(self.migration.name, remaining)
+    :format(errors.visible(self.migration.name), remaining)
   return migration_checks.save_run(conn, old, dangling, not is_last and pending[#pending])
+end
+
+-- Returns the references to missing tables that exist now, and those from before the run.
+function Step:count_references(conn, history)
+  local none = migration_checks.NO_VIOLATIONS
+  if self.is_unchanged then return { now = none, old = none } end
+  local dangling, err = migration_checks.count_dangling(conn)
+  if not dangling then return nil, err end
+  local old, unread = migration_checks.count_old(conn, dangling, history.applied)
+  return old and { now = dangling, old = old }, unread
+end
+
+-- Records the migration, and what spares the next step from reading everything again.
+function Step:save(conn, history)
+  local done, err = history:save(conn, { self.migration })
+  if not (done and self.is_clean and history:pending()[1]) then return done, err end
+  local stamp, unread = history:read_stamp(conn)
+  if unread then return nil, unread end
+  self.outcome = stamp and { history = history, stamp = stamp }
+  return history
 end
 
 -- Applies the next pending migration.
 function Step:apply(conn, history)
-  local job, pending = self.job, history:pending()
-  local done, err = history:check(job.allows_newer)
+  local pending, done, err = history:pending(), true, nil
+  if not self.is_unchanged then done, err = history:check(self.job.allows_newer) end
   if not done then return nil, err end
   self.migration = self.migration or pending[1]
   -- An earlier attempt or another program may have applied it.
   if not pending[1] or pending[1] ~= self.migration then return history end
-  local dangling, failed = migration_checks.count_dangling(conn)
-  if not dangling then return nil, failed end
-  local old, unread = migration_checks.count_old(conn, dangling, history.applied)
-  if not old then return nil, unread end
+  local references, failed = self:count_references(conn, history)
+  if not references then return nil, failed end
   self.is_applying = true
   done, err = self:run_body(conn, self.migration.body)
   if not done then return nil, err end
   self.is_applying = false
   done, err = self:check_orphans(conn)
-  if done then done, err = self:check_dangling(conn, old, dangling, pending) end
+  if done then done, err = self:check_dangling(conn, references.old, references.now, pending) end
   if not done then return nil, err end
-  return history:save(conn, { self.migration })
+  return self:save(conn, history)
 end
 
 function Step:read_history(conn)
+  local previous = self.previous
+  self.previous, self.outcome = nil, nil
+  local stamp, unread
+  if previous then stamp, unread = previous.history:read_stamp(conn) end
+  if unread then return nil, unread end
+  self.is_unchanged = stamp and stamp == previous.stamp
+  if self.is_unchanged then return previous.history end
   local is_complete, err = restore_mark.check(conn)
   if is_complete or errors.restore_state(err) then self.restore_error = err end
   if not is_complete then return nil, err end
@@ -232,12 +276,12 @@ end
 
 --- Returns true if neither the history nor the text of a pending migration is a reason to refuse a
 -- run; otherwise, nil and the error.
-function migrations.check(history, allows_newer, is_baseline_none)
-  local is_sound, conflict = history:check(allows_newer, is_baseline_none)
+function migrations.check(history, settings)
+  local is_sound, conflict = history:check(settings.allow_newer, settings.baseline == "none")
   if not is_sound then return nil, conflict end
   for _, migration in ipairs(history:pending()) do
     if type(migration.body) == "string" then
-      local statements, err, line = migration_text.read(migration.body)
+      local statements, err, line = migration_text.read(migration.body, settings.verbatim)
       if not statements then return nil, name_in(err, migration, line) end
     end
   end
@@ -260,15 +304,16 @@ local function begin_history(_, conn, history)
   return history:save(conn, {})
 end
 
-local function apply_pending(job, is_baseline_none)
+local function apply_pending(job, settings)
   local history, err = new_step(job):run()
   if not history then return nil, err end
-  local is_sound, conflict = migrations.check(history, job.allows_newer, is_baseline_none)
+  local is_sound, conflict = migrations.check(history, settings)
   if not is_sound then return nil, conflict end
   if history.needs_baseline then history, err = new_step(job):run(begin_history) end
   if not history then return nil, err end
+  local step
   while history:pending()[1] do
-    local step = new_step(job)
+    step = new_step(job, step and step.outcome)
     history, err = step:run(Step.apply)
     if not history then return nil, err end
     if step.warning then job.warn(step.warning) end
@@ -282,6 +327,7 @@ end
 local function new_job(pool, list, settings, warn)
   pool:bind()
   return { pool = pool, list = list, allows_newer = settings.allow_newer, warn = warn,
+    is_verbatim = settings.verbatim,
     deadline = pool.loop.now() + (settings.timeout or pool.settings.timeout) }
 end
 
@@ -299,7 +345,7 @@ end
 -- @tparam function warn called with each warning
 function migrations.update(pool, list, settings, warn)
   local job, baseline = new_job(pool, list, settings, warn), settings.baseline
-  if not baseline or baseline == "none" then return apply_pending(job, baseline ~= nil) end
+  if not baseline or baseline == "none" then return apply_pending(job, settings) end
   return new_step(job):run(function(_, conn, history)
     return history:set_baseline(conn, baseline)
   end)

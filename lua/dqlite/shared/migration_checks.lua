@@ -25,6 +25,22 @@ local function evaluates_names(info)
   end
 end
 
+--- True if a statement has no "name" that SQLite could take for a string. The table and the columns
+-- of an INSERT cannot be.
+function checks.has_no_strings(text)
+  if not text:find('"', 1, true) then return true end
+  local is_head = nil
+  for kind, value, first in core.tokens(text) do
+    if is_head == nil then is_head = value == "insert" or value == "replace" end
+    if kind == "word" and (value == "values" or value == "select" or value == "with") then
+      is_head = false
+    elseif kind == "name" and not is_head and text:sub(first, first) == '"' then
+      return false
+    end
+  end
+  return true
+end
+
 -- Returns the text with backticks in place of double quotes, and the set of those names.
 local function with_backticks(text)
   local parts, names, from = {}, {}, 1
@@ -48,7 +64,7 @@ end
 -- @treturn true|nil
 -- @treturn dqlite.error|nil
 function checks.check_names(conn, info, can_opt_out)
-  if not (info.text:find('"', 1, true) and evaluates_names(info)) then return true end
+  if checks.has_no_strings(info.text) or not evaluates_names(info) then return true end
   local text, names = with_backticks(info.text)
   local stmt = request.new_statement(conn, statement_info.split(text)[1])
   local is_valid, err = request.run_internal(conn, "prepare", stmt)
@@ -115,6 +131,16 @@ function checks.count_dangling(conn)
 end
 
 checks.NO_VIOLATIONS = { rows = {}, counts = {} }
+
+--- True if no statement could add a reference to a missing table.
+-- @tparam string text the SQL of a migration
+function checks.keeps_references(text)
+  local lower = text:lower()
+  for _, word in ipairs { "references", "rename", "drop", "writable_schema" } do
+    if lower:find(word, 1, true) then return false end
+  end
+  return true
+end
 
 --- Returns the description of a kind of violation that has become more frequent, or nil. For
 -- orphans, the second result is the id that `count_dangling` would give their parent table.

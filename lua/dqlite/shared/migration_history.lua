@@ -8,7 +8,8 @@ local errors = require "dqlite.error"
 local migration_list = require "dqlite.shared.migration_list"
 local options = require "dqlite.config.options"
 
-local ipairs, setmetatable, sort, type = ipairs, setmetatable, table.sort, type
+local ipairs, remove, setmetatable, sort, type =
+  ipairs, table.remove, setmetatable, table.sort, type
 local is_before, refuse = migration_list.is_before, errors.refuse
 
 local history = {}
@@ -29,6 +30,8 @@ local TABLES = [[SELECT count(*) FILTER (WHERE name = 'dqlite_migrations') AS hi
 FROM main.sqlite_schema WHERE type = 'table']]
 local READ = [[SELECT version, name, checksum, applied_at FROM main.dqlite_migrations
 ORDER BY length(version), version]]
+local STAMP = [[SELECT iif((SELECT count(*) FROM main.dqlite_migrations) = ?,
+  'v' || schema_version, NULL) FROM temp.pragma_schema_version]]
 local RECORD = [[INSERT INTO main.dqlite_migrations VALUES (?1, ?2, ?3, datetime('now'))
 ON CONFLICT DO UPDATE SET name = ?2, checksum = ?3]]
 -- The names of functions that were applied without one. Their rows in dqlite_migrations never
@@ -81,6 +84,8 @@ function history.read(conn, list)
     known = by_version(list),
     records = records,
     applied = by_version(records),
+    exists = exists,
+    queue = nil, -- the result of `pending`
     needs_baseline = not exists and tables.own ~= core.null and tables.own,
   }, History)
 end
@@ -95,8 +100,8 @@ end
 local function is_intact(self, version)
   local record, migration = self.applied[version], self.known[version]
   if not (record and migration and record.checksum == migration.checksum) then return false end
-  local name = description_of(record) -- all that identifies a function
-  return record.checksum ~= nil or not name or name == description_of(migration)
+  local name = not record.checksum and description_of(record) -- all that identifies a function
+  return not name or name == description_of(migration)
 end
 
 -- Returns what became of an applied migration: "applied", "renumbered", "edited", "replaced" or
@@ -137,18 +142,35 @@ local function option_advice(self)
 end
 
 local function refuse_conflict(self, record, fate, current)
-  return refuse("%s", (CONFLICTS[fate]:gsub("%$(%a+)", { version = record.version,
+  return refuse("%s", (CONFLICTS[fate]:gsub("%$(%a+)", { version = errors.visible(record.version),
     name = errors.visible(record.name), current = current and errors.visible(current.name),
     option = option_advice(self) })))
 end
 
 --- Returns the migrations that have not been applied, in order.
 function History:pending()
-  local pending = {}
+  if self.queue then return self.queue end
+  self.queue = {}
   for _, migration in ipairs(self.list) do
-    if not self.applied[migration.version] then pending[#pending + 1] = migration end
+    if not self.applied[migration.version] then self.queue[#self.queue + 1] = migration end
   end
-  return pending
+  return self.queue
+end
+
+-- What editors and compression add to a name.
+local HIDES_SQL = { [" "] = true }
+for suffix in (". .txt .rtf .gz .zip .bz2 .xz .zst"):gmatch "%S+" do HIDES_SQL[suffix] = true end
+
+-- Refuses a file such as 002_tags.sql.txt or 002_tags.sql.gz, even if no later one is pending.
+local function check_misnamed(self)
+  for _, each in ipairs(self.list.unsupported) do
+    local suffix = each.name:lower():match "%.sql([. ]%w*)$"
+    if HIDES_SQL[suffix] and not self.known[each.version] then
+      return refuse("%s looks like a migration, but its name does not end with .sql. Rename or"
+        .. " unpack it, or move it out of the directory", errors.visible(each.name))
+    end
+  end
+  return true
 end
 
 local function check_unsupported(self)
@@ -165,7 +187,7 @@ local function check_unsupported(self)
             .. " yourself, and add an empty .sql file with the same version")
     end
   end
-  return true
+  return check_misnamed(self)
 end
 
 --- Returns true if the pending migrations may be applied; otherwise, nil and the error.
@@ -222,8 +244,9 @@ end
 function History:newly_named()
   local found = {}
   for _, record in ipairs(self.records) do
-    local current = is_intact(self, record.version) and self.known[record.version]
-    if current and not record.checksum and description_of(current) ~= description_of(record) then
+    local is_function = not record.checksum and is_intact(self, record.version)
+    local current = is_function and self.known[record.version]
+    if current and description_of(current) ~= description_of(record) then
       found[#found + 1] = current
     end
   end
@@ -245,16 +268,25 @@ end
 -- @tparam table conn
 -- @tparam {table,...} migrations
 function History:save(conn, migrations)
-  local done, err = conn:execute(CREATE)
+  local done, err = true, nil
+  if not self.exists then done, err = conn:execute(CREATE) end
   for _, each in ipairs(migrations) do
     if not done then return nil, err end
     done, err = write_record(conn, each, self.applied[each.version])
     if not self.applied[each.version] then self.records[#self.records + 1] = each end
     self.applied[each.version] = each
+    if self.queue and self.queue[1] == each then remove(self.queue, 1) else self.queue = nil end
   end
   if done then done, err = conn:execute(("PRAGMA user_version = %d"):format(#self.records)) end
-  self.needs_baseline = false
+  self.needs_baseline, self.exists = false, true
   return done and self, err
+end
+
+--- Returns a value that changes with the schema, or false if the database has more or fewer
+-- migrations than this history; or nil and the error.
+function History:read_stamp(conn)
+  local stamp, err = conn:fetchval(STAMP, { #self.records }, READ_OPTIONS)
+  return stamp and stamp ~= core.null and stamp, err
 end
 
 -- A baseline never forgets that a migration was applied, since it could then run again. Once there

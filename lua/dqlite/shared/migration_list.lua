@@ -99,13 +99,14 @@ local function kind_of(name)
   local inert = INERT[lower:match "%.(%w+)$"]
   if inert == "backup" or lower:find "[~#]$" then return nil end
   if ("." .. lower):find "%.down%.%w+$" then return "down" end
+  if lower:find "%.sql%.txt$" then inert = nil end -- as Notepad saves 001_notes.sql
   return lower:find "%.sql$" and "sql" or not lower:find "^%." and (inert or "other") or nil
 end
 
 -- Returns the names in a directory, in order and without backups.
 local function list_files(dir)
   local all, _, reason = core.list_files(dir)
-  if not all then return refuse("%s: %s", dir, reason) end
+  if not all then return refuse("%s: %s", errors.visible(dir), reason) end
   local names = {}
   for _, name in ipairs(all) do names[#names + 1] = kind_of(name) and name end
   sort(names)
@@ -115,7 +116,7 @@ end
 local IS_MAIN_FILE = { ["migration.sql"] = true, ["up.sql"] = true } -- Prisma and Drizzle; Diesel
 
 -- Sorts one entry of a directory into `found`, which has the lists `files`, `unsupported` and
--- `ignored`.
+-- `ignored`, and the error for an `unreadable` directory.
 local function classify(found, dir, name)
   local function add(list, path) found[list][#found[list] + 1] = path end
   local is_numbered = migration_list.split_name(name)
@@ -123,8 +124,10 @@ local function classify(found, dir, name)
     local is_rollback = name:lower():find "%.rollback%.sql$" -- as in yoyo
     return add(is_numbered and not is_rollback and "files" or "ignored", name)
   end
-  local inner = list_files(dir .. "/" .. name)
+  local inner, err = list_files(dir .. "/" .. name)
   if not inner then
+    local may_be_directory = is_numbered and not name:find "%.%a%w*$"
+    if may_be_directory and not read_file(dir .. "/" .. name) then found.unreadable = err end
     return is_numbered and kind_of(name) == "other" and add("unsupported", name)
   end
   local has_main = false
@@ -147,10 +150,10 @@ local function add_file(list, taken, dir, name)
   if taken[version] then
     return refuse("%s: %s and %s have the same number. Renumber the one that no database has"
       .. " applied or, if it undoes the other, end its name with .down.sql", dir,
-      taken[version].name, name)
+      errors.visible(taken[version].name), errors.visible(name))
   end
   local text, reason = read_file(dir .. "/" .. name)
-  if not text then return refuse("%s", reason) end
+  if not text then return refuse("%s", errors.visible(reason)) end
   taken[version] = new_migration(version, name, text)
   list[#list + 1] = taken[version]
   return true
@@ -182,6 +185,7 @@ function migration_list.read(dir, warn)
   if not names then return nil, err end
   local found = { files = {}, unsupported = {}, ignored = {} }
   for _, name in ipairs(names) do classify(found, dir, name) end
+  if found.unreadable then return nil, found.unreadable end
   local list, failed = read_files(dir, found)
   if not list then return nil, failed end
   for _, name in ipairs(found.ignored) do

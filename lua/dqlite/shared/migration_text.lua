@@ -7,6 +7,7 @@
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local sql_text = require "dqlite.client.sql_text"
 local statement_info = require "dqlite.client.statement_info"
 
 local table, ipairs, select = table, ipairs, select
@@ -43,6 +44,7 @@ local DEPTHS = { ["("] = 1, [")"] = -1 }
 -- follows. The text must begin with a line feed.
 local function find_comments(text)
   local comments, previous, depth, is_between, followed = {}, 0, 0, true, 0
+  if not (text:find("--", 1, true) or text:find("/*", 1, true)) then return comments end
   for kind, value, first, last in core.tokens(text, true) do
     if kind ~= "comment" then
       is_between = kind == ";"
@@ -135,56 +137,74 @@ function migration_text.checksum(text)
   return core.sql_checksum(remove_down_sections(text))
 end
 
-local function count_lines(text, first, last)
-  return select(2, text:sub(first, last):gsub("\n", ""))
-end
-
 local function refuse_at(line, ...)
   return nil, select(2, errors.refuse(...)), line
 end
 
--- Returns the line on which each statement begins.
-local function find_lines(text)
-  local lines, line, counted, after = {}, 0, 1, 1
-  for kind, _, first in core.tokens(text) do
-    if first >= after and kind ~= ";" then
-      line, counted = line + count_lines(text, counted, first - 1), first
-      lines[#lines + 1], after = line, core.scan(text, first).next
+local UNFINISHED = "this BEGIN has no COMMIT, so the file may have been cut short. If it is"
+  .. " complete, add COMMIT"
+
+local CONTROL_WORDS = set_of "begin commit end deferred immediate exclusive work"
+
+-- True if a statement has only the words of BEGIN or COMMIT, and perhaps a transaction's name.
+local function is_control(text)
+  local previous
+  for _, value in core.tokens(text) do
+    if not (CONTROL_WORDS[value] or value == "transaction" or previous == "transaction") then
+      return false
     end
+    previous = value
   end
-  return lines
+  return true
+end
+
+-- `up` is from remove_down_sections.
+local function split(up, allows_strings)
+  local infos, lines, texts, line, counted, begin_line = {}, {}, {}, 0, 1, nil
+  local text, first, at, is_simple = core.next_statement(up, 1)
+  while text do
+    line, counted = line + sql_text.count_lines(up, first, counted), first
+    local info = not is_simple and statement_info.examine(text) or {}
+    if info.kind == "rollback" or info.verb == "VACUUM" then
+      return refuse_at(line,
+        "%s cannot run in a migration, which is already a transaction: remove it", info.verb)
+    elseif info.kind == "begin" or info.kind == "commit" then
+      -- Without its semicolon, BEGIN would take the next statement with it.
+      if not is_control(text) then return refuse_at(line, "%s lacks its semicolon", info.verb) end
+      begin_line = info.kind == "begin" and line or nil
+    else
+      lines[#texts + 1], texts[#texts + 1] = line, text
+      if info.drops_table or info.disables_foreign_keys then infos[#infos + 1] = info end
+    end
+    text, first, at, is_simple = core.next_statement(up, at)
+  end
+  if begin_line then return refuse_at(begin_line, UNFINISHED) end
+  return { texts = texts, lines = lines, key_infos = infos, allows_strings = allows_strings }
 end
 
 --- Returns the statements to run in a migration's transaction, without BEGIN and COMMIT.
 -- @tparam string text
--- @treturn table|nil their `infos` (dqlite.client.statement_info), their `lines`, all of them as
--- one `script`, and `allows_strings` if the text has the comment ALLOW_STRINGS
+-- @tparam[opt] boolean is_verbatim accept text that is not UTF-8
+-- @treturn table|nil their `texts`, their `lines`, the `key_infos` (dqlite.client.statement_info)
+-- of those that may need foreign keys off, and `allows_strings` if the text has ALLOW_STRINGS
 -- @treturn dqlite.error|nil
 -- @treturn int|nil the line of the error
-function migration_text.read(text)
+function migration_text.read(text, is_verbatim)
+  local position, fault = sql_text.find_fault(text, is_verbatim)
+  if position then return refuse_at(sql_text.count_lines(text, position) + 1, "%s", fault) end
   local up, allows_strings, precedes_up = remove_down_sections(text), false, {}
   for _, comment in ipairs(find_comments(up)) do
     local is_placed = comment.is_followed and (comment.is_alone or comment.is_between)
     local words = normalize(comment.text)
     if is_placed and resembles_down(words, precedes_up) then
-      return refuse_at(count_lines(up, 1, comment.at), "what follows the comment '%s' seems to undo"
-        .. " the migration. If it does, remove those statements; otherwise, reword the comment",
-        errors.visible((comment.text:gsub("%s*\n%s*", " "):match "[^\r]*")))
+      return refuse_at(sql_text.count_lines(up, comment.at), "what follows the comment '%s' seems"
+        .. " to undo the migration. If it does, remove those statements; otherwise, reword the"
+        .. " comment", errors.visible((comment.text:gsub("%s*\n%s*", " "):match "[^\r]*")))
     end
     precedes_up[words:match "^(.-)%f[%a]up%f[%A]" or ""] = true
     allows_strings = allows_strings or comment.text:find(migration_text.ALLOW_STRINGS, 1, true) == 1
   end
-  local all_lines, infos, lines, texts = find_lines(up), {}, {}, {}
-  for i, info in ipairs(statement_info.split(up)) do
-    if info.kind == "rollback" or info.verb == "VACUUM" then
-      return refuse_at(all_lines[i],
-        "%s cannot run in a migration, which is already a transaction: remove it", info.verb)
-    elseif info.kind ~= "begin" and info.kind ~= "commit" then
-      infos[#infos + 1], lines[#infos + 1], texts[#infos + 1] = info, all_lines[i], info.text
-    end
-  end
-  return { infos = infos, lines = lines, script = table.concat(texts, ";\n"),
-    allows_strings = allows_strings }
+  return split(up, allows_strings)
 end
 
 return migration_text

@@ -148,7 +148,7 @@ SELEKT
 END]], "a\na;\\x0ab\nn\n0\nluadqlite: line 4: sql: near \"SELEKT\": syntax error (SQLITE_ERROR, 1)"
     .. " at N1\nstatus 1\n" },
   { [[luadqlite sql shop "BEGIN; DELETE FROM t"]],
-    "luadqlite: the transaction was rolled back because there was no COMMIT\n" },
+    "luadqlite: the transaction was rolled back because there was no COMMIT\nstatus 1\n" },
   { [[luadqlite sql shop "SELECT count(*) AS n FROM t"]], "n\n3\n" },
   { [[luadqlite sql shop "SELECT CAST(x'4bf66c6e0a' AS TEXT) AS a, 1 AS a, 9e999 AS b" --json]],
     '[{"a":"K\239\191\189ln\\n","a:1":1,"b":9e999}]\n' },

@@ -59,7 +59,7 @@ describe("the text of a migration", function()
     for _, case in ipairs(CASES) do
       local text, wanted, reason = case[1], case[2], case[3]
       local statements, err = read(text)
-      assert.equal(wanted or nil, statements and statements.script, text)
+      assert.equal(wanted or nil, statements and table.concat(statements.texts, ";\n"), text)
       if reason then assert.matches(reason, err.message, 1, true) end
     end
   end)
@@ -92,7 +92,7 @@ describe("the text of a migration", function()
             local function comment(which) return form:format(marker:format(which) .. rest) end
             local text = comment "Up" .. "A;" .. comment(word) .. "B;"
             local statements, err = read(text)
-            assert(err or statements.script == "A", text)
+            assert(err or table.concat(statements.texts, ";") == "A", text)
           end
         end
       end
@@ -100,7 +100,7 @@ describe("the text of a migration", function()
   end)
 
   it("tells the line of each statement, and of a refusal", function()
-    local text = "-- A;\r\nBEGIN;;\nA\n'\n'; B;\n-- migrate:down\nX;\n-- migrate:up\n/*\n*/ C"
+    local text = "-- A;\r\nBEGIN;;\nA\n'\n'; B;\n-- migrate:down\nX;\n-- migrate:up\n/*\n*/ C; END"
     assert.same({ 3, 5, 10 }, read(text).lines)
     assert.equal(2, select(3, read "A;\nVACUUM"))
     assert.equal(3, select(3, read "A;\n\n-- Down: all\nB"))

@@ -308,6 +308,20 @@ static int session_new_statement(lua_State *L)
   return 1;
 }
 
+/* set_text(statement, sql): replaces the SQL of a statement that is not
+ * prepared by SQL with the same flags and parameters */
+static int session_set_text(lua_State *L)
+{
+  dql_idle_session(L);
+  const struct dql_statement *st = dql_checkclass(L, 2, CLASS);
+  luaL_argcheck(L, st->is_explicit && st->state == DQL_UNPREPARED, 2, "state");
+  luaL_checktype(L, 3, LUA_TSTRING);
+  dql_getuservalue(L, 2);
+  lua_pushvalue(L, 3);
+  lua_rawseti(L, -2, TEXT);
+  return 0;
+}
+
 /* close_statement(statement): closes a statement from `prepare`. Its FINALIZE
  * request is deferred until the next statement is sent. */
 static int session_close_statement(lua_State *L)
@@ -343,6 +357,7 @@ const luaL_Reg dql_statement_methods[] = {
     {"set_cache_size", session_set_cache_size},
     {"prepares", session_prepares},
     {"new_statement", session_new_statement},
+    {"set_text", session_set_text},
     {"close_statement", session_close_statement},
     {"set_assigns_id", session_set_assigns_id},
     {NULL, NULL}};
