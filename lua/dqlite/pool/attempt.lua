@@ -36,7 +36,7 @@ local CONFLICT, LOCK = setmetatable({}, Verdict), setmetatable({}, Verdict)
 ---@field owner thread
 ---@field request table|false its ngx.ctx
 ---@field texts string[] the statements that events have not reported yet
----@field results table[] those of dqlite.pool.lazy_result
+---@field lazy_results table[] those of dqlite.pool.lazy_result
 ---@field confirmed integer how many statements the latest responses cover
 ---@field trials integer
 ---@field caught integer
@@ -51,7 +51,7 @@ Attempt.__index = Attempt
 ---@return dqlite.pool.Attempt
 function Attempt.new(manager)
   return setmetatable({ manager = manager, infos = {}, params = {}, expected = {}, answers = {},
-    bodies = {}, results = {}, texts = {}, can_group = true,
+    bodies = {}, lazy_results = {}, texts = {}, can_group = true,
     enqueue = trial.enqueue, receive = trial.receive, run_refused = trial.refuse }, Attempt)
 end
 
@@ -213,7 +213,7 @@ for _, name in ipairs(calls.NAMES) do
       try_out(self)
       result, self.expected[i] = self.answers[i], self.bodies[i]
     else
-      self.results[i], result = lazy.new(tx, i)
+      self.lazy_results[i], result = lazy.new(tx, i)
     end
     self.verdict = false
     return result
@@ -241,9 +241,9 @@ function finish(self, tx, ok, ...)
   self.verdict = self.verdict or self.uses_pool and LOCK
   if not self.verdict then conclude(self, ok, ...) end
   for i = #self.infos, 1, -1 do
-    if self.results[i] then lazy.fill(self.results[i], self.answers[i]) end
+    if self.lazy_results[i] then lazy.fill(self.lazy_results[i], self.answers[i]) end
     self.infos[i], self.params[i], self.expected[i] = nil, nil, nil
-    self.answers[i], self.bodies[i], self.results[i], self.texts[i] = nil, nil, nil, nil
+    self.answers[i], self.bodies[i], self.lazy_results[i], self.texts[i] = nil, nil, nil, nil
   end
   return ok, ...
 end
