@@ -25,7 +25,8 @@ end
 local function find_wrong_result(op, run)
   if op.outcome ~= "ok" then return nil end
   if op.kind == "add" and run.final.added[op.key] ~= op.value then return "lost-add" end
-  if op.kind == "insert" and run.final.rows[op.key] ~= op.value then return "wrong-row-id" end
+  local has_id = op.kind == "insert" or op.kind == "optimistic_insert"
+  if has_id and run.final.rows[op.key] ~= op.value then return "wrong-row-id" end
 end
 
 local function find_wrong_duration(op)

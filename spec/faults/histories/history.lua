@@ -10,8 +10,11 @@
 --    is_planned    true if it overlapped only with handovers and planned restarts
 --    max_age       for reads that are not linearizable; 0 unless they may come from a cache
 --    steps         such as { key = "k1", append = "7" } and { key = "k1", read = "3 7" }
+--    runs          how often an optimistic function has run
+--    is_lock_free  true if the last of them was without the lock
+--    discarded     for each earlier run, the steps that show what it has read
 --
--- Some kinds add a `timeout`, `count`, `flag`, `key` or `value`.
+-- Some kinds add a `timeout`, `count`, `flag`, `list`, `key` or `value`.
 local cjson = require "cjson"
 
 local history = {}

@@ -77,7 +77,7 @@ local function check_read(self, op, step, own)
   if anomaly then return self.report(anomaly, describe(op)) end
   self.graph:add(self.writer[seen[#seen - #own]], op, "wr")
   self.graph:add(op, self.writer[final[#seen - #own + 1]], "rw")
-  if op.max_age then check_staleness(self, op, final, #seen + 1) end
+  if op.max_age and not op.is_discarded then check_staleness(self, op, final, #seen + 1) end
 end
 
 local function check_steps(self, op)
@@ -125,9 +125,18 @@ local function describe_cycle(step)
   return text
 end
 
+-- Even a run that did not count has seen the lists as they were at one instant, however long ago.
+local function check_discarded(self, op)
+  for _, steps in ipairs(op.discarded or {}) do
+    check_steps(self, setmetatable({ kind = "a discarded run of " .. op.kind, steps = steps,
+      is_discarded = true }, { __index = op }))
+  end
+end
+
 local function check_applied(self, ops)
   local instants = {}
   for _, op in ipairs(ops) do
+    check_discarded(self, op)
     if op.outcome == "ok" or self.is_applied[op] then
       check_steps(self, op)
       add_instants(instants, op)

@@ -89,6 +89,20 @@ local function print_outcomes(ops, title, pattern)
     counts.ambiguous))
 end
 
+-- Without such commits, the history would say nothing about the mode. Nodes of 3.6.1 have none.
+local function check_lock_free(run, report)
+  local commits, repeated = 0, 0
+  for _, op in ipairs(run.ops) do
+    if op.kind == "optimistic" and op.outcome == "ok" and op.is_lock_free then
+      commits, repeated = commits + 1, repeated + (op.runs > 1 and 1 or 0)
+    end
+  end
+  print(("optimistic commits without the lock: %d, %d after a retry"):format(commits, repeated))
+  if commits == 0 and not os.getenv "MIXED" then report("untested", "all took the lock") end
+end
+
+table.insert(checker, { title = "optimistic functions avoid the lock", check = check_lock_free })
+
 -- Prints the anomalies, and returns true if there are none.
 local function run_check(entry, run)
   local found = {}
@@ -109,6 +123,7 @@ local function check(final)
     stale_seconds = IS_STRICT and 0 or STALE_SECONDS }, 0
   print_outcomes(run.ops, "calls", "")
   print_outcomes(run.ops, "of which atomic", "atomic")
+  print_outcomes(run.ops, "of which optimistic", "^optimistic")
   for _, period in ipairs(disturbed) do excuse_errors(run.ops, period) end
   for _, entry in ipairs(checker) do
     if run_check(entry, run) then passed = passed + 1 end

@@ -70,6 +70,14 @@ describe("the history checker", function()
     end)
   end
 
+  it("lets a discarded run see old lists, but only those of one instant", function()
+    local ops, final = parse("x+1 y+2; >z+3", "x=1 y=2 z=3")
+    ops[2].discarded = { parse_op("x= y=").steps }
+    assert.same({}, anomalies(ops, final))
+    ops[2].discarded[2] = parse_op("x= y=2").steps
+    assert.same({ ["G-single"] = true }, anomalies(ops, final))
+  end)
+
   it("lets a cached read miss only the recent writes of other pools", function()
     local ops, final = parse("x+1; >x=", "x=1")
     ops[2].max_age = 2
