@@ -10,6 +10,7 @@
 #include <sys/stat.h>
 
 #include "core/buf.h"
+#include "core/extensions.h"
 #include "support/check.h"
 #include "support/make.h"
 #include "support/statements.h"
@@ -198,6 +199,61 @@ static void write_fillers(const struct vectors *vectors)
   text_free(&stream);
 }
 
+/* ---- lists, for the table of spec/fuzz/trial_fuzz.c ---- */
+
+/* Adds a statement with one parameter, and with the body that it expects
+ * unless that is empty. */
+static void add_statement(struct dqc_buf *out, const char *sql, int flags,
+                          struct dqc_bytes expected)
+{
+  struct dqc_value values[] = {make_integer(2),
+                               make_blob(expected.ptr, expected.len)};
+  struct dqc_message message =
+      make_sql(sql[0] == 'S' ? "QUERY_SQL" : "EXEC_SQL", sql);
+  message.list_flags = (uint8_t)(flags | DQC_LIST_MEMBER |
+                                 (expected.len ? DQC_LIST_CHECKED : 0));
+  message.fields[2].values = values;
+  message.fields[2].count = expected.len ? 2 : 1;
+  if (dqc_message_encode(out, &message, DQC_FRAME_MAX)) check_fatal(sql);
+}
+
+/* A list whose second statement expects this. Without the flag for a trial,
+ * the list commits, and its copy then meets other data. */
+static void write_list(const char *name, int flags, const char *sql,
+                       struct dqc_bytes expected)
+{
+  const char *first = flags & DQC_LIST_READS
+                          ? "SELECT ? AS a"
+                          : "UPDATE t SET n = n + 1 WHERE id < ?";
+  struct dqc_buf out;
+  char path[40];
+  dqc_buf_init(&out, dqc_alloc_default);
+  add_statement(&out, first, flags | DQC_LIST_HAS_MORE, bytes_from(NULL, 0));
+  add_statement(&out, sql, flags | DQC_LIST_CONTINUES, expected);
+  snprintf(path, sizeof path, "%s_%d", name, flags);
+  write_seed("trial", path, dqc_buf_view(&out), dqc_buf_view(&out));
+  dqc_buf_free(&out);
+}
+
+static void write_lists(void)
+{
+  static const int FLAGS[] = {0, DQC_LIST_TRIAL,
+                              DQC_LIST_TRIAL | DQC_LIST_READS};
+  static const uint8_t RESULT[2 * DQC_WORD] = {[0] = 3, [DQC_WORD] = 1};
+  static const char ROWS[5 * DQC_WORD + 1] =
+      "\1\0\0\0\0\0\0\0n\0\0\0\0\0\0\0\1\0\0\0\0\0\0\0\24\0\0\0\0\0\0\0"
+      "\377\377\377\377\377\377\377\377";
+  struct dqc_bytes rows = bytes_from(ROWS, sizeof ROWS - 1);
+  for (size_t i = 0; i < sizeof FLAGS / sizeof *FLAGS; i++) {
+    write_list("rows", FLAGS[i], "SELECT n FROM t WHERE id = ?", rows);
+    write_list("changed", FLAGS[i], "SELECT n FROM t WHERE id < ?", rows);
+    write_list("count", FLAGS[i], "DELETE FROM t WHERE id = ?",
+               bytes_from(RESULT + DQC_WORD, DQC_WORD));
+    write_list("id", FLAGS[i], "INSERT OR IGNORE INTO t (n) VALUES (?)",
+               bytes_from(RESULT, sizeof RESULT));
+  }
+}
+
 /* ---- the files ---- */
 
 static void write_vectors(const char *path, int hostile)
@@ -290,6 +346,7 @@ int main(int argc, char **argv)
   write_seed("csv", "file", bytes_of(","),
              bytes_of("id,\"a \"\"b\"\"\n\",\r\n-1.5,2024-02-29 09:30:00.5Z, "
                       "\n123456789012345678,09:30+05:30,\"open"));
+  write_lists();
   write_unchanged("raft", "spec/vectors/raft_messages.txt", "");
   write_unchanged("segment", "spec/vectors/node_files.txt", "segment");
   write_unchanged("snapshot", "spec/vectors/node_files.txt", "snapshot");

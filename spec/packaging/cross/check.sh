@@ -38,7 +38,7 @@ ln -sf "/usr/include/$(gcc -print-multiarch)/lua5.4-deb-multiarch.h" "$build/inc
 # SQLite itself is only installed for this machine.
 core="$make CC=$cc BUILD=$build INSTRUMENT='$instrument' RUN='${qemu:+$qemu -L /usr/$triplet}' \
   LEAVE_OUT='$(echo spec/core/{abi,luv_abi,sqlite,plt_hook,file_hooks,large_messages,copies,schema_refresh}_test.c \
-    spec/core/{member_memory,temp_files,throttle,unloading}_test.c)'"
+    spec/core/{member_memory,temp_files,throttle,unloading}_test.c spec/fuzz/trial_fuzz.c)'"
 suites=("core in C=$core run-c-tests" "fuzz replay=$core fuzz-replay")
 
 # modules LUA: builds the client, and the module that its specs need if they can run
