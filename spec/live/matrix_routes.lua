@@ -9,6 +9,7 @@
 -- API of another driver.
 local dqlite = require "dqlite"
 local live = require "spec.support.live"
+local locking = require "spec.support.locking"
 local lsqlite3 = require "dqlite.lsqlite3"
 local luasql = require "dqlite.luasql"
 local paths = require "spec.support.paths"
@@ -17,8 +18,8 @@ local ways = require "spec.support.ways"
 
 local unpack = table.unpack or rawget(_G, "unpack")
 
---- `multiplexed` and `batched` are the sets of the texts that were completed in that way.
-local routes = { multiplexed = {}, batched = {} }
+--- `multiplexed`, `batched` and `lock_free` are the sets of the texts that were run in that way.
+local routes = { multiplexed = {}, batched = {}, lock_free = {} }
 
 -- ---- connections and pools ----
 
@@ -71,14 +72,29 @@ end
 local function enter(target, context, use)
   if not context.ending then return use(target) end
   local done, err = target:transaction(function(conn)
-    use(conn)
+    local steps = use(conn)
     if context.ending == "ROLLBACK" then return nil, "undone" end
+    return steps
   end, { mode = context.mode, on_error = "commit" })
   assert(done or err == "undone", err)
 end
 
 local function enter_borrowed(target, context, use)
   target:with(function(conn) enter(conn, context, use) end)
+end
+
+-- ---- an optimistic transaction ----
+
+local function send_optimistic(tx, step)
+  routes.lock_free[step.sql] = not locking.holds_lock(tx)
+  return send(tx, step)
+end
+
+-- Uses the counts of a write before the function ends.
+local function send_and_look(tx, step)
+  local result, err = send(tx, step)
+  if not result or step.call.name ~= "execute" then return result, err end
+  return { rows_affected = result.rows_affected, last_insert_id = result.last_insert_id }
 end
 
 -- ---- a pool without a free connection ----
@@ -218,12 +234,17 @@ local AUTOCOMMIT = { name = "outside a transaction" }
 local COMMITTED = { name = "in a transaction", ending = "COMMIT" }
 local UNDONE = { name = "before a rollback", ending = "ROLLBACK", mode = "deferred" }
 local READ_ONLY = { name = "in a read transaction", ending = "COMMIT", mode = "read" }
+local OPTIMISTIC = { name = "in an optimistic transaction", ending = "COMMIT", mode = "optimistic" }
+local REFUSING = { name = "before it refuses", ending = "ROLLBACK", mode = "optimistic" }
 
 local BOTH, WRITABLE = { AUTOCOMMIT, COMMITTED }, { AUTOCOMMIT, COMMITTED, UNDONE }
 local EVERY = { AUTOCOMMIT, COMMITTED, UNDONE, READ_ONLY }
 
 routes.SATURATED =
   { name = "a saturated pool", open = pool { max_size = 1 }, send = send_saturated, pooled = true }
+
+routes.OPTIMISTIC = { name = "an optimistic pool", open = pool { on_event = function() end },
+  send = send_optimistic, pooled = true, calls = ALL, contexts = { OPTIMISTIC, REFUSING } }
 
 routes.all = {
   { name = "a connection", open = connection(), calls = ALL, contexts = EVERY },
@@ -237,6 +258,9 @@ routes.all = {
   { name = "pool:with", open = pool(), enter = enter_borrowed, calls = ALL },
   { name = "a strict pool with hooks", pooled = true, calls = ALL, contexts = BOTH,
     open = strict(pool { setup = function() end, on_event = function() end }) },
+  routes.OPTIMISTIC,
+  { name = "an optimistic pool that uses counts", open = pool(), send = send_and_look,
+    pooled = true, calls = "execute", contexts = { OPTIMISTIC } },
   routes.SATURATED,
   { name = "a saturated pool's atomic list", open = pool { max_size = 1 }, send = send_saturated,
     pooled = true, calls = "atomic" },

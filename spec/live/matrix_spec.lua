@@ -14,7 +14,14 @@ local statements = require "spec.support.matrix.statements"
 
 local CELLS, SEED = scale.count(1), tonumber(os.getenv "SEED" or 1)
 
--- The routes that share connections or results always get the cell without an option.
+-- Returns the cell without an option whose call is `fetch`, or else `execute`.
+local function usual_cell(list)
+  local by_call = {}
+  for _, cell in ipairs(list) do by_call[cell.call.name] = by_call[cell.call.name] or cell end
+  return by_call.fetch or by_call.execute
+end
+
+-- The routes that share connections, commits or results always get a cell without an option.
 local function sample(route, group)
   local chosen, generator = {}, random(SEED + #route.name * 1000 + #group)
   for _, statement in ipairs(group) do
@@ -22,6 +29,8 @@ local function sample(route, group)
       local list = cells.of(statement, route, context)
       if route == routes.SATURATED or route.options then
         chosen[#chosen + 1] = table.remove(list, 1)
+      elseif context.mode == "optimistic" then
+        chosen[#chosen + 1] = usual_cell(list)
       end
       for _ = 1, math.min(CELLS, #list) do
         chosen[#chosen + 1] = table.remove(list, generator:upto(#list))
@@ -79,6 +88,20 @@ live.each("the matrix", function(server)
       end)
     end
   end
+
+  it("really runs optimistic statements without the lock, unless they fail", function()
+    local route, expected, found = routes.OPTIMISTIC, {}, {}
+    for i = 1, 3 do -- reads and writes
+      for _, statement in ipairs(statements.CLASSES[i]) do
+        local cell = usual_cell(cells.of(statement, route, route.contexts[1]))
+        close()
+        assert.is_nil(check(cell))
+        found[statement.sql] = routes.lock_free[statement.sql]
+        expected[statement.sql] = state_of(observer).core:runs_trials() and not cell.has_failed
+      end
+    end
+    assert.same(expected, found)
+  end)
 
   -- A slow response keeps a statement from being multiplexed again, hence the new pools.
   it("really multiplexes and batches the statements of a saturated pool", function()

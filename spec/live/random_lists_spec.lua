@@ -1,5 +1,5 @@
--- `atomic` must give the results, errors and tables of BEGIN and COMMIT. SCALE=n SEED=n runs more
--- lists.
+-- `atomic` and optimistic functions must give the results, errors and tables of BEGIN and COMMIT.
+-- SCALE=n SEED=n runs more lists.
 local comparison = require "spec.support.atomic.comparison"
 local live = require "spec.support.live"
 local servers = require "spec.support.atomic.servers"

@@ -6,6 +6,7 @@
 -- way has `name`, `call`, `form`, `place` and `run(world, sql, value)`, which returns the results
 -- of the call, or nil and the error.
 local dqlite = require "dqlite"
+local locking = require "spec.support.locking"
 local paths = require "spec.support.paths"
 local resty = require "resty.dqlite"
 local resty_options = require "resty.dqlite.options"
@@ -199,14 +200,22 @@ local function in_savepoint(world, use)
 end
 
 -- What was lost with its connection is repeated as a whole.
-local function in_transaction_of_pool(world, use)
+local function in_transaction_of_pool(world, use, opts)
   local answer, err
   local done, failed = world.pool:transaction(function(conn)
     answer, err = use(conn)
     return true
-  end)
+  end, opts)
   if not done and not err then return nil, failed end
   return answer, err
+end
+
+-- A run without the lock never gets a statement's error, but `rows` catches the one that ends it.
+local function in_optimistic_transaction(world, use)
+  return in_transaction_of_pool(world, function(tx)
+    local answer, err = use(tx)
+    return answer, locking.holds_lock(tx) and err or nil
+  end, { mode = "optimistic" })
 end
 
 -- `inside`: in a transaction. `repeats`: what was certainly not applied is repeated after a lost
@@ -228,6 +237,8 @@ local PLACES = {
   { name = "in a savepoint", plain = true, by_lua = true, run = in_savepoint, inside = true },
   { name = "in pool:transaction()", plain = true, pooled = true, inside = true, repeats = true,
     by_lua = true, run = in_transaction_of_pool },
+  { name = "in an optimistic transaction", plain = true, pooled = true, inside = true,
+    repeats = true, by_lua = true, run = in_optimistic_transaction },
   { name = "through a pool with setup", plain = true, pooled = true, repeats = true, own = true,
     by_lua = true, opts = { setup = function() end },
     run = function(world, use) return use(world.pool) end },

@@ -15,7 +15,9 @@ local MAY_CREATE = VERSION < 11200 or VERSION >= 11803 -- a second database does
 
 local function send_by_each_method(db, text)
   paths.each(function(path) pcall(path.run, db, text) end)
-  pcall(db.transaction, db, function(tx) tx:execute(text) end)
+  for _, mode in ipairs { "immediate", "optimistic" } do
+    pcall(db.transaction, db, function(tx) tx:execute(text) end, { mode = mode })
+  end
   for _, first in ipairs { "SELECT 1", "CREATE TEMP TABLE IF NOT EXISTS t (a)" } do
     pcall(db.atomic, db, { { first }, { text } })
     pcall(db.pipeline, db, { { first }, { text } })

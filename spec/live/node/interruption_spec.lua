@@ -205,6 +205,12 @@ describe("an interrupted statement", function()
       function(sql) return pool:fetch(sql .. " RETURNING a") end,
       function(sql) return pool:atomic { { sql }, { "SELECT 1" } } end,
       function(sql) return pool:transaction(function(tx) return tx:execute(sql) end) end,
+      function(sql) -- the count makes it run in a trial first
+        return pool:transaction(function(tx)
+          local result, err = tx:execute(sql)
+          return result and result.rows_affected, err
+        end, { mode = "optimistic" })
+      end,
     }
 
     -- Makes a call, and repeats it in the oracle if it has succeeded.

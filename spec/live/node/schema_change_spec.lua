@@ -69,6 +69,20 @@ describe("after another connection has changed the schema", function()
     end)
   end
 
+  it("a statement succeeds in an optimistic transaction", function()
+    local pool = assert(dqlite.create_pool(address, patient { max_size = 1 }))
+    finally(function() pool:close() end)
+    for _, change in ipairs(CHANGES) do
+      assert(other:script(RESET))
+      assert(pool:fetch "SELECT a FROM t")
+      assert(other:execute(change[1]))
+      local method = change[3] and "fetchall" or "execute"
+      local result, err = pool:transaction(function(tx) return tx[method](tx, change[2]) end,
+        { mode = "optimistic" })
+      assert.equal(change[3] or 0, #assert(result, err), change[2])
+    end
+  end)
+
   describe("a repeated SELECT *", function()
     local ALL = "SELECT * FROM s"
 

@@ -1,7 +1,8 @@
 -- Concurrent writes have the results that they would have one after the other on plain SQLite,
 -- whether or not they share a commit. In each round, every client sends a random statement,
 -- pipeline or transaction while another connection holds the write lock, so that they all wait
--- together. SCALE=50 SEED=n runs more. A seed fixes the statements, but not their order.
+-- together. So does an optimistic function, which uses all of its results.
+-- SCALE=50 SEED=n runs more. A seed fixes the statements, but not their order.
 local cluster = require "spec.support.cluster"
 local contents = require "dqlite.cluster.database"
 local dqlite = require "dqlite"
@@ -10,6 +11,7 @@ local in_loop = require "spec.support.in_loop"
 local luv_loop = require "dqlite.loop.backend.luv"
 local models = require "spec.live.node.serial.model"
 local outcome = require "spec.live.node.serial.outcome"
+local patient = require "spec.support.patient"
 local random = require "spec.support.random"
 local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
@@ -27,7 +29,7 @@ local CLIENTS = 5
 local ARRIVAL_GAP = 0.001 -- seconds between two clients; it only makes their order likely
 
 local node, place -- for all tests
-local gate, clients, model, choices, generator, transcript -- for one test
+local gate, clients, pool, model, choices, generator, transcript -- for one test
 
 -- ---- running statements on the node ----
 
@@ -82,6 +84,25 @@ local function choose_job(may_pipeline)
   return run_in_turn, choices:chance(0.08) and generator:transaction() or generator:single()
 end
 
+-- Runs a transaction of the generator. The model runs it with its BEGIN and COMMIT.
+local function run_optimistically(entries)
+  local ending, step = table.remove(entries), nil
+  local function succeeded(entry) return { entry = entry, outcome = outcome.of_count(entry[1]) } end
+  local done, err = pool:transaction(function(tx)
+    step = { succeeded(entries[1]), client = CLIENTS + 1 }
+    for i = 2, #entries do
+      step[i] = run_entry(tx, entries[i])
+      if step[i].outcome.is_error then return nil, "undone" end
+    end
+    if ending[1] == "ROLLBACK" then return nil, "undone" end
+  end, { mode = "optimistic" })
+  if not (done or step[#step].outcome.is_error or ending[1] == "ROLLBACK") then
+    step[#step + 1] = { entry = ending, outcome = outcome_of(ending, nil, err) }
+  end
+  step[#step + 1] = succeeded { done and "COMMIT" or "ROLLBACK" }
+  return step
+end
+
 local function append_all(list, more)
   for _, each in ipairs(more) do list[#list + 1] = each end
 end
@@ -101,8 +122,10 @@ local function run_round()
   local is_gated, pipeliner = choices:chance(0.8), choices:upto(CLIENTS)
   local steps, tasks = {}, {}
   if is_gated then assert(gate:execute "BEGIN IMMEDIATE") end
+  local entries = generator:transaction()
+  tasks[1] = dqlite.spawn(function() append_all(steps, { run_optimistically(entries) }) end)
   for i, client in ipairs(clients) do
-    tasks[i] = start_job(client, i == pipeliner, steps)
+    tasks[i + 1] = start_job(client, i == pipeliner, steps)
     if is_gated then dqlite.sleep(ARRIVAL_GAP) end
   end
   if is_gated then assert(gate:execute "ROLLBACK") end
@@ -169,12 +192,14 @@ local function open_all()
   assert(gate:execute "PRAGMA foreign_keys = OFF")
   assert(gate:transaction(create_schema))
   for i = 1, CLIENTS do clients[i] = new_client(i) end
+  pool = assert(dqlite.create_pool(node.address, patient()))
   model = models.new(place.path .. "/model", statements.SCHEMA)
 end
 
 local function close_all()
   for _, client in ipairs(clients) do client.conn:close() end
   gate:close()
+  pool:close()
   model:close()
 end
 

@@ -32,6 +32,12 @@ local function add(name, run, call)
   CALLS[#CALLS + 1], call.name, call.run = call, name, run
 end
 
+local function copy(fields)
+  local copied = {}
+  for name, value in pairs(fields or {}) do copied[name] = value end
+  return copied
+end
+
 local function add_statement(name, path, text)
   add(name, function(pool, key, opts)
     local arguments = { paths.arguments(path, text, key) }
@@ -68,14 +74,28 @@ add("script", function(pool, key, opts)
   local write = WRITE:gsub("%?", "'" .. key .. "'")
   return pool:script(("%s; SELECT 1; BEGIN; %s; COMMIT"):format(write, write), opts)
 end, { writes = 2, in_parts = true })
-add("transaction", function(pool, key, opts) return pool:transaction(writer(key), opts) end)
-add("a transaction that checks", function(pool, key, opts)
+
+-- Adds a call in both modes. `run` gets options with the mode.
+local function add_in_modes(add_call, name, run, call)
+  add_call(name, run, copy(call))
+  add_call("optimistic: " .. name, function(pool, subject, opts, ...)
+    opts = copy(opts)
+    opts.mode = "optimistic"
+    return run(pool, subject, opts, ...)
+  end, copy(call))
+end
+
+add_in_modes(add, "transaction",
+  function(pool, key, opts) return pool:transaction(writer(key), opts) end)
+add_in_modes(add, "a transaction that checks", function(pool, key, opts)
   return pool:transaction(function(conn)
     if conn:fetchval("SELECT 1 FROM log WHERE key = ?", key) then return nil, "taken" end
     writer(key)(conn)
   end, opts)
 end, { never_twice = true })
-add("once", function(pool, key) return pool:once(key, writer(key)) end, { never_twice = true })
+add_in_modes(add, "once", function(pool, key, opts)
+  return pool:once(key, writer(key), { mode = opts.mode })
+end, { never_twice = true })
 add("once with a list", function(pool, key) return pool:once(key, list_of(key)) end,
   { writes = 2, never_twice = true })
 
@@ -94,7 +114,8 @@ add("lock", lock, { may_repeat = true })
 add("lock:unlock", function(_, _, _, held) return held:unlock() end, { before = lock })
 add("lock:renew", function(_, _, _, held) return held:renew() end,
   { before = lock, may_repeat = true })
-add("lock:transaction", function(_, key, opts, held) return held:transaction(writer(key), opts) end,
+add_in_modes(add, "lock:transaction",
+  function(_, key, opts, held) return held:transaction(writer(key), opts) end,
   { before = lock, writes = 2 })
 
 -- ---- functions that react to results ----
@@ -136,18 +157,20 @@ local function add_reacting(name, run, call)
   add(name .. " that reacts", function(pool, key, _, held, reaction, is_strict)
     local function fn(conn) return reaction(conn, key) end
     local function wrap(object) return is_strict and strict.new(object) or object end
-    local ok, done, err = pcall(run, wrap(pool), fn, key, wrap(held))
+    local ok, done, err = pcall(run, wrap(pool), fn, {}, key, wrap(held))
     if ok then return done, err end
     return nil, is_strict and dqlite.error_behind(done) or "raised " .. tostring(done)
   end, call)
 end
 
-add_reacting("a transaction", function(db, fn) return db:transaction(fn) end, {})
-add_reacting("a transaction with on_error", function(db, fn)
-  return db:transaction(fn, { on_error = "commit" })
-end, {})
-add_reacting("once", function(db, fn, key) return db:once(key, fn) end, {})
-add_reacting("lock:transaction", function(_, fn, _, held) return held:transaction(fn) end,
+add_in_modes(add_reacting, "a transaction",
+  function(db, fn, opts) return db:transaction(fn, opts) end)
+add_in_modes(add_reacting, "a transaction with on_error", function(db, fn, opts)
+  return db:transaction(fn, { on_error = "commit", mode = opts.mode })
+end)
+add_in_modes(add_reacting, "once", function(db, fn, opts, key) return db:once(key, fn, opts) end)
+add_in_modes(add_reacting, "lock:transaction",
+  function(_, fn, opts, _, held) return held:transaction(fn, opts) end,
   { before = lock, writes = 2 })
 add_reacting("a migration",
   function(db, fn) return dqlite.migrate(db, { { name = "react", fn } }) end,

@@ -1,12 +1,14 @@
 --- Runs rounds of random lists through `atomic`, among other writers. It then resets the database,
 -- and lets the oracle repeat the lists in the order of their commits. A list that has committed
--- nothing must have the oracle's outcome at some point of its round. This also runs in nginx.
+-- nothing must have the oracle's outcome at some point of its round. One route instead runs each
+-- list as an optimistic function. This also runs in nginx.
 local database = require "dqlite.cluster.database"
 local difference = require "spec.support.ways".difference
 local atomic = require "dqlite.client.atomic"
 local dqlite = require "dqlite"
 local fallback = require "dqlite.client.atomic_fallback"
 local lists = require "spec.support.atomic.lists"
+local locking = require "spec.support.locking"
 local oracle = require "spec.support.atomic.oracle"
 local random = require "spec.support.random"
 local statements = require "spec.support.random_statements"
@@ -20,6 +22,7 @@ comparison.ROUTES = {
   { name = "a connection", width = 1 },
   { name = "a pool of one", width = 12, max_size = 1 },
   { name = "a pool of three", width = 12, max_size = 3 },
+  { name = "optimistic functions", width = 12, max_size = 2, is_optimistic = true },
 }
 
 -- ---- the database ----
@@ -89,12 +92,29 @@ local function add_other_writer(self, jobs, pool)
   end)
 end
 
+-- Returns as `atomic` does. What the function has seen in its last run must be what was committed.
+local function run_as_function(self, pool, call)
+  local failure
+  local results, err = pool:transaction(function(tx)
+    self.has_fallen_back[call.list], failure = locking.holds_lock(tx), nil
+    local results
+    results, failure = oracle.run_entries(tx, call)
+    return results, failure and "failed"
+  end, { mode = "optimistic" })
+  return results, not results and (failure or err) or nil
+end
+
+local function run_call(self, target, call)
+  if self.route.is_optimistic then return run_as_function(self, target, call) end
+  return target:atomic(call.list, call.options)
+end
+
 local function record_round(self, generator, target)
   local calls, jobs = {}, {}
   for i = 1, self.route.width do
     local call = generator:call()
     calls[i], jobs[i] = call, function()
-      call.outcome = oracle.outcome(call.list, target:atomic(call.list, call.options))
+      call.outcome = oracle.outcome(call.list, run_call(self, target, call))
     end
   end
   for _ = 1, 3 do
@@ -109,7 +129,7 @@ end
 
 local function record(self, target)
   local rounds, generator = {}, lists.new(self.random, { has_one_connection = self.route.width == 1,
-    lacks_returning = self.server.lacks_returning })
+    lacks_returning = self.server.lacks_returning, is_optimistic = self.route.is_optimistic })
   for i = 1, LISTS_PER_SEED / self.route.width do
     rounds[i] = record_round(self, generator, target)
     define_counters(target, rounds[i])
@@ -193,7 +213,7 @@ local function check_paths(self, rounds)
     for _, call in ipairs(round.calls) do
       if self.has_fallen_back[call.list] then
         fallbacks = fallbacks + 1
-      elseif call.outcome.results then
+      elseif call.outcome.results and (call.writes or not self.route.is_optimistic) then
         grouped = grouped + 1
       end
     end

@@ -124,6 +124,8 @@ local MIXED = weighted { { 16, any_statement }, { 7, from(READS) }, { 6, from(WR
   { 6, with_parameters }, { 2, insert_and_counter }, { 1, counter }, { 2, child_before_parent },
   { 1, from(ODD_READS) }, { 2, from(ODD_WRITES) } }
 local STYLES = weighted { { 1, READING }, { 2, PLAIN }, { 7, MIXED } }
+-- Most of MIXED would send a function to the lock.
+local OPTIMISTIC_STYLES = weighted { { 1, READING }, { 6, PLAIN }, { 3, MIXED } }
 
 -- ---- lists ----
 
@@ -154,10 +156,11 @@ Generator.__index = Generator
 
 --- Makes a generator.
 -- @tparam table random of spec.support.random
--- @tparam table traits `has_one_connection`, `lacks_returning`
+-- @tparam table traits `has_one_connection`, `lacks_returning`, `is_optimistic`
 function lists.new(random, traits)
   return setmetatable({ random = random, statements = statements.new(random), count = 0,
     has_one_connection = traits.has_one_connection, lacks_returning = traits.lacks_returning,
+    styles = traits.is_optimistic and OPTIMISTIC_STYLES or STYLES,
   }, Generator)
 end
 
@@ -165,7 +168,7 @@ end
 -- connection, a call that `writes` also adds its number to the table `applied`.
 function Generator:call()
   local random, list = self.random, {}
-  local parts = self.count < DEFERRED_LISTS and { from(DEFERRED) } or random:pick(STYLES)
+  local parts = self.count < DEFERRED_LISTS and { from(DEFERRED) } or random:pick(self.styles)
   self.count = self.count + 1
   for _ = 1, random:upto(5) do
     if parts ~= READING and random:chance(0.01) then add_bulk(self, list) end

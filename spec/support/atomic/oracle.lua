@@ -32,8 +32,8 @@ end
 local function run_entry(conn, entry, options)
   local method = returns_rows(entry[1]) and (options.arrays and "fetchall" or "fetch") or "execute"
   local params = entry.params or { n = entry.n, unpack(entry, 2) }
-  local result, err = conn[method](conn, entry[1], params,
-    dqlite.options(options.arrays and {} or options))
+  local opts = { next(options) and not options.arrays and dqlite.options(options) or nil }
+  local result, err = conn[method](conn, entry[1], params, unpack(opts))
   if result and entry.required and (result.rows_affected or #result) == 0 then
     return nil, { kind = NO_ROW.kind, name = NO_ROW.name }
   end
@@ -49,6 +49,9 @@ local function run_entries(conn, call)
   end
   return results
 end
+
+--- Runs a call's statements one by one, in a transaction that is open. Returns as `atomic` does.
+oracle.run_entries = run_entries
 
 local function commit_would_fail(conn)
   return assert(conn:fetchall "PRAGMA foreign_key_check")[1] ~= nil

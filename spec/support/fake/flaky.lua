@@ -4,7 +4,9 @@
 --    local server = flaky.new(world, { query_never = 0.1 })
 --
 -- `server.sessions` counts the live streams that have opened a database.
+local extensions = require "dqlite.core".extensions
 local fake = require "spec.support.fake"
+local guarded = require "spec.support.fake.guarded"
 local network = require "spec.support.fake.network"
 
 local flaky = {
@@ -15,6 +17,7 @@ local flaky = {
     "query_close", "query_failure", "query_never",
     "rollback_close", "rollback_failure", "rollback_never",
     "cut", -- at any later time
+    "conflict", -- a statement does not get the response that it expects
   },
   ADDRESS = fake.ADDRESS,
 }
@@ -38,7 +41,10 @@ local function fault_of(self, step)
   if self:happens(step .. "_never") then return NEVER, "never" end
 end
 
-local function fault(self, name, request)
+local CONFLICT = { fake.failure(extensions.CONSTRAINT_CHANGED, "injected") }
+
+local function fault(self, name, request, node)
+  if node.extra_params == 1 and self:happens "conflict" then return CONFLICT, "a failure" end
   if name == "LEADER" and self:happens("no_leader") then return NO_LEADER, "no leader" end
   if OPENING[name] then return fault_of(self, "open") end
   if not QUERIES[name] then return nil end
@@ -53,7 +59,7 @@ end
 
 local function answer(self, stream, handler, request)
   local name = request.name
-  local frames, what = fault(self, name, request)
+  local frames, what = fault(self, name, request, stream.source)
   if QUERIES[name] and request.sql ~= "ROLLBACK" then self.queries = self.queries + 1 end
   if self.world.tracing and name ~= "HANDSHAKE" then
     self.world:note(("%d: %s %s%s"):format(stream.number, name, request.sql or request.stmt or "",
@@ -74,6 +80,7 @@ local CLUSTER = { fake.frame("SERVERS", {
 -- Makes a node with faults in front of its answers.
 local function new_node(self, stream)
   local node = fake.server()
+  if self.runs_trials then guarded(node, true) end
   local answers = node.answers
   if self.names_itself then answers.CLUSTER = CLUSTER end
   node.answers = setmetatable({}, { __index = function(_, name)
@@ -90,6 +97,7 @@ function flaky.new(world, rates)
   local self = network.new(world, rates)
   self.ADDRESS = fake.ADDRESS
   self.names_itself = true -- whether it answers CLUSTER with itself
+  self.runs_trials = false -- whether its nodes are guarded, and allow optimistic transactions
   self.sessions = 0
   self.applied = {} -- SQL text -> how often it arrived and was not refused
   self.queries = 0 -- number of queries other than ROLLBACK

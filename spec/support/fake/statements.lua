@@ -182,7 +182,7 @@ end
 
 local function check_params(self, request)
   local given = request.params and request.params.n or 0
-  local wanted = text_of.count_params(request.text)
+  local wanted = text_of.count_params(request.text) + (self.extra_params or 0)
   if request.schema == 1 and self.version == "1.11.1" then
     return "parameters of schema 1 before 1.12"
   end

@@ -1,6 +1,7 @@
 --- Forty callers run random cells of the matrix through one small pool. Each has its own tables,
 -- which it keeps extending, and its own rows in a common one. As soon as a call waits, the others
--- overwrite its argument tables. Every caller must get what it gets when it runs alone.
+-- overwrite its argument tables. Every caller must get what it gets when it runs alone, with all
+-- transactions under the lock.
 local cells = require "spec.support.matrix.cells"
 local dqlite = require "dqlite"
 local paths = require "spec.support.paths"
@@ -39,7 +40,8 @@ end
 
 local ROUTE = { pooled = true, calls = { { name = "atomic", counts = true },
   { name = "once", counts = true, no_options = true, pooled = true }, unpack(ways.CALLS) } }
-local CONTEXTS = { {}, {}, { is_cached = true }, { ending = "COMMIT" } }
+local CONTEXTS = { {}, {}, { is_cached = true }, { ending = "COMMIT" },
+  { ending = "COMMIT", mode = "optimistic" } }
 
 local function own_tables(text, me)
   return (text:gsub("%f[%w_]t%f[^%w_]", "t_" .. me):gsub("%f[%w_]child%f[^%w_]", "child_" .. me))
@@ -51,7 +53,7 @@ local function random_step(generator)
   local cell = list[1] and generator:pick(list)
   if not cell or cell.call.pooled and context.ending then return random_step(generator) end
   return { sql = statement[1], params = statement[1 + generator:upto(2)] or statement[2] or {},
-    call = cell.call, option = cell.option, in_transaction = context.ending,
+    call = cell.call, option = cell.option, in_transaction = context.ending, mode = context.mode,
     is_cached = context.is_cached and statement.class == "read" }
 end
 
@@ -120,9 +122,11 @@ local function run_steps(run, me)
     local name = ("%d.%d %s by %s"):format(me, i, step.sql, step.call.name)
     local function use(target)
       outcomes[i] = { name = name, send(run, target, step.call, arguments_of(step, me, name)) }
+      return outcomes[i] -- so that LuaJIT gets a table for the result of an optimistic write
     end
     if step.in_transaction then
-      assert(pool:transaction(use, { on_error = "commit" }))
+      local mode = run.has_modes and step.mode or nil
+      assert(pool:transaction(use, { on_error = "commit", mode = mode }))
     else
       use(pool)
     end
@@ -150,7 +154,8 @@ local function outcomes_of(server, given, seed, run_all)
   for _, each in ipairs { server.options, given } do
     for name, value in pairs(each) do opts[name] = value end
   end
-  local run = { pool = assert(dqlite.create_pool(server.address, opts)), seed = seed, latest = {} }
+  local run = { pool = assert(dqlite.create_pool(server.address, opts)), seed = seed, latest = {},
+    has_modes = run_all == server.run_all }
   reset(run.pool)
   for me = 1, CALLERS do
     jobs[me] = function() outcomes[me] = run_steps(run, me) end

@@ -154,8 +154,7 @@ local function expect_atomic(step, sqlite)
   return expected
 end
 
-local function send(route, target, step)
-  local ok, result, err = pcall(route.send, target, step)
+local function outcome_of(step, ok, result, err)
   if not ok then result, err = nil, result end
   err = err and (dqlite.error_behind(err) or err)
   if result and step.call.name == "query" then
@@ -174,10 +173,21 @@ local function is_refused(cell, step, message)
   return false
 end
 
-local function run_steps(cell, target, sqlite)
-  for number, step in ipairs(steps_of(cell)) do
+-- The results are examined later, since an optimistic function may run again, and looking at the
+-- result of a write changes how it runs.
+local function run_steps(cell, target)
+  local steps = steps_of(cell)
+  for number, step in ipairs(steps) do
     step.number = number
-    local found = send(cell.route, target, step)
+    step.ok, step.result, step.err = pcall(cell.route.send, target, step)
+  end
+  return steps
+end
+
+local function compare_steps(cell, steps, sqlite)
+  for number, step in ipairs(steps) do
+    local found = outcome_of(step, step.ok, step.result, step.err)
+    cell.has_failed = cell.has_failed or found.err ~= nil
     if not (found.err and is_refused(cell, step, found.err)) then
       local is_atomic = step.call.undoes or step.call.name == "atomic"
       local expected = (is_atomic and expect_atomic or expect)(step, sqlite)
@@ -211,20 +221,22 @@ end
 
 local initial
 
---- Runs a cell on a database with the initial contents.
+--- Runs a cell on a database with the initial contents. Sets its `has_failed` if a statement fails.
 -- @tparam table cell
 -- @param target what its route has opened
 -- @tparam table observer another connection to the database
 -- @treturn string|nil how the results or the data differ from those of plain SQLite
 -- @treturn boolean true if the data has changed
 function cells.check(cell, target, observer)
-  local sqlite, ending, difference = oracle.open(), cell.context.ending, "nothing was run"
+  local sqlite, ending, steps = oracle.open(), cell.context.ending, nil
   initial = initial or contents(sqlite)
   cell.is_guarded = state_of(observer).core:is_guarded()
-  if ending then assert(sqlite:fetchall "BEGIN") end
   local ok, err = pcall(cell.route.enter, target, cell.context, function(inner)
-    difference = run_steps(cell, inner, sqlite)
+    steps = run_steps(cell, inner)
+    return steps -- so that LuaJIT gets tables for the results of optimistic writes
   end)
+  if ending then assert(sqlite:fetchall "BEGIN") end
+  local difference = not steps and "nothing was run" or compare_steps(cell, steps, sqlite)
   if ending then assert(sqlite:fetchall(ending)) end
   local expected, found = contents(sqlite), contents(observer)
   sqlite:close()

@@ -145,6 +145,19 @@ local function transaction(self)
   end)
 end
 
+local OPTIMISTIC_USES = { uses[1], uses[1], uses[2], uses[2], sleep,
+  function(_, tx) tx:ping() end } -- which needs the lock
+
+-- The optimistic transaction takes no slot of its own.
+local function optimistic(self)
+  call(self, "optimistic transaction", self.timeout, self.pool.transaction, self.pool, function(tx)
+    for _ = 1, self.random:upto(3) do self.random:pick(OPTIMISTIC_USES)(self, tx) end
+    if self.random:chance(self.rates.raise) then error(INJECTED, 0) end
+    if self.random:chance(self.rates.vanish) then vanish(self) end
+    return true
+  end, { mode = "optimistic" })
+end
+
 local SHORTCUTS = {
   { "fetchval", "SELECT 1" },
   { "fetch", "SELECT 1" },
@@ -180,7 +193,7 @@ local function close_pool(self)
 end
 
 local acts = { acquire_and_release, acquire_and_release, with, transaction, shortcut, shortcut,
-  write, write, leak, close_pool }
+  write, write, leak, close_pool, optimistic, optimistic }
 
 --- The actor is gone, and leaves its connection to the collector.
 function Actor:vanished(how)
@@ -485,6 +498,7 @@ local function new(seed, tracing)
   world.loop.has_io_threads = random:chance(0.5) -- then reads and writes share connections
   local server = flaky.new(world, draw_rates(random, flaky.FAULTS))
   server.names_itself = random:chance(0.5)
+  server.runs_trials = world.loop.has_io_threads and random:chance(0.7)
   local self = setmetatable({
     world = world,
     server = server,

@@ -237,7 +237,8 @@ local function stepped(self)
   self.was_locked = is_locked(pool) or self.was_locked and stats.waiting > 0
   check_connecting(self, stats)
   check_queue(self, stats)
-  if not pool:is_open() then check_closed(self, stats) end
+  local is_finishing = pool.optimistic and not pool.slots.closed -- close waits for its functions
+  if not (pool:is_open() or is_finishing) then check_closed(self, stats) end
 end
 
 --- Makes a watcher and connects it to the world. Call `attach` once there is a pool.
