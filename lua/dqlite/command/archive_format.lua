@@ -24,7 +24,7 @@ local ENOENT = 2
 --- All times are in milliseconds. The fields after `is_base` come from the file.
 ---@class dqlite.command.Point
 ---@field path string
----@field name string? nil for the idle point
+---@field name string?
 ---@field is_base boolean?
 ---@field version number?
 ---@field cluster string

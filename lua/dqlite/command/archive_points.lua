@@ -96,13 +96,13 @@ end
 
 -- ---- points ----
 
---- Returns the point without pages that says until when `last`, the newest one, has been current.
+--- Reads the idle point, which says until when the newest file has been current. Call it before
+-- listing the files, since the archiver removes it after adding one.
 ---@param dir string
----@param last dqlite.command.Point
----@return dqlite.command.Point?
-function archive_points.read_idle(dir, last)
-  local ok, idle = pcall(archive_format.read, { path = dir .. "/" .. archive_points.IDLE })
-  return ok and idle.previous == last.name and idle or nil
+---@return fun(newest: dqlite.command.Point?): dqlite.command.Point? returns it if it follows that
+function archive_points.read_idle(dir)
+  local ok, idle = pcall(archive_format.read, point_named(dir, archive_points.IDLE))
+  return function(newest) return ok and newest and idle.previous == newest.name and idle or nil end
 end
 
 --- Follows the names of the previous points, so that none can be left out.
@@ -153,7 +153,7 @@ local function find_objection(point, after, time)
     return ("the archive ends at %s. Specify that time or 'latest', or wait for the archiver")
       :format(times.format((after or point).time))
   end
-  local limit = covered_until(point, archive_format.read(after))
+  local limit = covered_until(point, after.previous and after or archive_format.read(after))
   if time <= limit then return nil end
   return find_missing(point, after) or ("nothing was archived between %s and %s. Specify one of"
     .. " these times"):format(times.format(limit), times.format(after.time))
@@ -166,12 +166,14 @@ end
 ---@return number current_at the latest time, up to the given one, at which that state was current
 function archive_points.find(dir, time)
   archive_points.cluster_of(dir)
+  local idle_after = archive_points.read_idle(dir)
   local point, after = find_neighbors(dir, time)
   expect(point or after, dir .. " contains no archive")
-  after = after or archive_points.read_idle(dir, point)
+  after = after or idle_after(point)
   local objection = find_objection(point, after, time)
   if objection then error(("cannot restore %s: %s"):format(times.describe(time), objection), 0) end
   local is_continued = after and after.previous == point.name
+  ---@cast point -nil
   return archive_points.trace(point), math.min(is_continued and after.since or point.time, time)
 end
 

@@ -79,6 +79,7 @@ end
 ---@return dqlite.command.Survey
 function archive_reader.survey(context, dir, is_thorough)
   archive_points.cluster_of(dir)
+  local idle_after = archive_points.read_idle(dir)
   local survey, chains = { ranges = {}, faults = {} }, archive_points.chains(dir)
   for i, chain in ipairs(chains) do
     if is_thorough then
@@ -89,7 +90,7 @@ function archive_reader.survey(context, dir, is_thorough)
       archive_points.survey(survey, chain)
     end
   end
-  local idle = survey.range and archive_points.read_idle(dir, survey.last)
+  local idle = survey.range and idle_after(survey.last)
   if idle then survey.range.to = idle.time end
   context:progress()
   return survey

@@ -73,7 +73,7 @@ function archive_writer.new(settings)
   local chains = archive_points.chains(settings.dir)
   local points = chains[1] and archive_points.list(chains[#chains]) or {}
   local last = points[#points]
-  local idle = last and archive_points.read_idle(settings.dir, last)
+  local idle = archive_points.read_idle(settings.dir)(last)
   if last then pcall(archive_format.read, last) end
   return setmetatable({ settings = settings, last = last, current = idle or last, is_bad = {},
     cache = archive_cache.new(settings.staging .. "/image"),

@@ -112,6 +112,15 @@ describe("an archive", function()
     assert.same({ "0-100 200-200", "old" }, { list(), (restore(100)) })
   end)
 
+  it("keeps its idle time for a reader while the archiver adds a point", function()
+    store(0, "old")
+    store(100)
+    local context = { progress = function(_, label)
+      if label and writer.last.is_base then store(110, "new") end
+    end }
+    assert.equal(START + 100000, archive_reader.survey(context, dir, true).ranges[1].to)
+  end)
+
   it("gets a point for its copies after five idle minutes", function()
     store(0, "old")
     clock.shift(301)
