@@ -86,6 +86,7 @@ end
 
 --- Commits a new mark. A value is never tried twice, since a failed attempt may remain in the log
 -- of a deposed leader. The clock is read last: other databases can commit until the mark does.
+-- A mark that is dated long after that would pass off an old state as a recent one.
 ---@param tail dqlite.node.Tail
 ---@return dqlite.node.Mark?
 ---@return dqlite.command.Trouble?
@@ -94,8 +95,13 @@ function Marks:write(tail)
   local trouble = not is_reused and connect(self, tail)
   if trouble then return nil, trouble end
   local mark = { value = write_probe.new_marker(), snapshot_index = tail:snapshot_index() }
+  local sent = core.now()
   local done, err = write_probe.set_marker(self.conn, mark.value)
-  if done then return date(self, mark) end
+  if done then
+    date(self, mark)
+    if core.now() - sent <= TIMEOUT_SECONDS then return mark end
+    return nil, { message = "the archiver was paused, so it cannot tell when its mark committed" }
+  end
   self.conn:close()
   self.conn = nil
   if is_reused then return self:write(tail) end -- the leader may have changed
