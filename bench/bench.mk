@@ -1,7 +1,7 @@
 # Benchmarks. The Makefile includes this file.
 
 .PHONY: bench bench-failover bench-nginx bench-size bench-writes bench-instructions
-.PHONY: bench-mixed bench-wide bench-lock-waiters bench-record bench-charts
+.PHONY: bench-mixed bench-wide bench-lock-waiters bench-archive bench-record bench-charts
 lua54 := eval "$$($(MAKE) -s env LUA=lua5.4)" && lua5.4
 
 ## make bench              compare this client with C and Go; BENCH=--help lists the options
@@ -50,6 +50,10 @@ bench-lock-waiters: built
 bench-wide: built $(addprefix $(BUILD)/bench/,cpu_time.so delay reroute.so)
 	@$(SETUP) test all bench
 	@$(lua54) bench/wide/run.lua --build $(BUILD) $(BENCH)
+
+## make bench-archive      measure the archiver's memory and CPU time, and what it costs writers
+bench-archive: built
+	@$(lua54) bench/archive.lua --build $(BUILD) $(BENCH)
 
 ## make bench-charts       redraw the charts in docs/images/ from the recorded results
 bench-charts: built
