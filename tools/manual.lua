@@ -7,13 +7,16 @@ local ENDING = [[
 .SH FILES
 .TP
 .I /etc/default/dqlite
-Settings for dqlite.service and dqlite\-backup.service.
+Settings for dqlite.service, dqlite\-backup.service and dqlite\-archive.service.
 .TP
 .I /var/lib/dqlite
 Data directory of the node that dqlite.service runs.
 .TP
 .I /var/backups/dqlite
 Backups created by dqlite\-backup.timer.
+.TP
+.I /var/backups/dqlite\-archive
+The archive of dqlite\-archive.service.
 .SH SEE ALSO
 The handbook in
 .IR /usr/share/doc/lua\-dqlite/docs .]]
