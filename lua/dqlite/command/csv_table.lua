@@ -12,6 +12,7 @@ local setmetatable, quote_name = setmetatable, dqlite.quote_name
 ---@class dqlite.command.CSVTable
 ---@field conn dqlite.Connection
 ---@field name string
+---@field keys_are_off? boolean the last batch has turned off the foreign keys of `conn`
 ---@field columns dqlite.command.ColumnInfo[]
 local Table = {}
 Table.__index = Table
@@ -83,7 +84,7 @@ local NO_PARENT = "%s: column %s: '%s' is not in table %s by the end of this bat
 ---@param err dqlite.Error
 ---@return dqlite.Error
 local function locate(self, names, rows, err)
-  local position_of, found = {}, {}
+  local position_of, found = {}, { index = false }
   for i, name in ipairs(names) do position_of[name:lower()] = i end
   for _, key in ipairs(foreign_keys(self)) do
     local positions, shown = {}, {}
@@ -100,10 +101,40 @@ end
 
 -- ---- inserting ----
 
----@param err dqlite.Error?
+---@param self dqlite.command.CSVTable
 ---@return boolean
-local function is_missing_parent(err)
-  return err ~= nil and err.name == "SQLITE_CONSTRAINT_FOREIGNKEY"
+local function has_orphans(self)
+  local row, err = self.conn:fetchone("PRAGMA foreign_key_check(" .. quote_name(self.name) .. ")")
+  if err then error(err, 0) end
+  return row ~= nil
+end
+
+local SIDE_EFFECTS_SQL = "SELECT count(*) FROM sqlite_schema WHERE tbl_name = ? COLLATE NOCASE"
+  .. " AND (type = 'trigger' OR sql LIKE '%conflict%')"
+
+-- Inserts rows that have violated a foreign key, and checks the keys at the end. While a deferred
+-- violation is open, SQLite scans the table for each new row, unless the referring column has an
+-- index. So the keys are turned off instead if one check of this table finds all new violations.
+---@param self dqlite.command.CSVTable
+---@param text string
+---@param names string[]
+---@param rows any[][]
+---@param violation dqlite.Error
+---@return dqlite.Error?
+local function insert_then_check(self, text, names, rows, violation)
+  local conn = self.conn
+  self.keys_are_off = assert(conn:fetchval(SIDE_EFFECTS_SQL, { self.name })) == 0
+    and not has_orphans(self)
+  if self.keys_are_off then assert(conn:execute "PRAGMA foreign_keys = OFF") end
+  local _, err = conn:transaction(function()
+    assert(conn:execute "PRAGMA defer_foreign_keys = ON")
+    local done, failed = conn:executemany(text, rows)
+    if not done or not has_orphans(self) then return done, failed end
+    failed = locate(self, names, rows, violation)
+    if self.keys_are_off or failed.index then return nil, failed end
+    return done -- COMMIT decides
+  end)
+  return err
 end
 
 --- Inserts rows in one transaction. A row may refer to a later one.
@@ -111,25 +142,15 @@ end
 ---@param rows any[][]
 ---@return dqlite.Error? err with `index` if a particular row is at fault
 function Table:insert(names, rows)
-  local conn, quoted = self.conn, {}
+  if self.keys_are_off then assert(self.conn:execute "PRAGMA foreign_keys = ON") end
+  self.keys_are_off = false
+  local quoted = {}
   for i, name in ipairs(names) do quoted[i] = quote_name(name) end
   local text = ("INSERT INTO %s (%s) VALUES (%s)"):format(quote_name(self.name),
     table.concat(quoted, ", "), ("?, "):rep(#names):sub(1, -3))
-  local _, err = conn:executemany(text, rows)
-  if not is_missing_parent(err) then return err end
-  local function insert_deferred()
-    local done, failed = conn:execute "PRAGMA defer_foreign_keys = ON"
-    if not done then return nil, failed end
-    return conn:executemany(text, rows)
-  end
-  _, err = conn:transaction(insert_deferred)
-  if not is_missing_parent(err) then return err end
-  -- The failure of a COMMIT names no row, so look for it in a transaction that is rolled back.
-  conn:transaction(function()
-    if insert_deferred() then err = locate(self, names, rows, assert(err)) end
-    return nil, err
-  end)
-  return err
+  local _, err = self.conn:executemany(text, rows)
+  if not err or err.name ~= "SQLITE_CONSTRAINT_FOREIGNKEY" then return err end
+  return insert_then_check(self, text, names, rows, err)
 end
 
 --- Reads the columns of a table or a view. Raises a message if there is none.

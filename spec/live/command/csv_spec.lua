@@ -11,7 +11,7 @@ local TABLES, SEED = scale.count(20), tonumber(os.getenv "SEED" or 1)
 local place, shell, conn
 
 local function import(schema, text, options)
-  assert(conn:script("DROP TABLE IF EXISTS t; " .. schema))
+  assert(conn:script("PRAGMA foreign_keys = OFF; DROP TABLE IF EXISTS t; " .. schema))
   scratch.write(place.path .. "/f.csv", text)
   return shell("luadqlite sql shop --insert-into t f.csv " .. (options or ""))
 end
@@ -111,12 +111,36 @@ describe("--insert-into", function()
       import(STAFF:format "DEFAULT 'x'", "name\na\nb\n"))
   end)
 
+  it("checks the keys of a large batch at once, and those of the next batch too", function()
+    local lines = { "name,boss" }
+    for i = 1, 30000 do lines[i + 1] = ("n%d,n30000"):format(i) end
+    lines[#lines + 1] = ("x"):rep(3e6) .. ",\nlast,nobody"
+    assert.matches("line 30003: .*'nobody'.* so far: 30001,",
+      import(STAFF:format "", table.concat(lines, "\n")))
+  end)
+
+  it("checks the keys that a trigger affects, and accepts older violations", function()
+    local schema = STAFF:format "" .. [[; CREATE TABLE IF NOT EXISTS log (name REFERENCES t);
+      CREATE TRIGGER note AFTER INSERT ON t BEGIN INSERT INTO log VALUES (nullif(new.name, 'a')
+        || '!'); END]]
+    assert.matches("FOREIGN KEY.* so far: 0", import(schema, "name,boss\na,b\nb,\n"))
+    assert.equal("2 rows inserted\n", import("DROP TABLE log;" .. STAFF:format ""
+      .. "; INSERT INTO t VALUES ('x', 'y')", "name,boss\na,b\nb,\n"))
+  end)
+
   it("stores numbers exactly, and dates that SQLite understands", function()
     assert.equal("2 rows inserted\n", import("CREATE TABLE t (n INTEGER, r REAL, d DATETIME)",
       "n;r;d\n9.007.199.254.740.993;1e20;2026-01-05 00:30:00+01\n123456789012345679;Inf;5.1.2026\n",
       "--dates dmy --decimal comma"))
     assert.equal("9007199254740993 2026-01-04 23:30:00 123456789012345679 2026-01-05 00:00:00",
       select_all "SELECT quote(n) || ' ' || datetime(d) FROM t WHERE r IN (1e20, 9e999)")
+  end)
+
+  it("refuses a marker only in a key that SQLite would fill in", function()
+    assert.matches("line 2: column a: 'NA' is not a key",
+      import("CREATE TABLE t (a INTEGER PRIMARY KEY, b)", "a,b\nNA,1\n"))
+    assert.equal("1 row inserted\n",
+      import("CREATE TABLE t (a INTEGER, b, PRIMARY KEY (a, b))", "a,b\nNA,1\n"))
   end)
 
   it("fills strict tables, views with a trigger, and virtual tables", function()
