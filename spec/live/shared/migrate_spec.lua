@@ -41,6 +41,15 @@ describe("dqlite.migrate", function()
 
   local function named(fn, name) return { name = name or "step", fn } end
 
+  it("replaces the connection that has applied a migration, and no other", function()
+    local list = { "CREATE TABLE a (n); INSERT INTO a VALUES (1)" }
+    assert.equal(1, dqlite.migrate(pool, list))
+    assert.equal(0, pool:stats().size)
+    assert.equal(1, pool:fetchval "SELECT n FROM a")
+    assert.equal(1, dqlite.migrate(pool, list))
+    assert.equal(1, pool:stats().size)
+  end)
+
   it("applies what is missing, in order", function()
     local list = {}
     assert.equal(0, dqlite.migrate(pool, list))
