@@ -8,7 +8,7 @@
 ---@field per string the unit of work
 ---@field count integer units in one measurement
 ---@field ours bench.wide.Side
----@field peers table<string, bench.wide.Side>
+---@field peers table<string, bench.wide.Side?>
 ---@field sqlite? bench.wide.Side a local SQLite, which is shown but does not count as a peer
 ---@field measures? "elapsed"|"kB" instead of CPU time; for "kB", the sides return the figure
 ---@field node? fun(): bench.wide.Server our server, if it is not the usual node
@@ -35,7 +35,7 @@ function use.lazy(fn)
 end
 
 --- Returns a side that calls `fn` for each unit. It must return a true value.
----@param fn fun(conn: any, i: integer, server: any): any, any
+---@param fn fun(conn: any, i: integer, server: any): any, ...
 ---@return bench.wide.Side
 function use.each(fn)
   return function(conn, count, server)

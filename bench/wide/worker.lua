@@ -8,6 +8,7 @@ local tree, build = ...
 package.cpath = build .. "/bench/?.so;" .. package.cpath
 local measure = require "bench.wide.meter"
 
+---@type table<string, bench.wide.Use>
 local uses = {}
 for _, use in ipairs(catalog) do uses[use.title] = use end
 

@@ -4,7 +4,7 @@ local dqlite = require "dqlite"
 local use = require "bench.wide.use"
 
 local MIGRATIONS = data.list(100, function(i)
-  return ("CREATE TABLE t# " .. data.ITEM .. "; CREATE INDEX by_name_# ON t# (name)"):gsub("#", i)
+  return ("CREATE TABLE t%d %s; CREATE INDEX by_name_%d ON t%d (name)"):format(i, data.ITEM, i, i)
 end)
 
 local databases = 0
