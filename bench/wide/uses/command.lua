@@ -83,6 +83,8 @@ return {
   { title = "luadqlite sql, one query", per = "call", count = 5,
     ours = use.each(luadqlite "sql shop 'SELECT 1'"),
     peers = { psql = use.each(psql "-c 'SELECT 1'") }, sqlite = use.each(sqlite3 "'SELECT 1'") },
+  { title = "luadqlite statements", per = "call", count = 5, is_extra = true,
+    ours = use.each(luadqlite "statements"), peers = {} },
   export("CSV", "csv", [[-c '\copy items TO output CSV HEADER']], "-csv -header"),
   export("JSON", "json", "-At -c 'SELECT row_to_json(items) FROM items' >output", "-json"),
   export("a table", "table", "-c " .. ALL, "-column"),

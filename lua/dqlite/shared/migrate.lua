@@ -309,7 +309,6 @@ local function apply_pending(job, settings)
   if not history then return nil, err end
   local is_sound, conflict = migrations.check(history, settings)
   if not is_sound then return nil, conflict end
-  local has_work = history:pending()[1] ~= nil
   if history.needs_baseline then history, err = new_step(job):run(begin_history) end
   if not history then return nil, err end
   local step
@@ -323,7 +322,7 @@ local function apply_pending(job, settings)
     job.pool:with(function(conn) try_to_save_names(conn, job) end)
   end
   -- Large migrations slow down a connection (docs/internals/server-hazards.md, Internals).
-  if has_work then job.pool:drop_idle() end
+  if step then job.pool:drop_idle() end
   return history
 end
 
