@@ -31,7 +31,7 @@ local CONFLICT, LOCK = setmetatable({}, Verdict), setmetatable({}, Verdict)
 --- An attempt is reused, for the next run of its function and then for other transactions.
 ---@class dqlite.pool.Attempt: dqlite.client.TrialPlan
 ---@field manager dqlite.pool.Optimistic
----@field call table that of the whole transaction, from dqlite.pool.call_record
+---@field plan table that of the whole transaction, see pool_calls.transact
 ---@field settings table with what is left of `busy_timeout`
 ---@field owner thread
 ---@field request table|false its ngx.ctx
@@ -53,6 +53,16 @@ function Attempt.new(manager)
   return setmetatable({ manager = manager, infos = {}, params = {}, expected = {}, answers = {},
     bodies = {}, lazy_results = {}, texts = {}, can_group = true,
     enqueue = trial.enqueue, receive = trial.receive, run_refused = trial.refuse }, Attempt)
+end
+
+--- Takes on a transaction, or what is left of its `busy_timeout`.
+---@param plan table
+function Attempt:use_plan(plan)
+  local settings = self.manager.pool.settings
+  if plan.busy_timeout or plan.timeout > settings.timeout then
+    settings = setmetatable({ timeout = plan.timeout, busy_timeout = plan.busy_timeout }, settings)
+  end
+  self.plan, self.settings = plan, settings
 end
 
 --- Returns the attempt of a function's connection, until that function ends.
@@ -126,8 +136,8 @@ end
 local function note_wait(self, seconds)
   local left = self.settings.busy_timeout
   if seconds < MIN_WAIT_SECONDS and seconds < left / 2 then return end
-  self.settings = setmetatable({ busy_timeout = math.max(left - seconds, 0) },
-    { __index = self.settings })
+  self.plan.busy_timeout = math.max(left - seconds, 0)
+  self:use_plan(self.plan)
 end
 
 -- Sets the verdict. The pool has already retried what was certainly not applied.
@@ -228,7 +238,7 @@ local function conclude(self, ok, ...)
   if ok and self.writes and not errors.is_failure(...) then return send(self, 0) end
   local is_settled = ok and self.confirmed == #self.infos
     and self.settings.consistency ~= "linearizable"
-  local is_late = ok and self.manager.pool.loop.now() >= self.call.deadline
+  local is_late = ok and self.manager.pool.loop.now() >= self.plan.began + self.plan.timeout
   if self.writes and not is_settled or is_late then self.verdict = LOCK end
 end
 
