@@ -173,7 +173,8 @@ function methods:in_transaction() return Attempt.of(self) ~= false end
 
 function Tx.give_up(tx) enter(tx):stop() end
 
-Tx.__tostring, Tx.__newindex = Tx.give_up, Tx.give_up
+Tx.__newindex = Tx.give_up
+Tx.__tostring = function(tx) return Attempt.of(tx) and Tx.give_up(tx) or Tx.__name end
 Tx.__index = function(tx, name) return methods[name] or Tx.give_up(tx) end
 
 -- Only the field that the function reads must stay the same.

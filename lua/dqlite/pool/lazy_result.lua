@@ -88,10 +88,10 @@ local function unwrap_all(value, ...)
 end
 
 --- Replaces the proxies among the values that a function has returned or stored in its upvalues.
----@param fn function
+---@param fn function|false false if it has made no write
 ---@return any ... the values, of which there must be at least one
 function lazy.unwrap(fn, ...)
-  if not Proxy then return ... end
+  if not (Proxy and fn) then return ... end
   unwrap_upvalues(fn, 1, MAX_DEPTH)
   return unwrap_all(...)
 end

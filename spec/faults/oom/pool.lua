@@ -2,6 +2,7 @@
 local calls = require "spec.faults.oom.calls"
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
+local guarded = require "spec.support.fake.guarded"
 local metrics = require "dqlite.pool.metrics"
 local exactly_once = require "dqlite.shared.exactly_once"
 
@@ -10,9 +11,10 @@ local scenario = calls.scenario
 local INSERT = "INSERT INTO t VALUES (?)"
 
 -- Makes a pool with one idle connection.
-local function opener(opts)
+local function opener(opts, runs_trials)
   return function()
     local server = calls.server {}
+    if runs_trials then guarded(server, true) end
     local settings = { loop = server.loop, timeout = 0.05, max_size = 1 }
     for name, value in pairs(opts or {}) do settings[name] = value end
     return assert(dqlite.create_pool(server.address, settings)), server
@@ -53,6 +55,17 @@ local function insert(conn)
   return done.rows_affected
 end
 
+local function optimistic(name, fn, want)
+  return scenario(name, opener(nil, true), function(pool)
+    local value, err = pool:transaction(fn, { mode = "optimistic" })
+    if not value then return nil, err end
+    return value
+  end, want, function(ok, pool, server)
+    if ok and server.flagged == 0 then return "there was no trial" end
+    return after(ok, pool, server)
+  end)
+end
+
 local quiet_report = function() end
 
 return {
@@ -91,6 +104,12 @@ return {
   pools("pool:transaction: an error answered", function(pool)
     return pool:transaction(function() return nil, "no" end)
   end, calls.gives(nil, "no")),
+  optimistic("an optimistic transaction", function(tx)
+    return tx:fetchval "SELECT alive" + insert(tx)
+  end, { 8 }),
+  optimistic("an optimistic transaction that takes the lock", function(tx)
+    return tx:fetchval "SELECT alive" + tx:transaction(insert)
+  end, { 8 }),
   pools("dict", function(pool) return pool:dict "d":add("key", 1) end, { true, nil, false, n = 3 }),
   pools("lock", function(pool)
     local lock, err = pool:lock("name", { timeout = 0 })
