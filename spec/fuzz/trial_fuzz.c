@@ -16,6 +16,7 @@
 #include "node/sql/loadable.h"
 #include "node/sql/schema.h"
 #include "node/sql/statement.h"
+#include "node/sql/totals.h"
 #include "support/make.h"
 
 #define SCHEMA                                                                \
@@ -53,6 +54,9 @@ void dqn_set_counts(struct dqn_client *client, struct dqn_counts counts) {}
 void dqn_enforce_limits(struct dqn_client *client) {}
 void dqn_note_interruption(struct dqn_client *client) {}
 void dqn_refresh_schema(sqlite3 *db) {}
+void dqn_start_meter(struct dqn_meter *meter, sqlite3_stmt *stmt) {}
+void dqn_stop_meter(struct dqn_meter *meter, sqlite3_stmt *stmt) {}
+void dqn_charge(const struct dqn_client *client, const char *sql, const struct dqn_cost *cost) {}
 void dqn_reset_transaction(struct dqn_client *client) {}
 
 /* Nothing is sent to the client. */
