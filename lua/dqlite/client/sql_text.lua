@@ -9,7 +9,7 @@ local ipairs, math = ipairs, math
 local sql_text = {}
 
 local COMPRESSED = "this is a compressed file, not SQL: unpack it first, as with %s"
-local UTF16 = "the text is UTF-16: save it as UTF-8, or convert it with iconv -f %s -t UTF-8"
+local WIDE = "the text is %s: save it as UTF-8, or convert it with iconv -f %s -t UTF-8"
 
 -- How other kinds of files begin.
 local FORMATS = {
@@ -19,10 +19,11 @@ local FORMATS = {
   { "^\2537zXZ", COMPRESSED:format "unxz" },
   { "^%(\181/\253", COMPRESSED:format "unzstd" },
   { "^SQLite format 3%z", "this is a database, not SQL: load it with `luadqlite restore`" },
-  { "^\255\254", UTF16:format "UTF-16" },
-  { "^\254\255", UTF16:format "UTF-16" },
-  { "^%Z%z%Z%z", UTF16:format "UTF-16LE" },
-  { "^%z%Z%z%Z", UTF16:format "UTF-16BE" },
+  { "^\255\254%z%z", WIDE:format("UTF-32", "UTF-32") },
+  { "^\255\254", WIDE:format("UTF-16", "UTF-16") },
+  { "^\254\255", WIDE:format("UTF-16", "UTF-16") },
+  { "^%Z%z%Z%z", WIDE:format("UTF-16", "UTF-16LE") },
+  { "^%z%Z%z%Z", WIDE:format("UTF-16", "UTF-16BE") },
 }
 
 local NUL = "the text contains a NUL byte, so it is damaged or not SQL"

@@ -28,6 +28,7 @@ local REFUSED = {
   ["a NUL after a statement"] = { TABLE .. "\0" .. ROW, "NUL" },
   ["UTF-16"] = { "\255\254" .. TABLE:gsub(".", "%0\0"), "UTF-16" },
   ["UTF-16 without a mark"] = { TABLE:gsub(".", "\0%0") .. "", "-f UTF-16BE" },
+  ["UTF-32"] = { "\255\254\0\0" .. TABLE:gsub(".", "%0\0\0\0"), "-f UTF-32" },
   ["gzip"] = { "\31\139\8\0a;b;c", "gunzip" },
   ["a database"] = { "SQLite format 3\0\16", "luadqlite restore" },
   ["Windows-1252"] = { TABLE .. "INSERT INTO t\nVALUES ('K\246ln');",
