@@ -120,6 +120,18 @@ describe("the writes of a script", function()
     end
   end
 
+  it("do not each wait for a write lock that someone else holds", function()
+    local opts = options()
+    opts.busy_timeout = 0
+    local conn = assert(dqlite.connect(nodes:addresses(), opts))
+    local other = assert(dqlite.connect(nodes:addresses(), opts))
+    assert(other:script(TABLE .. "BEGIN IMMEDIATE"))
+    local _, err = conn:script("BEGIN;" .. inserts(1, 20) .. "COMMIT")
+    conn:close()
+    other:close()
+    assert.same({ "busy", 2, 0 }, { err.kind, err.index, enqueued })
+  end)
+
   it("keep their position beyond one run", function()
     local text = inserts(1, 4500) .. "INSERT INTO t VALUES (1, 'x');" .. inserts(4501, 5000)
     local found = outcome(TABLE, CALLERS["its own transaction"][2], text)
