@@ -59,6 +59,7 @@ local function new_step(job, previous)
     job = job,
     previous = previous, -- the `outcome` of the step before, until an attempt has used it
     is_unchanged = false, -- the database is as that step has left it
+    last_rowid = nil, -- if so, that of sqlite_schema
     is_clean = false, -- no foreign key has referred to a missing table, before the run or now
     outcome = nil, -- the `history` and its `stamp`, if `is_clean`
     migration = nil, -- the one being applied
@@ -175,9 +176,12 @@ end
 -- may create that table. `old` has those from before the run, and `before` those from before this
 -- migration.
 function Step:check_dangling(conn, old, before, pending)
-  local body, dangling, err = self.migration.body, before, nil
-  if before.rows[1] or type(body) ~= "string" or not migration_checks.keeps_references(body) then
+  local body = self.migration.body
+  local dangling, err
+  if before.rows[1] or type(body) ~= "string" then
     dangling, err = migration_checks.count_dangling(conn)
+  else
+    dangling, err = migration_checks.count_new_dangling(conn, body, self.last_rowid)
   end
   if not dangling then return nil, err end
   self.is_clean = not (dangling.rows[1] or next(old.counts))
@@ -243,6 +247,7 @@ function Step:read_history(conn)
   if previous then stamp, unread = previous.history:read_stamp(conn) end
   if unread then return nil, unread end
   self.is_unchanged = stamp and stamp == previous.stamp
+  self.last_rowid = self.is_unchanged and stamp:match "%d+$"
   if self.is_unchanged then return previous.history end
   local is_complete, err = restore_mark.check(conn)
   if is_complete or errors.restore_state(err) then self.restore_error = err end

@@ -91,7 +91,8 @@ local IS_REFERENCED = ([[SELECT count(*) FROM %s AND k."table" = ? COLLATE NOCAS
   :format(KEYS, HAS_PARENT)
 local DANGLING = ([[SELECT lower(k."table") AS id, count(DISTINCT child.name) AS count,
   printf('%%s would refer to the missing table %%s', group_concat(DISTINCT child.name), k."table")
-  AS what FROM %s AND NOT %s GROUP BY 1]]):format(KEYS, HAS_PARENT)
+  AS what FROM %s AND child.rowid > CAST(? AS INTEGER) AND NOT %s GROUP BY 1]])
+  :format(KEYS, HAS_PARENT)
 local ORPHANS = [[SELECT printf('%Q %Q', "table", parent) AS id, count(*) AS count,
   printf('rows of %s would refer to missing rows of %s (%d%s)', "table", parent, count(*),
     ', the first with rowid ' || min(rowid)) AS what, lower(parent) AS parent_id
@@ -112,8 +113,8 @@ function checks.needs_no_keys(info, fetchval)
   return count and tonumber(count) > 0, err
 end
 
-local function count_violations(conn, query)
-  local rows, err = conn:fetch(query, {}, READ_OPTIONS)
+local function count_violations(conn, query, ...)
+  local rows, err = conn:fetch(query, { ... }, READ_OPTIONS)
   if not rows then return nil, err end
   local counts = {}
   for _, row in ipairs(rows) do counts[row.id] = row.count end
@@ -126,20 +127,24 @@ function checks.count_orphans(conn)
 end
 
 --- Counts the foreign keys that refer to missing tables, with the results of `count_orphans`.
-function checks.count_dangling(conn)
-  return count_violations(conn, DANGLING)
+-- `last_rowid` skips the tables up to that row of sqlite_schema.
+function checks.count_dangling(conn, last_rowid)
+  return count_violations(conn, DANGLING, last_rowid or 0)
 end
 
 checks.NO_VIOLATIONS = { rows = {}, counts = {} }
 
---- True if no statement could add a reference to a missing table.
--- @tparam string text the SQL of a migration
-function checks.keeps_references(text)
+--- Like `count_dangling`, after a migration in SQL that has begun without any such key. Unless it
+-- may have changed a table, only the tables that it has created are examined.
+-- @tparam table conn
+-- @tparam string text
+-- @tparam[opt] string last_rowid the highest one in sqlite_schema before the migration
+function checks.count_new_dangling(conn, text, last_rowid)
   local lower = text:lower()
-  for _, word in ipairs { "references", "rename", "drop", "writable_schema" } do
-    if lower:find(word, 1, true) then return false end
-  end
-  return true
+  local function has(word) return lower:find(word, 1, true) end
+  if has "rename" or has "drop" or has "writable_schema" then return checks.count_dangling(conn) end
+  if not has "references" then return checks.NO_VIOLATIONS end
+  return checks.count_dangling(conn, not has "alter" and last_rowid or nil)
 end
 
 --- Returns the description of a kind of violation that has become more frequent, or nil. For

@@ -31,7 +31,8 @@ FROM main.sqlite_schema WHERE type = 'table']]
 local READ = [[SELECT version, name, checksum, applied_at FROM main.dqlite_migrations
 ORDER BY length(version), version]]
 local STAMP = [[SELECT iif((SELECT count(*) FROM main.dqlite_migrations) = ?,
-  'v' || schema_version, NULL) FROM temp.pragma_schema_version]]
+  schema_version || ' ' || (SELECT max(rowid) FROM main.sqlite_schema), NULL)
+FROM temp.pragma_schema_version]]
 local RECORD = [[INSERT INTO main.dqlite_migrations VALUES (?1, ?2, ?3, datetime('now'))
 ON CONFLICT DO UPDATE SET name = ?2, checksum = ?3]]
 -- The names of functions that were applied without one. Their rows in dqlite_migrations never
@@ -282,8 +283,8 @@ function History:save(conn, migrations)
   return done and self, err
 end
 
---- Returns a value that changes with the schema, or false if the database has more or fewer
--- migrations than this history; or nil and the error.
+--- Returns the schema's version and its last rowid as one string, or false if the database has more
+-- or fewer migrations than this history; or nil and the error.
 function History:read_stamp(conn)
   local stamp, err = conn:fetchval(STAMP, { #self.records }, READ_OPTIONS)
   return stamp and stamp ~= core.null and stamp, err

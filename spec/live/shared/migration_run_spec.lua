@@ -48,6 +48,17 @@ describe("a run of migrations", function()
     assert.spy(count).was_called(1)
   end)
 
+  for _, last in ipairs {
+    "CREATE TABLE u (a REFERENCES missing)",
+    "ALTER TABLE t ADD b REFERENCES missing",
+    "DROP TABLE t",
+  } do
+    it("refuses to end with " .. last, function()
+      local _, err = dqlite.migrate(pool, { LIST[1], "CREATE TABLE c (a REFERENCES t)", last })
+      assert.matches("would refer to the missing table", err.message)
+    end)
+  end
+
   it("skips a migration that another program has just applied", function()
     interleave(function() assert(dqlite.migrate(pool, { LIST[1], LIST[2], LIST[3] })) end)
     assert.equal(4, dqlite.migrate(pool, LIST))
