@@ -21,7 +21,7 @@ local enqueue, next_result = request.enqueue, request.next_result
 ---@field flags integer those of a trial, or 0 for the commit
 ---@field method string decodes the rows of the last statement, if the function is waiting for them
 ---@field method_settings table|false its options
----@field sent_at number
+---@field note_sent fun(plan: table)
 
 ---@class dqlite.client.trial
 local trial = {}
@@ -54,7 +54,7 @@ function trial.enqueue(conn, plan)
       return nil, err
     end
   end
-  plan.sent_at = conn.channel.loop.now()
+  plan:note_sent()
   return plan.flags == 0
 end
 

@@ -32,9 +32,13 @@ local CONFLICT, LOCK = setmetatable({}, Verdict), setmetatable({}, Verdict)
 ---@class dqlite.pool.Attempt: dqlite.client.TrialPlan
 ---@field manager dqlite.pool.Optimistic
 ---@field plan table that of the whole transaction, see pool_calls.transact
+---@field began number when that began
 ---@field settings table with what is left of `busy_timeout`
----@field owner thread
----@field request table|false its ngx.ctx
+---@field owner thread|false false between transactions
+---@field request any in nginx, identifies the caller's request
+---@field kind table|false the info of the application's first statement
+---@field outer false? the scope of its coroutine before the run
+---@field sent_at number
 ---@field texts string[] the statements that events have not reported yet
 ---@field lazy_results table[] those of dqlite.pool.lazy_result
 ---@field confirmed integer how many statements the latest responses cover
@@ -55,14 +59,27 @@ function Attempt.new(manager)
     enqueue = trial.enqueue, receive = trial.receive, run_refused = trial.refuse }, Attempt)
 end
 
---- Takes on a transaction, or what is left of its `busy_timeout`.
+local function set_busy_timeout(self, seconds)
+  local settings, timeout = self.manager.pool.settings, self.plan.timeout
+  self.settings = not seconds and timeout <= settings.timeout and settings
+    or setmetatable({ timeout = timeout, busy_timeout = seconds }, settings)
+end
+
+--- Takes on the caller's transaction.
 ---@param plan table
-function Attempt:use_plan(plan)
-  local settings = self.manager.pool.settings
-  if plan.busy_timeout or plan.timeout > settings.timeout then
-    settings = setmetatable({ timeout = plan.timeout, busy_timeout = plan.busy_timeout }, settings)
-  end
-  self.plan, self.settings = plan, settings
+---@param began number
+function Attempt:open(plan, began)
+  local context = self.manager.pool.loop.context
+  self.plan, self.began, self.request = plan, began, context and context()
+  set_busy_timeout(self)
+  self.owner = running()
+end
+
+--- Ends the transaction, also if its coroutine is closed.
+function Attempt:__close()
+  if not self.owner then return end
+  self.owner, self.request = false, nil
+  self.manager:close(self)
 end
 
 --- Returns the attempt of a function's connection, until that function ends.
@@ -136,8 +153,11 @@ end
 local function note_wait(self, seconds)
   local left = self.settings.busy_timeout
   if seconds < MIN_WAIT_SECONDS and seconds < left / 2 then return end
-  self.plan.busy_timeout = math.max(left - seconds, 0)
-  self:use_plan(self.plan)
+  set_busy_timeout(self, math.max(left - seconds, 0))
+end
+
+function Attempt:note_sent()
+  self.sent_at = self.manager.pool.loop.now()
 end
 
 -- Sets the verdict. The pool has already retried what was certainly not applied.
@@ -212,9 +232,12 @@ for _, name in ipairs(calls.NAMES) do
     self.verdict = LOCK -- in case this call raises
     local info, i = examined[text], #self.infos + 1
     if info.problem or not info.can_group or i > extensions.LIST_MAX_STATEMENTS
-      or info.returning and has_counts or info.no_rows and name ~= "execute"
-      or not self.manager:admits(self, info) then
+      or info.returning and has_counts or info.no_rows and name ~= "execute" then
       self:stop()
+    end
+    if not self.kind and not text:find(" dqlite_", 1, true) then -- not that of `once` or a lock
+      self.kind = info
+      if not self.manager:admits(info) then self:stop() end
     end
     self.params[i], self.infos[i] = read_arguments(self, info, ...), info
     self.texts[#self.texts + 1], self.writes = text, self.writes or info.writes
@@ -239,7 +262,7 @@ local function conclude(self, ok, ...)
   if ok and self.writes and not errors.is_failure(...) then return send(self, 0) end
   local is_settled = ok and self.confirmed == #self.infos
     and self.settings.consistency ~= "linearizable"
-  local is_late = ok and self.manager.pool.loop.now() >= self.plan.began + self.plan.timeout
+  local is_late = ok and self.manager.pool.loop.now() >= self.began + self.plan.timeout
   if self.writes and not is_settled or is_late then self.verdict = LOCK end
 end
 
@@ -267,7 +290,7 @@ function Attempt:run(fn)
   local tx = setmetatable({ [ATTEMPT] = self }, Tx)
   self.confirmed, self.trials, self.caught, self.method_settings = 0, 0, 0, false
   self.verdict, self.writes, self.is_sending, self.uses_pool = false, false, false, false
-  self.manager:enter(self, tx)
+  self.kind, self.outer = false, self.manager:enter(self, tx)
   return call_function(self, fn, tx)
 end
 

@@ -61,7 +61,7 @@ local function optimistic(name, fn, want)
     if not value then return nil, err end
     return value
   end, want, function(ok, pool, server)
-    if ok and server.flagged == 0 then return "there was no trial" end
+    if ok and server.flagged + pool:stats().optimistic_fallbacks == 0 then return "no trial" end
     return after(ok, pool, server)
   end)
 end

@@ -321,10 +321,10 @@ describe("an optimistic transaction", function()
     local front = proxy.start(node.address)
     open(front.address, { translate = function() return front.address end })
     assert(pool:once("creates the table", function() end, OPTIMISTIC))
-    local run_list = pool.optimistic.run_list
-    function pool.optimistic.run_list(_, call, attempt, sender)
+    local send = pool.optimistic.send
+    function pool.optimistic.send(self, attempt)
       if attempt.flags == 0 then front:lose_answer() end
-      return run_list(pool, call, attempt, sender)
+      return send(self, attempt)
     end
     assert.is_true(select(2, run(increment)).ambiguous)
     eventually("it is applied", function() return other:fetchval(GET, 1) == 1 end)
