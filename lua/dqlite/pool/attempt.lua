@@ -22,6 +22,7 @@ local TRIAL, READS = extensions.LIST_TRIAL, extensions.LIST_TRIAL + extensions.L
 local MAX_TRIALS = 10 -- each repeats all earlier statements
 local MAX_CAUGHT = 20 -- how often the function may catch its verdict
 local MIN_WAIT_SECONDS = 0.05 -- a faster response has not waited for the lock
+local BUSY_STEPS = 8
 local COUNT_OFFSET = 9 -- in the body of a RESULT
 local ATTEMPT = {} -- the key of an attempt in its `tx`
 
@@ -33,7 +34,8 @@ local CONFLICT, LOCK = setmetatable({}, Verdict), setmetatable({}, Verdict)
 ---@field manager dqlite.pool.Optimistic
 ---@field plan table that of the whole transaction, see pool_calls.transact
 ---@field began number when that began
----@field settings table with what is left of `busy_timeout`
+---@field settings table
+---@field busy_left number? of `busy_timeout`, once it has waited for the lock
 ---@field owner thread|false false between transactions
 ---@field request any in nginx, identifies the caller's request
 ---@field kind table|false the info of the application's first statement
@@ -72,7 +74,7 @@ function Attempt:open(plan, began)
   local context = self.manager.pool.loop.context
   self.plan, self.began, self.request = plan, began, context and context()
   set_busy_timeout(self)
-  self.owner = running()
+  self.owner, self.busy_left = running(), nil
 end
 
 --- Ends the transaction, also if its coroutine is closed.
@@ -150,10 +152,13 @@ end
 
 -- ---- sending the list ----
 
+-- Lists share a batch only if their `busy_timeout` is the same, so theirs shrinks in steps.
 local function note_wait(self, seconds)
-  local left = self.settings.busy_timeout
-  if seconds < MIN_WAIT_SECONDS and seconds < left / 2 then return end
-  set_busy_timeout(self, math.max(left - seconds, 0))
+  local total = self.manager.pool.settings.busy_timeout
+  if seconds < MIN_WAIT_SECONDS and seconds < total / 2 then return end
+  if total == 0 or total == math.huge then return end
+  self.busy_left = math.max((self.busy_left or total) - seconds, 0)
+  set_busy_timeout(self, math.ceil(self.busy_left / total * BUSY_STEPS) / BUSY_STEPS * total)
 end
 
 function Attempt:note_sent()

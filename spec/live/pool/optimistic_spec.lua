@@ -288,6 +288,27 @@ describe("an optimistic transaction", function()
     assert.equal(0.2, pool:with(function() return last.settings.busy_timeout end))
   end)
 
+  concurrently("still shares a batch with others that have waited for the lock", function()
+    local holder = assert(session.connect(node.address, live.patient()))
+    finally(function() holder:close() end)
+    assert(holder:request("OPEN", { database = "default" }))
+    assert(holder:request("EXEC_SQL", { sql = "BEGIN IMMEDIATE" }))
+    local jobs, timeouts, send = {}, {}, pool.optimistic.send
+    function pool.optimistic.send(self, attempt)
+      timeouts[attempt.settings.busy_timeout] = true -- dqlite.pool.batch groups by it
+      return send(self, attempt)
+    end
+    for i = 1, 5 do
+      jobs[i] = function() assert(run(function(tx) return tx:execute(ADD, 1).rows_affected end)) end
+    end
+    jobs[6] = function()
+      dqlite.sleep(0.1)
+      assert(holder:request("EXEC_SQL", { sql = "ROLLBACK" }))
+    end
+    live.run_all(jobs)
+    assert.same({ [pool.settings.busy_timeout] = true }, timeouts)
+  end)
+
   it("commits nothing after its timeout", function()
     live.fails("timeout", run(function(tx)
       increment(tx)
