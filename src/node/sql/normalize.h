@@ -9,7 +9,7 @@
 
 /* Writes the text of a statement that has compiled, with ? for each literal, one
  * space for whitespace and comments, and one element for a list of values. The
- * result is at most one byte longer than the text. If it does not fit in `size` bytes, at
+ * result is at most two bytes longer than the text. If it does not fit in `size` bytes, at
  * least 4, it ends in "...". Returns its length, without the NUL. */
 size_t dqn_normalize(struct dqc_bytes text, char *out, size_t size);
 
