@@ -57,6 +57,11 @@ local function any_step(...)
   return (random(30) == 1 and large_read or random(2) == 1 and read or any_write)(...)
 end
 
+-- A pool knows a function by its first statement, and locks at once if that has met many conflicts.
+local function disguise(_, tx)
+  return tx:fetchval("SELECT " .. random(1000))
+end
+
 local function refuse() return nil, "refused" end
 
 -- ---- running a function ----
@@ -96,6 +101,7 @@ local function random_steps()
   local functions = {}
   for i = 1, random(3) do functions[i] = any_step end
   table.insert(functions, random(#functions + 1), any_write)
+  if random(3) > 1 then table.insert(functions, 1, disguise) end
   return functions
 end
 
@@ -112,7 +118,7 @@ end
 
 function kinds.optimistic_read(op, pool)
   op.max_age = 0
-  return transact(op, pool, { read, read, read })
+  return transact(op, pool, { random(2) == 1 and disguise or read, read, read })
 end
 
 -- Its reasons must have been true, so it counts as a read. A write that remains is "garbage".
