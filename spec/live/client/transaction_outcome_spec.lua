@@ -140,10 +140,12 @@ live.each("the outcome of a transaction", function(server)
     local usual, LONG = pool.settings.timeout, { timeout = 100 * pool.settings.timeout }
     assert(pool:transaction(check(LONG.timeout), LONG))
     assert(pool:once("id", check(LONG.timeout), LONG))
+    pool:with(check(usual))
+    assert.equal(1, pool:stats().connects)
     assert(pool:execute "DROP TABLE t")
     assert(dqlite.migrate(pool, { { name = "check", check(LONG.timeout) } },
       { timeout = LONG.timeout, baseline = "none" }))
     pool:with(check(usual))
-    assert.equal(1, pool:stats().connects)
+    assert.equal(2, pool:stats().connects) -- a migration's connection is replaced
   end)
 end)
