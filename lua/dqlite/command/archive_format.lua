@@ -59,6 +59,15 @@ function archive_format.parse_name(name)
     day = tonumber(day), hour = tonumber(hour), min = tonumber(min), sec = tonumber(sec) }, suffix
 end
 
+---@param dir string
+---@param name string of a file there
+---@return table point for `read`, which fills in the other fields
+function archive_format.point_named(dir, name)
+  local time, suffix = archive_format.parse_name(name)
+  return { path = dir .. "/" .. name, name = name, time = time, is_base = suffix == ".base",
+    version = nil, cluster = nil, previous = nil }
+end
+
 -- ---- writing ----
 
 local function write_pages(put, cache, each_page)
@@ -152,7 +161,7 @@ local function read_records(file, point, on_block)
 end
 
 --- Fills in the fields of a point. With `on_block`, it also verifies the checksums of all records.
----@param point dqlite.command.Point with its `path`, and its `time` if the name tells it
+---@param point dqlite.command.Point from `point_named`
 ---@param on_block? fun(database: string, block: string, size: number, total: number)
 ---@return dqlite.command.Point
 function archive_format.read(point, on_block)

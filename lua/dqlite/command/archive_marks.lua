@@ -100,7 +100,8 @@ function Marks:write(tail)
   if done then
     date(self, mark)
     if core.now() - sent <= TIMEOUT_SECONDS then return mark end
-    return nil, { message = "the archiver was paused, so it cannot tell when its mark committed" }
+    return nil, { message = "a test write could not be dated, because the cluster is slow or the"
+      .. " archiver was paused" }
   end
   self.conn:close()
   self.conn = nil

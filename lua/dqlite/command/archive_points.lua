@@ -9,6 +9,7 @@ local times = require "dqlite.command.times"
 
 local error, ipairs, math, pcall, select, table = error, ipairs, math, pcall, select, table
 local expect, storage = backup_files.expect, backup_files.storage
+local point_named = archive_format.point_named
 
 ---@class dqlite.command.archive_points
 local archive_points = { IDLE = ".dqlite-idle" }
@@ -45,11 +46,6 @@ function archive_points.chains(dir)
     if is_chain(name) then chains[#chains + 1] = dir .. "/" .. name end
   end
   return chains
-end
-
-local function point_named(chain, name)
-  local time, suffix = archive_format.parse_name(name)
-  return { path = chain .. "/" .. name, name = name, time = time, is_base = suffix == ".base" }
 end
 
 ---@param chain string
@@ -184,6 +180,11 @@ end
 ---@field faults string[]
 ---@field last dqlite.command.Point?
 ---@field range dqlite.command.Range? the one that ends with `last`
+
+---@return dqlite.command.Survey
+function archive_points.new_survey()
+  return { ranges = {}, faults = {}, last = nil, range = nil }
+end
 
 local function extend(survey, point, is_good)
   local range = survey.range

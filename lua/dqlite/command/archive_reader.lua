@@ -80,7 +80,7 @@ end
 function archive_reader.survey(context, dir, is_thorough)
   archive_points.cluster_of(dir)
   local idle_after = archive_points.read_idle(dir)
-  local survey, chains = { ranges = {}, faults = {} }, archive_points.chains(dir)
+  local survey, chains = archive_points.new_survey(), archive_points.chains(dir)
   for i, chain in ipairs(chains) do
     if is_thorough then
       archive_reader.with_directory(function(temporary)

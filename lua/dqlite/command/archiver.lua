@@ -28,6 +28,7 @@ local REFUSAL_SECONDS = 5 -- a node that is just starting may have no directory 
 ---@class dqlite.command.ArchiveJob
 ---@field context table of the command
 ---@field dir string
+---@field every number in seconds
 ---@field staging string
 ---@field pending dqlite.node.Mark[] the oldest and the newest mark that have not arrived yet
 ---@field tail dqlite.node.Tail? This and the next two exist once the node has a cluster.
@@ -84,7 +85,7 @@ local function begin(job, data, id)
   check_cluster(job, id, archived)
   local tail = tails.new(data)
   local writer = archive_writer.new { dir = job.dir, staging = job.staging, cluster = id,
-    every = args.every, keep = args.keep, log = log, on_work = function() tail:poll() end }
+    every = job.every, keep = args.keep, log = log, on_work = function() tail:poll() end }
   local current = writer.current
   if current and (writer.last.version or 0) > archive_format.VERSION then
     quit(writer.last.path .. " was written by a newer version of lua-dqlite")
@@ -181,7 +182,7 @@ local function work(job)
 end
 
 local function follow(job)
-  local every = job.context.args.every
+  local every = job.every
   repeat
     local began, is_last = core.now(), job.is_ending
     local trouble = work(job)
@@ -202,13 +203,14 @@ end
 --- Archives until SIGTERM or SIGINT.
 ---@param context table of the command
 ---@param dir string of the archive
+---@param every number seconds between rounds
 ---@return true?
 ---@return string? error
-function archiver.run(context, dir)
+function archiver.run(context, dir, every)
   node_core.await_end(0)
   expect(storage.make_directory(dir))
   return backup_files.with_staging(dir .. "/", function(staging)
-    return follow { context = context, dir = dir, staging = staging, pending = {},
+    return follow { context = context, dir = dir, every = every, staging = staging, pending = {},
       warnings = { round = "not yet begun" } }
   end, "another archiver or backup is writing to " .. dir)
 end

@@ -130,10 +130,11 @@ describe("restore --at", function()
   it("refuses a state that is no good, as --verify does", function()
     local time = begin()
     assert.not_matches("status", shell "luadqlite archive --list --verify archive")
-    for sql, fault in pairs {
-      ["CREATE TABLE dqlite_restoring (id, step)"] = "restore",
-      ["CREATE TABLE u AS SELECT 0.1 || 0.1 AS a; ALTER TABLE u ADD b AS (json(a))"] = "JSON",
+    for _, each in ipairs {
+      { "CREATE TABLE u AS SELECT 0.1 || 0.1 AS a; ALTER TABLE u ADD b AS (json(a))", "JSON" },
+      { "CREATE TABLE dqlite_restoring (id, step)", "restore" },
     } do
+      local sql, fault = each[1], each[2]
       shell(("luadqlite drop wiki; luadqlite sql wiki '%s'"):format(sql))
       archive_value(fault)
       assert.matches(fault .. ".*status 1\n$", restore("latest", "--as other wiki"))
