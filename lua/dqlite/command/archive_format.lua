@@ -64,8 +64,8 @@ end
 ---@return table point for `read`, which fills in the other fields
 function archive_format.point_named(dir, name)
   local time, suffix = archive_format.parse_name(name)
-  return { path = dir .. "/" .. name, name = name, time = time, is_base = suffix == ".base",
-    version = nil, cluster = nil, previous = nil }
+  return { path = dir .. "/" .. name, name = name, version = nil, cluster = nil, previous = nil,
+    time = time, is_base = suffix == ".base" }
 end
 
 -- ---- writing ----

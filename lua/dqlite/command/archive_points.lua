@@ -221,4 +221,11 @@ function archive_points.survey(survey, chain, check)
   end
 end
 
+---@param survey dqlite.command.Survey
+---@param idle? dqlite.command.Point the idle point after its last one
+function archive_points.end_survey(survey, idle)
+  local range = survey.range
+  if range and idle then range.to = idle.time end
+end
+
 return archive_points

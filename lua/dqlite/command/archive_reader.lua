@@ -90,8 +90,7 @@ function archive_reader.survey(context, dir, is_thorough)
       archive_points.survey(survey, chain)
     end
   end
-  local idle = survey.range and idle_after(survey.last)
-  if idle then survey.range.to = idle.time end
+  archive_points.end_survey(survey, idle_after(survey.last))
   context:progress()
   return survey
 end
