@@ -210,9 +210,12 @@ function archiver.run(context, dir, every)
   node_core.await_end(0)
   expect(storage.make_directory(dir))
   return backup_files.with_staging(dir .. "/", function(staging)
-    return follow { context = context, dir = dir, every = every, staging = staging,
-      warnings = { round = "not yet begun" }, trouble_since = nil, tail = nil, writer = nil,
-      pending = {}, marks = nil, has_begun = false, is_writing = false, is_ending = false }
+    return follow {
+      context = context, dir = dir, every = every, staging = staging, pending = {},
+      warnings = { round = "not yet begun" }, tail = nil, writer = nil, marks = nil,
+      trouble_since = nil,
+      has_begun = false, is_writing = false, is_ending = false,
+    }
   end, "another archiver or backup is writing to " .. dir)
 end
 
