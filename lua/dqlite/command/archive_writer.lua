@@ -46,8 +46,8 @@ local function uptime(self)
 end
 
 local function new_chain(dir, base, size)
-  return { dir = dir, uptime = base.uptime, base_bytes = size, points = 1,
-    bytes = 0, has_changes = false }
+  return { dir = dir, base_bytes = size, points = 1, bytes = 0,
+    uptime = base.uptime, has_changes = false }
 end
 
 local function add_delta(chain, size, has_pages)
