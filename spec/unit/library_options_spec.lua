@@ -37,6 +37,7 @@ local function tables()
     ["dqlite.TransactionOptions"] = options.TRANSACTION,
     ["dqlite.PoolTransactionOptions"] = option("POOL_TRANSACTION", OF_POOL),
     ["dqlite.AcquireOptions"] = option("ACQUIRE", OF_POOL),
+    ["dqlite.OnceOptions"] = option("ONCE", OF_POOL),
     ["dqlite.DictOptions"] = option("OPTIONS", "dqlite.shared.dict"),
     ["dqlite.LockOptions"] = option("OPTIONS", "dqlite.shared.lock"),
     ["dqlite.WatchOptions"] = option("OPTIONS", "dqlite.shared.watch"),
