@@ -42,7 +42,6 @@ local errors = require "dqlite.error"
 local events = require "dqlite.config.events"
 local handshake = require "dqlite.protocol.handshake"
 local health = require "dqlite.cluster.health"
-local keepalive = require "dqlite.nginx.keepalive"
 local loops = require "dqlite.loop"
 local native = require "dqlite.util.native"
 local addresses = require "dqlite.util.address"
@@ -58,6 +57,7 @@ local clusters = {}
 local Cluster, new = cluster_state.class, cluster_state.new
 
 local in_nginx = loops.is_nginx()
+local keepalive = in_nginx and require "dqlite.nginx.keepalive"
 
 --- Creates a cluster (see dqlite.cluster), without any I/O.
 -- @tparam string|table where an address, a list of them, or a store
@@ -177,6 +177,7 @@ end
 -- @local
 function clusters.resty_pool(where, opts)
   local settings = options.resty(opts, getmetatable(where) == Cluster.__name and where.settings)
+  keepalive = keepalive or require "dqlite.nginx.keepalive" -- resty.dqlite has loaded it
   if uses_keepalive(settings) then return keepalive_pool(where, settings, opts, true) end
   return new_keepalive_pool(where, settings)
 end

@@ -14,7 +14,7 @@ local fork = require "dqlite.util.fork"
 local identity = require "dqlite.leader.identity"
 local node_list = require "dqlite.util.node_list"
 local loops = require "dqlite.loop"
-local shared_leader = require "dqlite.nginx.shared_leader"
+local shared_leader = loops.is_nginx() and require "dqlite.nginx.shared_leader"
 local no_leader = require "dqlite.leader.no_leader_error"
 local requests = require "dqlite.protocol.requests"
 local routes = require "dqlite.protocol.routes"
@@ -51,7 +51,7 @@ function state.new(where, settings, home)
     leader_route = nil, -- the address at which it was reached, which may be a forwarded one
     changes = 0, -- incremented when a leader is found or lost; pools check it before each call
     deposed = {}, -- node name -> the value of `changes` when it lost leadership
-    leaders = shared_leader.of(settings, where), -- the leader as known to all nginx workers
+    leaders = shared_leader and shared_leader.of(settings, where), -- as known to all nginx workers
     listed = listed, -- nodes from the user or the store
     members = nil, -- nodes as reported by the cluster
     known = listed or {}, -- `listed` and `members`, merged

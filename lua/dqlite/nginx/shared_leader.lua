@@ -21,10 +21,10 @@ SharedLeader.__index = SharedLeader
 --- Returns an object that reads and writes a cluster's leader address in the shared dictionary.
 -- @tparam table settings from dqlite.config.options: `shared_dict`
 -- @param where the cluster's addresses, as passed to dqlite.connect
--- @treturn table|nil nil without the option `shared_dict`, and outside nginx
+-- @treturn table|nil nil without the option `shared_dict`
 function shared_leader.of(settings, where)
   local name = settings.shared_dict
-  if not (name and ngx) then return nil end
+  if not name then return nil end
   local dict = ngx.shared[name]
   if not dict then
     errors.misuse(("option 'shared_dict': nginx.conf has no `lua_shared_dict %s 1m;`"):format(name))
