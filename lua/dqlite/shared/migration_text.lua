@@ -158,6 +158,16 @@ local function is_control(text)
   return true
 end
 
+-- True if a statement has swallowed COMMIT, or has an unclosed quote. Its syntax error then says
+-- more than UNFINISHED.
+local function is_runaway(text)
+  for kind, value in core.tokens(text) do
+    if kind == "word" and value == "commit" or kind == "other" and value:find "^['\"`[]" then
+      return true
+    end
+  end
+end
+
 -- `up` is from remove_down_sections.
 local function split(up, allows_strings)
   local infos, lines, texts, line, counted, begin_line = {}, {}, {}, 0, 1, nil
@@ -178,7 +188,9 @@ local function split(up, allows_strings)
     end
     text, first, at, is_simple = core.next_statement(up, at)
   end
-  if begin_line then return refuse_at(begin_line, UNFINISHED) end
+  if begin_line and not is_runaway(texts[#texts] or "") then
+    return refuse_at(begin_line, UNFINISHED)
+  end
   return { texts = texts, lines = lines, key_infos = infos, allows_strings = allows_strings }
 end
 

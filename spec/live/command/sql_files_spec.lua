@@ -39,6 +39,10 @@ local REFUSED = {
     { TABLE .. "CREATE TRIGGER g AFTER INSERT ON t BEGIN\nSELECT 1;\n", "line 2: " },
   ["a stray apostrophe"] =
     { TABLE .. "\nINSERT INTO t VALUES ('John's');\n" .. ROW:rep(5000), "line 3: ", "twice" },
+  ["a stray apostrophe that hides COMMIT"] =
+    { "BEGIN;" .. TABLE .. "INSERT INTO t VALUES ('John's');\nCOMMIT;", "line 2: ", "twice" },
+  ["no semicolon before COMMIT"] =
+    { "BEGIN;" .. TABLE .. "DELETE FROM t\nCOMMIT;", "line 2: ", "syntax error" },
   ["a stray apostrophe in a later row"] =
     { TABLE .. "INSERT INTO t VALUES\n('a\nb'),\n('boys' toys'),\n('c');", "line 5: ", "twice" },
   ["an apostrophe at the end of a string"] =
