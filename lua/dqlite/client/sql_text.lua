@@ -48,7 +48,8 @@ end
 local function check_comment(comment)
   if comment:find "^%-" then return comment:find "\r[ \t]*%S" and LONE_CR or nil end
   -- Without its own end, a comment extends to that of the next one.
-  local hides_statement = comment:find ";%s*/%*+%s*[%w\128-\255]"
+  local following = comment:gsub("([;\n])[ \t]*%-%-[^\n]*", "%1"):match ";%s*/%*(.*)"
+  local hides_statement = following and following:find "[%w\128-\255]"
   if hides_statement or #comment < 4 or comment:sub(-2) ~= "*/" then return UNCLOSED end
 end
 

@@ -21,6 +21,10 @@ local REFUSED = {
   ["a comment that is closed by /*/"] = { TABLE .. "/*/", "line 2: the comment" },
   ["a comment that the next one closes"] =
     { TABLE .. "/* a\n" .. ROW .. "/* b */\n", "line 2: the comment" },
+  ["a comment that a block of lines closes"] =
+    { TABLE .. "/* a\n" .. ROW .. "/*\n * b\n */\n", "line 2: the comment" },
+  ["a comment that the next one closes, after a -- comment"] =
+    { TABLE .. "/* a\n" .. ROW .. "-- b\n/* -- c -- */\n", "line 2: the comment" },
   ["a comment inside the last statement"] =
     { TABLE .. "INSERT INTO t VALUES (1) /* a\n, (2);", "line 2: the comment" },
   ["CR line ends"] = { ("-- a\n" .. TABLE .. ROW):gsub("\n", "\r") .. "", "line 1: a CR alone" },
@@ -58,6 +62,8 @@ local ACCEPTED = {
   ["CR line ends without a comment"] = { (TABLE .. ROW):gsub("\n", "\r") .. "-- end\r" },
   ["comments that mention others"] =
     { TABLE .. "/* a/*.sql */ -- /*\n/* A;\n/**/ " .. ROW .. "/**/" },
+  ["a banner whose lines begin with /*"] =
+    { "/*****\n/* a; b\n/* c\n*****/\n" .. TABLE .. ROW },
   ["marks of comments in a string"] =
     { TABLE .. "INSERT INTO t VALUES ('a -- b\rc /* d')", "a -- b\rc /* d" },
   ["a transaction with a name"] = { "BEGIN TRANSACTION x;" .. TABLE .. ROW .. "END TRANSACTION" },
