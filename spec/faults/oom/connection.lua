@@ -61,6 +61,17 @@ local function atomic(name, refusal)
   end, { { changed, { { a = 1 } }, changed } }, calls.all_or_nothing(writes))
 end
 
+-- A script whose writes are pipelined.
+local function pipelined_script()
+  local writes = {}
+  for i = 1, 6 do writes[i] = "DELETE FROM t" .. i end
+  local text = "BEGIN IMMEDIATE;" .. table.concat(writes, ";") .. "; COMMIT"
+  return scenario("script: pipelined", function()
+    local server = guarded(calls.server())
+    return assert(dqlite.connect(server.address, { loop = server.loop })), server
+  end, function(conn) return conn:script(text) end, { 8 }, calls.all_or_nothing(writes))
+end
+
 return {
   scenario("connect", function() return calls.server() end, connect, { true }, after_connect),
   connects("connect: no leader",
@@ -96,6 +107,7 @@ return {
   end, { { { a = 1 } }, "closed", "closed" }),
   atomic "atomic: in a group",
   atomic("atomic: refused by the node", 1100),
+  pipelined_script(),
   scenario("rows: a step after their end", {}, function(conn)
     local step = conn:rows "SELECT a FROM t"
     assert(conn:ping())

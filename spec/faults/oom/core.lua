@@ -75,6 +75,13 @@ return {
   scenario("check_params: a wrong one", numbering, function(found)
     return core.check_params(found, "", { name_1 = 1 })
   end, { nil, "value", "no value for ':name_2' (dqlite.null stands for NULL)", n = 3 }),
+  scenario("append_params", numbering, function(found)
+    local list = {}
+    return core.append_params(found, "", VALUES, list, 0) ~= nil, list[40]
+  end, { true, "value 40" }),
+  scenario("next_statement", nil, function()
+    return core.next_statement(" " .. TEXT .. "; SELECT 1", 1)
+  end, { TEXT, 2, #TEXT + 3, n = 4 }),
   scenario("list", nil, function()
     return tostring(core.list { 1, 0.5, ("x"):rep(600), dqlite.null })
   end, { "[1,0.5,\"" .. ("x"):rep(600) .. "\",null]" }),
