@@ -279,10 +279,14 @@ function finish(self, tx, ok, ...)
   end
   self.verdict = self.verdict or self.uses_pool and LOCK
   if not self.verdict then conclude(self, ok, ...) end
+  -- After a timeout, a sender still needs the list, to skip its responses.
+  local is_reused = not self.verdict or self.verdict == CONFLICT
   for i = #self.infos, 1, -1 do
     if self.lazy_results[i] then lazy.fill(self.lazy_results[i], self.answers[i]) end
-    self.infos[i], self.params[i], self.expected[i] = nil, nil, nil
-    self.answers[i], self.bodies[i], self.lazy_results[i], self.texts[i] = nil, nil, nil, nil
+    if is_reused then
+      self.infos[i], self.params[i], self.expected[i] = nil, nil, nil
+      self.answers[i], self.bodies[i], self.lazy_results[i], self.texts[i] = nil, nil, nil, nil
+    end
   end
   return ok, ...
 end

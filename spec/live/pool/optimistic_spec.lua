@@ -309,6 +309,22 @@ describe("an optimistic transaction", function()
     assert.same({ [pool.settings.busy_timeout] = true }, timeouts)
   end)
 
+  concurrently("leaves the rest of its batch their own responses if it times out", function()
+    local tasks, inside = {}, 0
+    finally(function() node:thaw() end)
+    for i = 1, 5 do
+      tasks[i] = dqlite.spawn(pool.transaction, pool, function(tx)
+        inside = inside + 1
+        if inside == 5 then node:freeze() end
+        await("all functions run", function() return inside == 5 end)
+        return tx:execute("INSERT INTO t VALUES (?, 0)", 10 + i)
+      end, { mode = "optimistic", timeout = i == 3 and 0.5 or nil })
+    end
+    live.fails("timeout", tasks[3]:wait())
+    node:thaw()
+    for _, i in ipairs { 1, 2, 4, 5 } do assert.equal(10 + i, tasks[i]:wait().last_insert_id) end
+  end)
+
   it("commits nothing after its timeout", function()
     live.fails("timeout", run(function(tx)
       increment(tx)
