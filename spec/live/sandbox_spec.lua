@@ -82,7 +82,7 @@ local HOSTS = {
     dofile, io, os, jit = nil, false, false, jit or false
     setmetatable(_G, { __index = function(_, name) error("there is no global " .. name) end })]],
   ["removes everything optional"] = [[
-    dofile, loadfile, io, os, package.loaded.io, package.loaded.os = nil
+    dofile, loadfile, newproxy, io, os, package.loaded.io, package.loaded.os = nil
     for name in pairs(debug) do
       if name ~= "traceback" and name ~= "getinfo" then debug[name] = nil end
     end]],
@@ -97,6 +97,13 @@ local CALLS = [[
     local locked = pool:lock("l", function() return pool:fetchval "SELECT a FROM t" end)
     local rows = pool:watch "SELECT a + 1 AS b FROM t"()
     local large = pool:once("id", function(tx) return tx:fetchval "SELECT 1 << 60" end).value
+    local OPTIMISTIC, copy = { mode = "optimistic" }, {}
+    assert(pool:transaction(function(tx) return tx:execute "DELETE FROM t WHERE 0" end, OPTIMISTIC))
+    pool:transaction(function(tx)
+      for name, value in pairs(tx:execute "UPDATE t SET a = 1") do copy[name] = value end
+    end, OPTIMISTIC)
+    assert(copy.rows_affected == pool:transaction(function() return pool:fetchval "SELECT 1" end,
+      OPTIMISTIC))
     print(locked, rows[1].b, getmetatable(rows), pool:fetchval("SELECT ? >> 58", { large }))
     pool:close()
   end

@@ -14,13 +14,12 @@ local strict = require "dqlite.client.strict"
 local trial = require "dqlite.client.trial"
 
 local math, error, ipairs, pcall, rawget = math, error, ipairs, pcall, rawget
-local select, setmetatable, type = select, setmetatable, type
-local debug, running, check_params, copy = debug, loops.running, core.check_params, core.copy
+local getinfo, setmetatable, type = debug.getinfo, setmetatable, type
+local running, check_params, copy = loops.running, core.check_params, core.copy
 
 local extensions = core.extensions
 local TRIAL, READS = extensions.LIST_TRIAL, extensions.LIST_TRIAL + extensions.LIST_READS
 local MAX_TRIALS = 10 -- each repeats all earlier statements
-local MAX_CAUGHT = 20 -- how often the function may catch its verdict
 local MIN_WAIT_SECONDS = 0.05 -- a faster response has not waited for the lock
 local BUSY_STEPS = 8
 local COUNT_OFFSET = 9 -- in the body of a RESULT
@@ -45,7 +44,6 @@ local CONFLICT, LOCK = setmetatable({}, Verdict), setmetatable({}, Verdict)
 ---@field lazy_results table[] those of dqlite.pool.lazy_result
 ---@field confirmed integer how many statements the latest responses cover
 ---@field trials integer
----@field caught integer
 ---@field writes boolean
 ---@field is_sending boolean
 ---@field uses_pool boolean the function may have made a call through the pool
@@ -104,34 +102,16 @@ end
 ---@return boolean
 function Attempt:is_on_stack()
   for level = 1, math.huge do
-    local frame = debug.getinfo(self.owner, level, "f")
+    local frame = getinfo(self.owner, level, "f")
     if not frame then break end
-    if frame.func == call_function and select(2, debug.getlocal(self.owner, level, 1)) == self then
-      return true
-    end
+    if frame.func == call_function then return true end
   end
   return false
-end
-
--- A function that catches errors in a loop would never end. Like Ctrl-C in `lua`, a hook raises
--- one outside of its pcall.
-local function force_out(self)
-  local owner = self.owner
-  local hook, mask, count = debug.gethook(owner)
-  debug.sethook(owner, function()
-    if debug.getinfo(2, "f").func ~= call_function then error(LOCK, 0) end
-    if type(hook) ~= "function" then return debug.sethook(owner) end
-    debug.sethook(owner, hook, mask, count)
-  end, "", 1)
 end
 
 --- Raises, to end the function. If it catches the error, the run still does not count.
 function Attempt:stop()
   self.verdict = self.verdict or LOCK
-  if running() == self.owner then
-    self.caught = self.caught + 1
-    if self.caught == MAX_CAUGHT then force_out(self) end
-  end
   error(self.verdict, 0)
 end
 
@@ -297,7 +277,7 @@ end
 ---@return any ... as from pcall
 function Attempt:run(fn)
   local tx = setmetatable({ [ATTEMPT] = self }, Tx)
-  self.confirmed, self.trials, self.caught, self.method_settings = 0, 0, 0, false
+  self.confirmed, self.trials, self.method_settings = 0, 0, false
   self.verdict, self.writes, self.is_sending, self.uses_pool = false, false, false, false
   self.kind, self.outer = false, self.manager:enter(self, tx)
   return call_function(self, fn, tx)

@@ -8,11 +8,12 @@
 local newproxy = require "dqlite.util.platform".newproxy
 
 local getmetatable, next, pairs, rawset = getmetatable, next, pairs, rawset
-local select, setmetatable, type = select, setmetatable, type
-local getupvalue, setupvalue = debug.getupvalue, debug.setupvalue
+local select, setmetatable, tostring, type = select, setmetatable, tostring, type
+local getupvalue, setupvalue = rawget(debug, "getupvalue"), rawget(debug, "setupvalue")
 local getfenv, setfenv = rawget(debug, "getfenv"), rawget(debug, "setfenv")
 
-local MAX_DEPTH, MAX_KEPT_FIELDS = 8, 16 -- of the search for proxies
+-- The search for proxies looks at this many fields of each value, and this many nested wrappers.
+local MAX_RETURNED_FIELDS, MAX_KEPT_FIELDS, MAX_WRAPPERS = 10000, 200, 8
 
 ---@class dqlite.pool.lazy_result
 local lazy = {}
@@ -31,13 +32,18 @@ end
 
 Lazy.__newindex, Lazy.__len, Lazy.__tostring = Lazy.__pairs, Lazy.__pairs, Lazy.__pairs
 
-local prototype = newproxy and pairs(setmetatable({}, { __pairs = type })) ~= "table"
+local has_pairs = pairs(setmetatable({}, { __pairs = type })) == "table"
+local prototype = not has_pairs and getupvalue and setupvalue and getfenv and setfenv and newproxy
   and newproxy(true)
 local Proxy = prototype and getmetatable(prototype)
 if Proxy then
   function Proxy:__index(field) return getfenv(self)[field] end
   function Proxy:__newindex(field, value) getfenv(self)[field] = value end
+  function Proxy:__tostring() return tostring(getfenv(self)) end
 end
+
+--- False if the host has removed what proxies need.
+lazy.is_possible = has_pairs or Proxy
 
 --- Returns the table, and what the function gets.
 ---@param tx table
@@ -58,15 +64,22 @@ function lazy.fill(result, answer)
   if answer.last_insert_id then result.last_insert_id = answer.last_insert_id end
 end
 
-local function unwrap(value, depth, max_fields, seen)
-  if type(value) == "userdata" and getmetatable(value) == Proxy then return getfenv(value) end
-  if type(value) ~= "table" or depth == 0 or seen and seen[value] then return value end
-  if seen then seen[value] = true end
-  for key, field in next, value do
-    local plain = unwrap(field, depth - 1, max_fields, seen)
-    if type(field) == "userdata" then rawset(value, key, plain) end
-    max_fields = max_fields - 1
-    if max_fields == 0 then break end
+local function is_proxy(value)
+  return type(value) == "userdata" and getmetatable(value) == Proxy
+end
+
+-- The search is breadth-first, so cycles and large tables do not hide what is near.
+local function unwrap(value, fields_left)
+  if type(value) ~= "table" then return is_proxy(value) and getfenv(value) or value end
+  local tables, i = { value }, 1
+  while tables[i] do
+    for key, field in next, tables[i] do
+      if type(field) == "table" then tables[#tables + 1] = field end
+      if is_proxy(field) then rawset(tables[i], key, getfenv(field)) end
+      fields_left = fields_left - 1
+      if fields_left == 0 then return value end
+    end
+    i = i + 1
   end
   return value
 end
@@ -76,13 +89,13 @@ local function unwrap_upvalues(fn, i, depth)
   local name, value = getupvalue(fn, i)
   if not name or depth == 0 then return end
   if name == "fn" and type(value) == "function" then unwrap_upvalues(value, 1, depth - 1) end
-  local plain = unwrap(value, 1, MAX_KEPT_FIELDS)
-  if type(value) == "userdata" then setupvalue(fn, i, plain) end
+  local plain = unwrap(value, MAX_KEPT_FIELDS)
+  if is_proxy(value) then setupvalue(fn, i, plain) end
   return unwrap_upvalues(fn, i + 1, depth)
 end
 
 local function unwrap_all(value, ...)
-  value = unwrap(value, MAX_DEPTH, -1, type(value) == "table" and {})
+  value = unwrap(value, MAX_RETURNED_FIELDS)
   if select("#", ...) == 0 then return value end
   return value, unwrap_all(...)
 end
@@ -92,7 +105,7 @@ end
 ---@return any ... the values, of which there must be at least one
 function lazy.unwrap(fn, ...)
   if not (Proxy and fn) then return ... end
-  unwrap_upvalues(fn, 1, MAX_DEPTH)
+  unwrap_upvalues(fn, 1, MAX_WRAPPERS)
   return unwrap_all(...)
 end
 

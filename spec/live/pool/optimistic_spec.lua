@@ -128,6 +128,20 @@ describe("an optimistic transaction", function()
       end)
     end
 
+    it("tostring does not mistake for something else", function()
+      assert.matches("^table", run(function(tx) return tostring(tx:execute(NEW)) end))
+    end)
+
+    it("are plain tables in the objects of an outer variable", function()
+      local results = {}
+      local report = { orders = { { results = results } } }
+      report.orders[1].report = report
+      assert(pool:transaction(function(tx)
+        for i = 1, 50 do report.orders[1].results[i] = tx:execute(ADD, 1) end
+      end, OPTIMISTIC))
+      for i = 1, 50 do assert.same({ rows_affected = 1 }, results[i]) end
+    end)
+
     it("are plain tables afterwards", function()
       local kept, list = nil, {}
       assert(pool:strict():transaction(function(tx)
@@ -181,12 +195,16 @@ describe("an optimistic transaction", function()
       assert_counts(2, 0, 1)
     end)
 
-    it("catches errors in a loop", function()
+    it("catches errors in a loop, whose other code still runs", function()
+      local steps = 0
       assert(run(function(tx)
-        repeat until pcall(function() tx:executemany(ADD, { { 1 } }) end)
+        for _ = 1, 30 do
+          pcall(function() tx:executemany(ADD, { { 1 } }) end)
+          steps = steps + 1
+        end
       end))
       assert_counts(2, 0, 1)
-      assert.equal(1, other:fetchval(GET, 1))
+      assert.same({ 60, 30 }, { steps, other:fetchval(GET, 1) })
     end)
 
     it("always conflicts", function()
