@@ -8,22 +8,27 @@ local ipairs, math = ipairs, math
 ---@class dqlite.client.sql_text
 local sql_text = {}
 
-local COMPRESSED = "this is a compressed file, not SQL: unpack it first, as with %s"
-local WIDE = "the text is %s: save it as UTF-8, or convert it with iconv -f %s -t UTF-8"
+local COMPRESSED = "the file is compressed with %s: unpack it first"
+local WORKBOOK = "the file is a workbook or a ZIP archive: unpack it, or save it as text"
+
+--- The message for a file in another encoding, which takes the place of %s.
+sql_text.NOT_UTF8 = "the file is not UTF-8: save it as UTF-8, or convert it, for example with"
+  .. " `iconv -f %s -t UTF-8`"
 
 -- How other kinds of files begin.
 local FORMATS = {
-  { "^\31\139", COMPRESSED:format "gunzip" },
-  { "^PK\3\4", COMPRESSED:format "unzip" },
-  { "^BZh%d", COMPRESSED:format "bunzip2" },
-  { "^\2537zXZ", COMPRESSED:format "unxz" },
-  { "^%(\181/\253", COMPRESSED:format "unzstd" },
-  { "^SQLite format 3%z", "this is a database, not SQL: load it with `luadqlite restore`" },
-  { "^\255\254%z%z", WIDE:format("UTF-32", "UTF-32") },
-  { "^\255\254", WIDE:format("UTF-16", "UTF-16") },
-  { "^\254\255", WIDE:format("UTF-16", "UTF-16") },
-  { "^%Z%z%Z%z", WIDE:format("UTF-16", "UTF-16LE") },
-  { "^%z%Z%z%Z", WIDE:format("UTF-16", "UTF-16BE") },
+  { "^\31\139", COMPRESSED:format "gzip" },
+  { "^%(\181/\253", COMPRESSED:format "zstd" },
+  { "^\2537zXZ", COMPRESSED:format "xz" },
+  { "^BZh%d1AY&SY", COMPRESSED:format "bzip2" },
+  { "^PK\3\4", WORKBOOK },
+  { "^\208\207\17\224", WORKBOOK },
+  { "^SQLite format 3%z", "the file is a database: load it with `luadqlite restore`" },
+  { "^\255\254%z%z", sql_text.NOT_UTF8:format "UTF-32" },
+  { "^\255\254", sql_text.NOT_UTF8:format "UTF-16" },
+  { "^\254\255", sql_text.NOT_UTF8:format "UTF-16" },
+  { "^%Z%z%Z%z", sql_text.NOT_UTF8:format "UTF-16LE" },
+  { "^%z%Z%z%Z", sql_text.NOT_UTF8:format "UTF-16BE" },
 }
 
 local NUL = "the text contains a NUL byte, so it is damaged or not SQL"
@@ -34,7 +39,7 @@ local APOSTROPHE = ". If an apostrophe is part of a string, write it twice"
 local LONE_CR = "a CR alone does not end a -- comment, which would hide what follows: save the"
   .. " file with LF or CRLF line ends"
 
---- Returns a message if a file with this beginning is not SQL text.
+--- Returns a message if a file with this beginning is not text in UTF-8.
 ---@param text string
 ---@return string?
 function sql_text.check_format(text)

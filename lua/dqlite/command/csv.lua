@@ -3,9 +3,10 @@
 -- @module dqlite.command.csv
 
 local core = require "dqlite.core"
+local sql_text = require "dqlite.client.sql_text"
 local terminal = require "dqlite.util.native".load "dqlite.terminal_core"
 
-local math, string, error, ipairs, setmetatable = math, string, error, ipairs, setmetatable
+local math, string, error, setmetatable = math, string, error, setmetatable
 local byte, find, sub, csv_record = string.byte, string.find, string.sub, terminal.csv_record
 
 local READ_BYTES = 256 * 1024
@@ -14,24 +15,6 @@ local MAX_RECORD_BYTES = 64 * 1024 * 1024 -- servers accept no more by default
 local CR, LF, QUOTE = ('\r\n"'):byte(1, -1)
 
 local BYTE_ORDER_MARK = "^\239\187\191"
-local NOT_UTF8 = "the file is not UTF-8: save it as UTF-8, or convert it, for example with"
-  .. " `iconv -f %s -t UTF-8`"
-local COMPRESSED = "the file is compressed with %s: unpack it first"
-local WORKBOOK = "the file is a workbook or a ZIP archive: save or unpack it as CSV"
-
--- How other kinds of files begin.
-local SIGNATURES = {
-  { "^\31\139", COMPRESSED:format "gzip" },
-  { "^\40\181\47\253", COMPRESSED:format "zstd" },
-  { "^\2537zXZ", COMPRESSED:format "xz" },
-  { "^BZh%d1AY&SY", COMPRESSED:format "bzip2" },
-  { "^PK\3\4", WORKBOOK },
-  { "^\208\207\17\224", WORKBOOK },
-  { "^\255\254", NOT_UTF8:format "UTF-16" },
-  { "^\254\255", NOT_UTF8:format "UTF-16" },
-  { "^%Z%z%Z%z", NOT_UTF8:format "UTF-16LE" },
-  { "^%z%Z%z%Z", NOT_UTF8:format "UTF-16BE" },
-}
 
 ---@class dqlite.command.CSVReader
 ---@field file file*
@@ -75,7 +58,7 @@ end
 local function advance(self, following)
   if following > self.invalid_at then
     error(byte(self.text, self.invalid_at) == 0 and "a text cannot contain a NUL byte: remove it"
-      or NOT_UTF8:format "WINDOWS-1252", 0)
+      or sql_text.NOT_UTF8:format "WINDOWS-1252", 0)
   end
   self.at = following
 end
@@ -97,9 +80,8 @@ end
 --- Reads the beginning of the file.
 function Reader:start()
   read_more(self)
-  for _, each in ipairs(SIGNATURES) do
-    if find(self.text, each[1]) then error(each[2], 0) end
-  end
+  local fault = sql_text.check_format(self.text)
+  if fault then error(fault, 0) end
   if find(self.text, BYTE_ORDER_MARK) then self.at = 4 end
 end
 
