@@ -267,6 +267,17 @@ describe("an optimistic transaction", function()
     assert_counts(1, 64 + 2, 8 + 64 + 31)
   end)
 
+  it("stays optimistic after many timeouts, which the lock would only multiply", function()
+    for _ = 1, 70 do
+      live.fails("timeout", run(function(tx)
+        tx:execute(ADD, 1)
+        live.advance_clock(100)
+      end, { mode = "optimistic", timeout = 50 }))
+    end
+    assert(run(function(tx) tx:execute(ADD, 1) end))
+    assert_counts(1, 0, 0)
+  end)
+
   concurrently("lets other writers through a flood of trials", function()
     local jobs, is_over = {}, false
     for i = 1, 30 do
