@@ -11,7 +11,7 @@ local session = require "dqlite.session"
 
 local SCHEMA = [[
   CREATE TABLE t (id INTEGER PRIMARY KEY, a, "b c"); CREATE TABLE u (id INTEGER PRIMARY KEY, d);
-  CREATE UNIQUE INDEX open ON u (d) WHERE id > 100; CREATE VIEW v AS SELECT a AS e FROM t;
+  CREATE VIEW v AS SELECT a AS e FROM t;
   WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 5000)
   INSERT INTO t SELECT i, i, i FROM n]]
 local SLOW = "WITH RECURSIVE n (i) AS (SELECT ? UNION ALL SELECT i + ? FROM n LIMIT ?)"
@@ -116,8 +116,8 @@ describe("the text of a total", function()
       "SELECT ? WHERE (?, ?) IN (SELECT ?, ?) OR (?, ?) IN (VALUES (?, ?))" },
     { 'INSERT INTO "u" ("id", "d") VALUES (1, "secret")' .. (", (NULL, random())"):rep(9000) .. ";",
       'INSERT INTO "u" ("id", "d") VALUES (?, ?)' },
-    { "INSERT INTO u VALUES (1, 2), (3, 4) ON CONFLICT (d) WHERE id > 100 DO UPDATE SET d = 7",
-      "INSERT INTO u VALUES (?, ?) ON CONFLICT (d) WHERE id > 100 DO UPDATE SET d = ?" },
+    { "INSERT INTO u VALUES (1, 2), (3, 4) ON CONFLICT (id) WHERE d = 'secret' DO UPDATE SET d = 7",
+      "INSERT INTO u VALUES (?, ?) ON CONFLICT (id) WHERE d = ? DO UPDATE SET d = ?" },
     { 'UPDATE u SET "d" = "secret" WHERE id = 7', 'UPDATE u SET "d" = ? WHERE id = ?' },
     { wide, (wide:gsub("7", "?")) },
   } do

@@ -23,7 +23,7 @@ enum clause {
   NAMES,
   CAST,
   LIKELIHOOD,
-  SCHEMA, /* a type or a conflict target, which cannot have parameters */
+  TYPE, /* of a CAST, which cannot have parameters */
   LIST, /* of IN */
   ROWS /* of VALUES */
 };
@@ -176,7 +176,7 @@ static bool is_value(const struct scan *s)
 {
   struct dqc_token token = s->token;
   enum clause clause = s->level->clause;
-  if (clause == SCHEMA) return false;
+  if (clause == TYPE) return false;
   switch (token.kind) {
   case LITERAL:
     if (clause == LIKELIHOOD) return s->previous.kind != DQC_TOKEN_COMMA;
@@ -219,21 +219,18 @@ static enum clause clause_after_word(const struct scan *s)
   if (IS(word, "WITH") &&
       (IS(s->next, "RECURSIVE") || s->previous.kind == DQC_TOKEN_END))
     return HEAD;
-  if (IS(word, "AS") && clause == CAST) return SCHEMA;
-  if (IS(word, "CONFLICT") && s->next.kind == DQC_TOKEN_OPEN &&
-      IS(s->previous, "ON"))
-    return SCHEMA;
+  if (IS(word, "AS") && clause == CAST) return TYPE;
   if (clause == PLAIN || clause == ROWS) return PLAIN;
   bool is_end = IS(word, "SELECT") || IS(word, "UPDATE") ||
                 IS(word, "DELETE") || IS(word, "LIMIT") ||
-                IS(word, "RETURNING") || IS(word, "NOTHING");
+                IS(word, "RETURNING");
   return is_end ? PLAIN : clause;
 }
 
 static enum clause clause_in_parentheses(const struct scan *s)
 {
   struct dqc_token word = s->previous;
-  if (s->level->clause == SCHEMA) return SCHEMA;
+  if (s->level->clause == TYPE) return TYPE;
   if (s->level->clause == HEAD)
     return IS(word, "AS") || IS(word, "MATERIALIZED") ? PLAIN : NAMES;
   if (IS(word, "IN")) return LIST;
