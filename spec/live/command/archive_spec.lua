@@ -155,6 +155,18 @@ describe("restore --at", function()
     assert.matches("already exists\nstatus 1\n$", restore("latest", "--output new.db shop"))
   end)
 
+  it("adds another cluster's databases, as in a rebuild, but replaces none", function()
+    shell = operator(place.path)
+    scratch.run(".", ("cp -r spec/vectors/archive %s"):format(place.path))
+    write "ours"
+    for _, rest in ipairs { "--replace shop", "--replace --no-save --all" } do
+      assert.matches("archive of another cluster.*status 1\n$", restore("latest", rest))
+    end
+    assert.matches("ours", shell "luadqlite sql shop 'SELECT v FROM t'")
+    assert.matches("theirs: restored\n$", restore("latest", "--replace --as theirs shop"))
+    assert.matches("shop: restored\n", shell "luadqlite drop shop" .. restore("latest", "--all"))
+  end)
+
   it("reads the first version of the format", function()
     scratch.run(".", ("cp -r spec/vectors/archive %s"):format(place.path))
     assert.matches("2027-01-05 18:23:27.556 UTC,2027-01-05 18:23:31.036 UTC,5,1716",
