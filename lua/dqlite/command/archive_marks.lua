@@ -14,7 +14,7 @@ local ipairs, math, setmetatable = ipairs, math, setmetatable
 ---@class dqlite.command.archive_marks
 local archive_marks = {}
 
-local TIMEOUT_SECONDS = 3
+local TIMEOUT_SECONDS, JITTER_MS = 3, 10
 local LEADER_CLOCK = "SELECT (julianday('now') - 2440587.5) * 86400000"
 
 --- Why nothing can be archived. A refusal does not pass by itself.
@@ -26,7 +26,7 @@ local LEADER_CLOCK = "SELECT (julianday('now') - 2440587.5) * 86400000"
 ---@class dqlite.command.ArchiveMarks
 ---@field context table of the command
 ---@field time number that of the latest mark, in milliseconds
----@field offset number? of the marks' times from the monotonic clock; it never decreases
+---@field offset number? of the marks' times from the monotonic clock
 ---@field conn table?
 local Marks = {}
 Marks.__index = Marks
@@ -71,12 +71,14 @@ local function connect(self, tail)
   return err and explain(err)
 end
 
--- After a jump of the clock, either reading may be the right one, so marks get the later. If it was
--- set back while no archiver ran, only the leader's clock can tell how much time has passed.
+-- A clock that was set back may be wrong, so marks follow it only as far as the leader's agrees.
+-- Since their times never decrease, they advance at half speed until then.
 local function date(self, mark)
   local clock, now = node_core.wall_clock() * 1000, core.now() * 1000
-  if not self.offset and clock < self.time then
-    self.offset = math.max(self.time, self.conn:fetchval(LEADER_CLOCK) or 0) - now
+  local expected = self.offset and now + self.offset or self.time
+  if clock < expected - (self.offset and JITTER_MS or 0) then
+    local time = math.max((self.time + expected) / 2, self.conn:fetchval(LEADER_CLOCK) or expected)
+    self.offset = math.min(self.offset or math.huge, time - now)
   end
   self.offset = math.max(self.offset or -math.huge, clock - now)
   self.time = math.max(math.floor(now + self.offset + 0.5), self.time) + 1

@@ -120,7 +120,8 @@ local function add_mark(job)
   if not mark then error(trouble, 0) end
   job.pending[job.pending[1] and 2 or 1] = mark
   warn(job, "clock", mark.ahead > times.CLOCK_SLACK_MS and "the clock is behind the archive, so"
-    .. " points are dated too late. If the clock is right, start a new archive" or nil)
+    .. " points are dated too late. If the clock is right, they catch up in twice the time by which"
+    .. " it was set back. If that is too long, start a new archive" or nil)
 end
 
 local function store(job, from, changes)

@@ -329,6 +329,19 @@ describe("the archiver", function()
       end)
     end)
 
+    it("after a jump forward returns to the right time", function()
+      begin()
+      set_clock(3)
+      write "ahead"
+      await "ahead"
+      set_clock(nil)
+      await_log "the clock is behind the archive"
+      eventually("a point is dated correctly", function()
+        local to = shell "luadqlite --json archive --list archive":match '.*"to":"([^"]+)"'
+        return to < times.format(times.now() + 500), to
+      end)
+    end)
+
     it("after a jump forward fails --max-age, and keeps the earlier points", function()
       local time = begin()
       set_clock(1e8)
