@@ -95,10 +95,15 @@ end
 --- Reads the idle point, which says until when the newest file has been current. Call it before
 -- listing the files, since the archiver removes it after adding one.
 ---@param dir string
----@return fun(newest: dqlite.command.Point?): dqlite.command.Point? returns it if it follows that
+---@return fun(newest: dqlite.command.Point?): dqlite.command.Point?, string? returns it if it
+---follows that file, or else which later file is missing
 function archive_points.read_idle(dir)
   local ok, idle = pcall(archive_format.read, point_named(dir, archive_points.IDLE))
-  return function(newest) return ok and newest and idle.previous == newest.name and idle or nil end
+  return function(newest)
+    if not (ok and newest) or idle.previous < newest.name then return nil end
+    if idle.previous == newest.name then return idle end
+    return nil, ("the newest file, %s, is missing"):format(idle.previous)
+  end
 end
 
 --- Follows the names of the previous points, so that none can be left out.
@@ -142,9 +147,13 @@ local function find_neighbors(dir, time)
   return nil, after
 end
 
-local function find_objection(point, after, time)
+local function find_objection(point, after, time, missing)
   if not point then return "the archive begins at " .. times.format(after.time) end
-  if time == point.time or time == times.LATEST then return nil end
+  if time == point.time then return nil end
+  if missing then
+    return ("%s. The last restorable time is %s"):format(missing, times.format(point.time))
+  end
+  if time == times.LATEST then return nil end
   if not after or time > after.time then
     return ("the archive ends at %s. Specify that time or 'latest', or wait for the archiver")
       :format(times.format((after or point).time))
@@ -165,9 +174,13 @@ function archive_points.find(dir, time)
   local idle_after = archive_points.read_idle(dir)
   local point, after = find_neighbors(dir, time)
   expect(point or after, dir .. " contains no archive")
-  after = after or idle_after(point)
-  local objection = find_objection(point, after, time)
-  if objection then error(("cannot restore %s: %s"):format(times.describe(time), objection), 0) end
+  local missing
+  if not after then after, missing = idle_after(point) end
+  local objection = find_objection(point, after, time, missing)
+  if objection then
+    local wanted = time == times.LATEST and "the latest state" or times.describe(time)
+    error(("cannot restore %s: %s"):format(wanted, objection), 0)
+  end
   local is_continued = after and after.previous == point.name
   ---@cast point -nil
   return archive_points.trace(point), math.min(is_continued and after.since or point.time, time)
@@ -223,9 +236,11 @@ end
 
 ---@param survey dqlite.command.Survey
 ---@param idle? dqlite.command.Point the idle point after its last one
-function archive_points.end_survey(survey, idle)
+---@param missing? string
+function archive_points.end_survey(survey, idle, missing)
   local range = survey.range
   if range and idle then range.to = idle.time end
+  if missing then table.insert(survey.faults, missing) end
 end
 
 return archive_points

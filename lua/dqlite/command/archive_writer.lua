@@ -183,6 +183,10 @@ function Writer:store(changes, each_page, is_final)
   end
   self.last, self.current = point, point
   os.remove(settings.dir .. "/" .. archive_points.IDLE)
+  -- The idle point names the newest file, whose loss would otherwise go unnoticed.
+  if is_final then
+    self:store({ mark = mark, index = changes.index, segments = {}, places = {} }, function() end)
+  end
 end
 
 -- ---- pruning ----

@@ -237,7 +237,9 @@ describe("the archiver", function()
     write "last"
     archiver:stop "TERM"
     assert.equal("last", (value_at "latest"))
-    assert.equal("", shell "find archive -perm /077 -o -name '.*'")
+    assert.equal("archive/.dqlite-idle\n", shell "find archive -perm /077 -o -name '.*'")
+    shell "rm $(ls archive/*/* | tail -n 1)"
+    assert.matches("the newest file, .*delta, is missing", (value_at "latest"))
   end)
 
   it("ends if its directory is moved away", function()

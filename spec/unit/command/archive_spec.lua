@@ -127,12 +127,15 @@ describe("an archive", function()
     assert.matches("delta$", store(301))
   end)
 
-  it("ignores the idle point of a file that it lacks", function()
+  it("does not take an older file for the newest one, if that is missing", function()
     store(0, "old")
     local path = store(10, "new")
     store(20)
     os.remove(path)
-    assert.same({ "0-0", false }, { list(), select(2, restore(15)) })
+    assert.same({ "0-0", "old" }, { list(), (restore(0)) })
+    for _, said in ipairs { select(2, list()), restore(15), (restore(times.LATEST)) } do
+      assert.matches(path:match "[^/]+$" .. ", is missing", said, 1, true)
+    end
   end)
 
   it("notices each changed byte and each truncation", function()
