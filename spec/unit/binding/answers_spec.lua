@@ -225,7 +225,8 @@ describe("an empty statement", function()
     for _, text in ipairs { "", " \n", ";", "-- x", "/* x", " ; /* a */ -- b" } do
       paths.each(function(path)
         local conn, server = fake.open()
-        local before, after = refused(conn, server, "empty", path, text)
+        local reason = text == "/* x" and path.name == "script" and "is not closed" or "empty"
+        local before, after = refused(conn, server, reason, path, text)
         assert.equal(before, after)
       end)
     end
