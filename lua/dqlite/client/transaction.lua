@@ -102,6 +102,7 @@ end
 
 -- Lua 5.4 closes the fourth value of a generic `for` on every exit, and unlike `<close>` that
 -- compiles in all versions. Only coroutine.close leaves it during BEGIN or inside transaction(fn).
+-- Lua 5.1 and 5.2 miscompile a `local` that is the first statement of such a loop.
 function Level:__close(err)
   local conn = self.conn
   local is_unfinished = self.scoped and conn.level == self
@@ -330,8 +331,9 @@ function transaction.run(conn, fn, opts)
   end
   local settings = options.transaction(opts)
   local level = new_level(conn, settings.mode, true)
+  local entered, err
   for _ in type, level, nil, level do -- luacheck: ignore 512 (see Level:__close)
-    local entered, err = enter(level, settings.mode)
+    entered, err = enter(level, settings.mode)
     if not entered then return lifecycle.reject(conn, err) end
     level.ends_on_failure = level.scope == "transaction" and settings.on_error ~= "commit"
     return leave(conn, level, settings, pcall(fn, conn.public))
@@ -376,8 +378,9 @@ function transaction.begin(conn, mode)
   level = new_level(conn, settings.mode, false)
   conn:claim_transaction()
   local handle = classes.public(level, Transaction, {})
+  local entered, err
   for _ in type, level, nil, level do -- luacheck: ignore 512 (see Level:__close)
-    local entered, err = enter(level, settings.mode)
+    entered, err = enter(level, settings.mode)
     if not entered then return nil, err end
     return handle
   end
