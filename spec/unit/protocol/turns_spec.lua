@@ -1,11 +1,13 @@
 -- Turns for TLS handshakes. All times are virtual.
 local loops = require "dqlite.loop"
+local selection = require "spec.support.selection"
 local turns = require "dqlite.protocol.turns"
 local virtual_loop = require "spec.support.virtual_loop"
 
 local CONNECT_TIMEOUT = 2
 
 describe("connections that open at once", function()
+  if not selection.waits then return pending "in Lua 5.1 coroutines cannot wait" end
   local world, loop, outcomes, active, most
 
   before_each(function()
