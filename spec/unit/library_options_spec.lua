@@ -94,9 +94,9 @@ describe("options", function()
     for path, names in pairs {
       ["docs/options.md"] = union(known["dqlite.PoolOptions"], known["dqlite.CachedOptions"],
         known["dqlite.RowsOptions"]),
-      ["docs/app.md"] = known["dqlite.app.Options"],
+      ["docs/api/dqlite.app.md"] = known["dqlite.app.Options"],
     } do
-      local text = scratch.read(path)
+      local text = scratch.read(path):gsub("`opts%.", "`")
       for name in pairs(names) do
         if not text:find("`" .. name .. "`", 1, true) then
           problems[#problems + 1] = ("%s lacks the option %s"):format(path, name)
