@@ -36,7 +36,7 @@ bench-mixed: built $(BUILD)/bench/delay $(BUILD)/bench/reroute.so
 	@$(lua54) bench/writes/run.lua --build $(BUILD) --systems lua-dqlite postgresql --delays 2 --rounds 5 \
 	  --loads 95/5 50/50 reads beside-report beside-query beside-database $(BENCH)
 
-## make bench-record       run those six, write docs/internals/benchmark-results.md, draw the charts
+## make bench-record       run those six, write bench/benchmark-results.md, draw the charts
 bench-record: built $(addprefix $(BUILD)/bench/,c go delay reroute.so)
 	@$(SETUP) test all bench
 	@$(lua54) bench/record.lua $(BUILD)

@@ -3,7 +3,7 @@ local markdown = require "bench.support.markdown"
 local pictures = require "bench.support.pictures"
 local scratch = require "spec.support.scratch"
 
-local RESULTS = scratch.read "docs/internals/benchmark-results.md" .. "\n## "
+local RESULTS = scratch.read "bench/benchmark-results.md" .. "\n## "
 local SOURCE = ("%s, %s."):format(RESULTS:match "Machine: ([^,]+, %d+ cores)",
   RESULTS:match "Date: (%S+)")
 local OURS = "lua-dqlite"

@@ -7,7 +7,7 @@ local scratch = require "spec.support.scratch"
 assert(not require "dqlite.node.library".outdated,
   "benchmarks are recorded with the libdqlite for production: run `make libdqlite` first")
 
-local RESULTS = "docs/internals/benchmark-results.md"
+local RESULTS = "bench/benchmark-results.md"
 local RUN_PART = "test -e $path || { timeout --foreground 10m $command -s SETUP=true BUILD=$build"
   .. " >$path.new && mv $path.new $path; }"
 
@@ -37,11 +37,13 @@ local HEAD = [[
 # Benchmark results
 
 `make bench-record` generated this page; do not edit it. It is the source of the charts and of the
-figures in [Performance](../performance.md). [Benchmarks](benchmarks.md) explains the tables.
+figures in [Performance](../docs/performance.md). [Benchmarks](../docs/internals/benchmarks.md)
+explains the tables.
 
 ]]
 
-assert(machine.output_of "git status --porcelain -uno -- . ':!docs'" == "",
+local changes = ("git status --porcelain -uno -- . ':!docs' ':!%s'"):format(RESULTS)
+assert(machine.output_of(changes) == "",
   "commit your changes first: the results must belong to a commit")
 local build = arg[1]
 assert(machine.file_system(os.getenv "BENCH_DIR" or build).has_journal,

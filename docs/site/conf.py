@@ -8,7 +8,7 @@ project = "lua-dqlite"
 extensions = ["myst_parser"]
 myst_heading_anchors = 4
 root_doc = "README"
-include_patterns = ["*.md", "docs/**", "examples/**", "spec/README.md"]
+include_patterns = ["*.md", "docs/**", "examples/**", "spec/README.md", "bench/*.md"]
 html_theme = "furo"
 html_static_path = ["site.css"]
 html_css_files = ["site.css"]
@@ -30,7 +30,7 @@ def add_menu(app, name, source):
         for title, entries in {
             **{title: re.findall(r"\((docs/[\w-]+)\.md", links) for title, links in groups},
             "API": [f"docs/api/{page}" for page in ["README", *api]],
-            "Development": ["CHANGELOG", "DEVELOPMENT", "SECURITY", "docs/internals/*", "spec/README", "examples/**"],
+            "Development": ["CHANGELOG", "DEVELOPMENT", "SECURITY", "docs/internals/*", "bench/*", "spec/README", "examples/**"],
         }.items():
             menu = "\n".join(entries)
             source[0] += f"\n\n```{{toctree}}\n:hidden:\n:glob:\n:caption: {title}\n\n{menu}\n```\n"
