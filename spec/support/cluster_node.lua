@@ -56,7 +56,7 @@ function NODE.command(self)
     command = ("env DQLITE_EXTENSIONS=%s %s"):format(quote(self.extension), command)
   end
   if self.memory_limit then
-    command = ("env DQLITE_MEMORY_LIMIT=%s MALLOC_MMAP_THRESHOLD_=1048576 %s") -- docs/limits.md
+    command = ("env DQLITE_MEMORY_LIMIT=%s MALLOC_MMAP_THRESHOLD_=1048576 %s") -- see dqlite.node
       :format(self.memory_limit, command)
   end
   if not self.faulty then return command end
