@@ -262,6 +262,19 @@ end
 -- "unsupported". The check takes a few seconds per 100 MB and blocks other coroutines.
 -- The schema is then rehearsed on the leader, and the rows of each table are counted at the end.
 -- Requires the lua-dqlite-node rock, which includes SQLite.
+--
+-- The file must fit in the quota, whose reserve it may use. That check allows for a database about
+-- a quarter larger than its file, but a UNIQUE index whose values arrived in descending order can
+-- double in size. An index above 60% of the quota may need more memory than the nodes have, which
+-- is not checked. Nor is the size of any index if the local SQLite lacks `dbstat`.
+--
+-- Under a quota, replacing a database with a file above 5 MB releases its free pages; after a
+-- smaller one, run VACUUM. With an unguarded member the pages stay, and a file is refused if its
+-- largest row or index exceeds both 6 MB and the room that is left.
+--
+-- A virtual table, such as a full-text index, needs the admin right. `sqlite_stat4` is not
+-- restored; ANALYZE collects it again. A table with 2,000 columns and no INTEGER PRIMARY KEY loses
+-- its rowids. A new database uses UTF-8, and the table name `dqlite_restoring` is reserved.
 -- @tparam string database
 -- @tparam string|table files the file name, or the result of `dump` without `to`
 -- @tparam[opt] RestoreOptions opts

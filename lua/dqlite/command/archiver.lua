@@ -106,7 +106,7 @@ local function check_node(job)
   if not id then
     error({ is_refusal = true, message = "the node's cluster has no ID, because it was not founded"
       .. " by a guarded node. Use `luadqlite backup`, or see \"Rebuild a cluster\" in"
-      .. " docs/backups.md" }, 0)
+      .. " docs/recovery.md" }, 0)
   end
   if not job.writer then begin(job, data, id) end
   check_cluster(job, id, job.writer.settings.cluster)

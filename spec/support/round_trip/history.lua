@@ -67,7 +67,7 @@ function rules.row(self)
 end
 
 -- With two more columns, the widths are near the limits on parameters (255) and columns (2000).
--- A table with all 2000 loses its rowids, as docs/backups.md says.
+-- A table with all 2000 loses its rowids, as docs/api/dqlite.cluster.md says.
 function rules.wide(self)
   local columns, value = {}, expand(self, " DEFAULT (<value>)")
   for i = 1, self.random:pick { 126, 252, 253, 254, 300, 509, 1990 } do
