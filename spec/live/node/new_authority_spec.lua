@@ -1,4 +1,4 @@
--- The steps of "Add rights to an existing cluster" in docs/security.md.
+-- The steps of "Replace the certificate authority" in docs/security.md.
 local authority = require "spec.support.authority"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
