@@ -1,6 +1,11 @@
 --- A transaction handle, from `conn:begin`, for code that cannot be wrapped in a single function
 -- (`conn:transaction`). In Lua 5.4, `local handle <close> = conn:begin()` rolls back unless the
 -- transaction was committed.
+--
+-- A handle never affects a later transaction: using it after a successful commit or a rollback
+-- raises an error. `coroutine.close` frees the write lock, by closing the connection, if the
+-- coroutine has declared its handle `<close>` or is inside `transaction` or `pool:with`. Any other
+-- transaction stays open until you end it.
 -- @classmod dqlite.transaction
 
 -- This module also implements conn:transaction(fn), including nested calls, which use savepoints.
