@@ -17,6 +17,7 @@ files["**/nginx*.lua"] = { read_globals = { "ngx" } }
 files["lua/dqlite/nginx"] = { read_globals = { "ngx" } }
 files["spec/support/stand_ins"] = { globals = { "ngx" } }
 files["examples/openresty"] = { globals = { "ngx" } }
+files["examples/recipes"] = { read_globals = { "ngx" } }
 files["spec"] = { std = "min+busted" }
 files["bench/writes/clients"] = { std = "lua54" }
 files["bench/wide"] = { std = "lua54" }

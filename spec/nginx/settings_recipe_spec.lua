@@ -1,4 +1,4 @@
--- The recipe "Settings shared by all nginx workers", across starts and reloads.
+-- examples/recipes/settings.lua, across starts and reloads.
 local cluster = require "spec.support.cluster"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
@@ -7,7 +7,8 @@ local nginx_cluster = require "spec.nginx.nginx_cluster"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 
-local PAGE = scratch.read "docs/recipes.md"
+local MODULE = scratch.read "examples/recipes/settings.lua"
+local CONFIGURATION = scratch.read "examples/recipes/settings.conf"
 local CREATE = "CREATE TABLE settings AS SELECT 'banner' AS name, 'open' AS value"
 
 describe("the recipe for settings", function()
@@ -19,13 +20,13 @@ describe("the recipe for settings", function()
     return nginx.start(nginx_cluster.options(one, {
       workers = 1,
       lua = {
-        settings = PAGE:match "```lua\n(%-%- settings%.lua.-)```":gsub('"luadqlite .-"', function()
+        settings = MODULE:gsub('"luadqlite .-"', function()
           local cluster_option = "--cluster=" .. one:addresses()[1]
           return ("%q"):format(subprocess.lua_command(here .. "/bin/luadqlite", cluster_option))
         end),
         db = 'return require "dqlite".create_pool(require "spec_where", { database = "shop" })',
       },
-      http = PAGE:match "lua_shared_dict settings.-init_worker%(%)"
+      http = CONFIGURATION:match "lua_shared_dict settings.-init_worker%(%)"
         .. ' ngx.log(ngx.WARN, "starts with <", require "settings".current.banner, ">") }',
       locations = { ["/banner"] = 'ngx.print(require "settings".current.banner)' },
     }))
