@@ -123,8 +123,8 @@ local function safe_in_loop(busted, safe, descriptor, run, element)
   return safe(descriptor, function() error(status, 0) end, element)
 end
 
--- Servers from 1.15 to 1.18.1 do not have RETURNING (docs/older-nodes.md). Specs with real servers
--- that need it name it in their title, or in that of a block around them.
+-- Servers from 1.15 to 1.18.1 do not have RETURNING (docs/existing-clusters.md). Specs with
+-- real servers that need it name it in their title, or in that of a block around them.
 local function lacks_returning(busted, element)
   if not busted.getFile(element).name:find "spec/[ln]%l+/" then return false end -- live or nginx
   local can = require "spec.support.server_features"

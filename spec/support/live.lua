@@ -185,8 +185,8 @@ function Server:opened_session(opts)
   return raw
 end
 
--- Servers from 1.17 to 1.18.1 destroy data if they have several databases (docs/older-nodes.md). So
--- the tests there share one as far as possible.
+-- Servers from 1.17 to 1.18.1 destroy data if they have several databases
+-- (docs/existing-clusters.md). So the tests there share one as far as possible.
 local function shares_database()
   local features = require "spec.support.server_features" -- unit specs must not need the node
   return features.auto_recovery and not features.snapshot_strategy

@@ -1,6 +1,6 @@
 --- Keeps a retried read from crashing one node after another. An unguarded node crashes when it
 -- reads a value of the wrong type from a column declared as a date or a boolean
--- (docs/older-nodes.md, Dates and booleans). A read therefore becomes "suspected" if the node
+-- (docs/existing-clusters.md, Dates and booleans). A read therefore becomes "suspected" if the node
 -- closes the connection while running it. Before the same SQL runs again, its values are checked
 -- through expressions, which have no declared type and are safe to read.
 -- @module dqlite.client.typed_columns

@@ -324,7 +324,7 @@ end
 -- @treturn dqlite.error|nil the error
 
 --- Makes a voter the leader. Does nothing if the node is already the leader. A guarded leader
--- first drains its writes, for up to two seconds (docs/consistency.md).
+-- first drains its writes, for up to two seconds (docs/guarantees.md).
 -- @function Cluster:transfer
 -- @tparam NodeId id
 -- @treturn true|nil

@@ -204,7 +204,7 @@ local function convert_exported(self, text, is_quoted)
   return blob_of(text:match "^x'(%x*)'$") or self.kind == "text" and text or values.parse(text)
 end
 
--- Unguarded nodes crash on other values in these types (docs/older-nodes.md, Dates and booleans).
+-- Unguarded nodes crash on other values in these types (docs/existing-clusters.md).
 local FRAGILE = { BOOLEAN = true, DATE = true, DATETIME = true, TIMESTAMP = true }
 
 ---@param self dqlite.command.CSVColumn

@@ -8,7 +8,8 @@ local release = {
   CURRENT = 11807,
   --- What the log and `luadqlite status` say about any earlier version.
   OUTDATED = "a libdqlite before 1.18.7 is suitable only for development and for upgrading. For"
-    .. " production, use lua-dqlite's Debian packages or `make libdqlite`: see docs/older-nodes.md",
+    .. " production, use lua-dqlite's Debian packages or `make libdqlite`: see"
+    .. " docs/existing-clusters.md",
 }
 
 -- Version numbers that do not identify one release, because some releases did not increment the

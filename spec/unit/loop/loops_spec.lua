@@ -1,4 +1,4 @@
--- The loop that a call uses, for every place where it can be made (docs/other-loops.md).
+-- The loop that a call uses, for every place where it can be made (docs/event-loops.md).
 if not pcall(require, "cqueues") then return pending "the choice of a loop: needs cqueues" end
 
 local cqueues = require "cqueues"

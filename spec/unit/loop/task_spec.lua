@@ -1,4 +1,4 @@
--- dqlite.run, spawn, wait and sleep, as described in docs/luv.md.
+-- dqlite.run, spawn, wait and sleep, as described in docs/event-loops.md.
 -- Tags: #waits
 local clock = require "spec.support.library_clock"
 local dqlite = require "dqlite"
