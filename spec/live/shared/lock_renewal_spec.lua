@@ -59,13 +59,18 @@ live.each("the renewal of a lock", function(server)
     eventually("it pauses", function() return pool.renewals.has_pending end)
   end
 
-  it("goes on for nested locks, with a single connection", function()
+  -- A renewal of a SHORT lock times out after a second, and the pool then connects again.
+  it("continues for nested locks, with a single connection", function()
     open { max_size = 1 }
     assert(pool:lock("a", function()
       return pool:lock("b", function()
-        return await_renewals(3, "a", pool) and await_renewals(3, "b", pool)
-      end, SHORT)
-    end, SHORT))
+        for n = 1, 3 do
+          make_due()
+          await_renewals(n, "a", pool)
+          await_renewals(n, "b", pool)
+        end
+      end, LONG)
+    end, LONG))
     assert.equal(1, pool:stats().connects)
   end)
 
