@@ -15,6 +15,7 @@ local CHANGES = "SELECT * FROM outbox ORDER BY seq LIMIT 500"
 local IDEMPOTENT = dqlite.options { idempotent = true }
 
 -- Returns the last change that the receiver has afterwards.
+---@param changes table[]
 local function deliver(changes)
   local tag, last = receiver.last_tag(), nil
   for _, change in ipairs(changes) do

@@ -6,8 +6,9 @@ local db = require "db"
 
 db:execute "CREATE TABLE IF NOT EXISTS reports (day TEXT PRIMARY KEY, text TEXT)"
 
+---@param lock dqlite.Lock
 local function run(lock)
-  local today = os.date "!%Y-%m-%d"
+  local today = os.date "!%Y-%m-%d" --[[@as string]]
   local is_done = "SELECT 1 FROM reports WHERE day = ?"
   if db:fetchval(is_done, { today }, dqlite.options { consistency = "linearizable" }) then
     return

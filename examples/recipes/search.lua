@@ -12,6 +12,7 @@ db:executemany("REPLACE INTO articles (rowid, title, body) VALUES (?, ?, ?)", {
 local SEARCH = "SELECT title FROM articles WHERE articles MATCH ? ORDER BY rank LIMIT 20"
 
 -- MATCH has a query language of its own, so this quotes each word that the user has typed.
+---@param text string
 local function search(text)
   local query = text:gsub('[%c"]', " "):gsub("%S+", '"%0"')
   if not query:find "%S" then return {} end

@@ -13,6 +13,7 @@ local COMMAND = "luadqlite --cluster 127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:900
 
 local settings = { current = { banner = "welcome" } } -- the defaults
 
+---@param rows table[]
 local function update(rows)
   local current = {}
   for _, row in ipairs(rows) do current[row.name] = row.value end
@@ -20,6 +21,7 @@ local function update(rows)
   saved:set("current", cjson.encode(current))
 end
 
+---@param premature boolean
 local function watch(premature)
   if premature then return end
   pcall(function() for rows in pool:watch(QUERY) do update(rows) end end)
