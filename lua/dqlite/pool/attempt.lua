@@ -75,7 +75,7 @@ function Attempt:open(plan, began)
   self.owner, self.busy_left = running(), nil
 end
 
---- Ends the transaction, also if its coroutine is closed.
+--- Ends the transaction, even if its coroutine is closed.
 function Attempt:__close()
   if not self.owner then return end
   self.owner, self.request = false, nil
