@@ -28,6 +28,7 @@ build = {
     LUA_INCDIR = "$(LUA_INCDIR)",
     LIBDIR = "$(LIBDIR)",
     LUADIR = "$(LUADIR)",
+    ROCK_DIR = "$(PREFIX)",
     PACKAGE = "client",
     MODULE = "core",
   },
@@ -36,10 +37,10 @@ build = {
     freebsd = { variables = { OTHERS = "-lpthread" } },
     linux = { variables = { OTHERS = "-lpthread -ldl" } },
   },
-  -- the handbook, and the generator of editor definitions, which reads config.ld
-  copy_directories = { "docs", "library" },
+  -- the handbook, its examples, and the generator of editor definitions, which reads config.ld
+  copy_directories = { "docs", "examples", "library" },
   -- When copy_directories is set, LuaRocks does not install these automatically.
-  install = { conf = { "LICENSE", "README.md", "config.ld" } },
+  install = { conf = { "LICENSE", "config.ld" } },
 }
 -- The specs need busted and luv. As test_dependencies, LuaRocks would download them even where the
 -- system's packages provide them.

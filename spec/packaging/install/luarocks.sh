@@ -74,6 +74,7 @@ tar xf "$tarball" -C "$scratch"
 source=$(echo "$scratch"/lua-dqlite-*/)
 step 'luarocks make lua-dqlite' make_rock lua-dqlite
 step 'it contains only the client' has_only_client
+step "its handbook's links" "$root/spec/packaging/install/links.sh" "$made"/lib/luarocks/*/lua-dqlite/*/
 step 'it needs libc alone' needs_libc_alone "$made"
 step 'the quick start' quick_start "$lua" "$made"
 step 'definitions for editors' defines dqlite
