@@ -56,7 +56,7 @@ void dqn_note_interruption(struct dqn_client *client) {}
 void dqn_refresh_schema(sqlite3 *db) {}
 void dqn_start_meter(struct dqn_meter *meter, sqlite3_stmt *stmt) {}
 void dqn_stop_meter(struct dqn_meter *meter, sqlite3_stmt *stmt) {}
-void dqn_charge(const struct dqn_client *client, const char *sql, const struct dqn_cost *cost) {}
+void dqn_charge(const struct dqn_client *client, const char *sql, struct dqn_meter *meter) {}
 void dqn_reset_transaction(struct dqn_client *client) {}
 
 /* Nothing is sent to the client. */

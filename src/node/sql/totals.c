@@ -44,6 +44,7 @@ void dqn_start_meter(struct dqn_meter *meter, sqlite3_stmt *stmt)
 {
   if (meter->began_ns) return;
   meter->cost = (struct dqn_cost){.calls = !sqlite3_stmt_busy(stmt)};
+  if (meter->cost.calls) meter->text_hash = 0;
   meter->total_changes = sqlite3_total_changes64(sqlite3_db_handle(stmt));
   meter->began_ns = now_ns();
 }
@@ -186,27 +187,30 @@ static struct dqn_total *find_by_text(struct dqn_totals *totals,
 /* Another database can get the address of one that was unloaded. */
 static struct dqn_total *find(struct dqn_totals *totals,
                               const struct dqn_database *database,
-                              const char *sql)
+                              const char *sql, uint64_t hash)
 {
-  size_t length = strlen(sql);
-  uint64_t hash = hash_text((uintptr_t)database, sql, length);
   struct shortcut *shortcut = &totals->shortcuts[hash % MAX_TOTALS];
   struct dqn_total *total = shortcut->hash == hash ? shortcut->total : NULL;
   if (total && strcmp(total->database, database->name) == 0) return total;
-  total = find_by_text(totals, database->name, sql, length);
+  total = find_by_text(totals, database->name, sql, strlen(sql));
   *shortcut = (struct shortcut){hash, total};
   return total;
 }
 
 void dqn_charge(const struct dqn_client *client, const char *sql,
-                const struct dqn_cost *cost)
+                struct dqn_meter *meter)
 {
   struct dqn_node *node = client->node;
+  const struct dqn_cost *cost = &meter->cost;
   if (!client->database) return;
+  if (!meter->text_hash)
+    meter->text_hash =
+        hash_text((uintptr_t)client->database, sql, strlen(sql));
   pthread_mutex_lock(&lock);
   if (!node->totals) node->totals = calloc(1, sizeof *node->totals);
-  struct dqn_total *total =
-      node->totals ? find(node->totals, client->database, sql) : NULL;
+  struct dqn_total *total = node->totals ? find(node->totals, client->database,
+                                                sql, meter->text_hash)
+                                         : NULL;
   if (total) {
     total->cost.calls += cost->calls;
     total->cost.rows += cost->rows;
@@ -220,7 +224,7 @@ void dqn_charge_statement(struct dqn_client *client, sqlite3_stmt *stmt)
 {
   if (!client->request.meter.began_ns) return;
   dqn_stop_meter(&client->request.meter, stmt);
-  dqn_charge(client, sqlite3_sql(stmt), &client->request.meter.cost);
+  dqn_charge(client, sqlite3_sql(stmt), &client->request.meter);
 }
 
 /* ---- reading ---- */

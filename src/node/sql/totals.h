@@ -25,7 +25,7 @@ void dqn_stop_meter(struct dqn_meter *meter, sqlite3_stmt *stmt);
 
 /* Adds to the total of a statement, unless there is no memory. */
 void dqn_charge(const struct dqn_client *client, const char *sql,
-                const struct dqn_cost *cost);
+                struct dqn_meter *meter);
 
 /* Stops the meter of the request, if that is running, and charges its cost. */
 void dqn_charge_statement(struct dqn_client *client, sqlite3_stmt *stmt);
