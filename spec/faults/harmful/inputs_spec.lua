@@ -339,7 +339,7 @@ describe("a guarded node", function()
     end
 
     it("of every kind, in every request", function()
-      for _, format in ipairs { ":a%d", "@a%d", "$a%d", "?%d", "?1" } do
+      for _, format in ipairs { ":a%d", "@a%d", "$a%d", "#a%d", "?%d", "?1" } do
         for _, way in ipairs(plain.ways) do
           assert.is_true(is_refused(way(raw, delete(format, 10001))), format)
         end

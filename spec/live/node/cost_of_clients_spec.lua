@@ -3,7 +3,7 @@ local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 
 local SHOW, INTERRUPT = "show_databases", "dqn_interrupt_client"
-local CHARGE = "dqn_charge_statement"
+local CHARGE, CHECK = "dqn_charge_statement", "dqn_check_parameters"
 
 local DATABASES, CLIENTS = 80, 30
 
@@ -87,12 +87,17 @@ end)
 describe("a query of 30 kB #valgrind", function()
   local counts
 
-  setup(function() counts = count_instructions(LONG_QUERY, CHARGE) end)
+  setup(function() counts = count_instructions(LONG_QUERY, CHARGE, CHECK) end)
 
   it("is not read again for each frame of its rows", function()
     table.sort(counts[CHARGE])
     assert.is_true(#counts[CHARGE] >= 200)
     local median = counts[CHARGE][100]
     assert.is_true(median > 0 and median < 3000, median .. " instructions")
+  end)
+
+  it("is not scanned for parameters if it can have none", function()
+    local most = math.max(table.unpack(counts[CHECK]))
+    assert.is_true(most > 0 and most < 300000, most .. " instructions")
   end)
 end)

@@ -55,7 +55,9 @@ int dqn_check_parameters(struct dqn_client *client, const char *sql)
   if (client->request.has_checked_parameters ||
       strnlen(sql, harmless_bytes) < harmless_bytes)
     return SQLITE_OK;
-  struct dqc_bytes text = {(const uint8_t *)sql, strlen(sql)};
+  bool may_have_some = strpbrk(sql, "?:@$#") != NULL;
+  struct dqc_bytes text = {(const uint8_t *)sql,
+                           may_have_some ? strlen(sql) : 0};
   struct dqc_sql scan;
   int rc = SQLITE_OK;
   dqc_sql_init(&scan, dqc_alloc_default);
