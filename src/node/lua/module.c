@@ -5,6 +5,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <sys/statvfs.h>
 #include <unistd.h>
 
@@ -22,6 +23,14 @@ static int core_disk_space(lua_State *L)
   lua_pushnumber(L, (lua_Number)disk.f_bavail * (lua_Number)disk.f_frsize);
   lua_pushnumber(L, (lua_Number)disk.f_blocks * (lua_Number)disk.f_frsize);
   return 2;
+}
+
+/* current_directory() -> its absolute path | nil */
+static int core_current_directory(lua_State *L)
+{
+  char path[PATH_MAX];
+  lua_pushstring(L, getcwd(path, sizeof path));
+  return 1;
 }
 
 /* configure_allocator(): see os/memory.h */
@@ -52,6 +61,8 @@ int luaopen_dqlite_node_core(lua_State *L)
   lua_setfield(L, -2, "_VERSION");
   lua_pushcfunction(L, core_disk_space);
   lua_setfield(L, -2, "disk_space");
+  lua_pushcfunction(L, core_current_directory);
+  lua_setfield(L, -2, "current_directory");
   lua_pushcfunction(L, core_configure_allocator);
   lua_setfield(L, -2, "configure_allocator");
   dqn_open_library(L);

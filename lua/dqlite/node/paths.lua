@@ -1,0 +1,46 @@
+--- Makes a node's paths absolute. A node keeps opening its files, and the program around it may
+-- change its working directory.
+-- @module dqlite.node.paths
+
+local check = require "dqlite.util.check"
+local node_core = require "dqlite.node_core"
+local tls = require "dqlite.config.tls"
+
+local ipairs = ipairs
+
+---@class dqlite.node.paths
+local paths = {
+  -- Keeps the path below the limit of libdqlite's Raft code (UV__DIR_LEN, just under 900 bytes).
+  MAX_DIR_BYTES = 800,
+}
+
+local keeps_relative = false
+
+--- For a process that never changes its working directory, which can then be renamed.
+function paths.keep_relative()
+  keeps_relative = true
+end
+
+--- Returns the path unchanged if its absolute form would be too long or inaccessible.
+---@param path string
+---@return string
+function paths.absolute(path)
+  if keeps_relative or path:find "^/" then return path end
+  local current = node_core.current_directory()
+  if not (current and node_core.storage.is_directory(current)) then return path end
+  local absolute = current:gsub("/$", "") .. "/" .. path
+  return #absolute <= paths.MAX_DIR_BYTES and absolute or path
+end
+
+--- Returns a copy of the option `tls`. Only existing files change: any other value may be a key.
+---@param given table
+---@return table
+function paths.absolute_tls(given)
+  local copy = check.copy(given, tls.FIELDS)
+  for _, name in ipairs { "ca", "cert", "key" } do
+    if node_core.storage.size(given[name]) then copy[name] = paths.absolute(given[name]) end
+  end
+  return copy
+end
+
+return paths
