@@ -76,6 +76,13 @@ static const char *use_key(SSL_CTX *ctx, const struct dqt_text *text)
   return matches ? NULL : "pair";
 }
 
+/* Even a node is a client, of the other nodes. A certificate without an
+ * extended key usage has all of these bits. */
+static bool is_for_clients(X509 *cert)
+{
+  return X509_get_extended_key_usage(cert) & (XKU_SSL_CLIENT | XKU_ANYEKU);
+}
+
 SSL_CTX *dqt_new_context(const SSL_METHOD *method)
 {
   SSL_CTX *ctx = SSL_CTX_new(method);
@@ -101,6 +108,7 @@ const char *dqt_load(SSL_CTX *ctx, const struct dqt_text texts[DQT_TEXTS])
   if (!texts[DQT_CERT].bytes) return NULL;
   if (!read_certificates(ctx, &texts[DQT_CERT], add_to_own_chain))
     return "cert";
+  if (!is_for_clients(SSL_CTX_get0_certificate(ctx))) return "usage";
   return texts[DQT_KEY].bytes ? use_key(ctx, &texts[DQT_KEY]) : "key";
 }
 

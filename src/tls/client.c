@@ -45,7 +45,7 @@ static void push_reason(lua_State *L)
 }
 
 /* Pushes the results of a failed context(): nil, the part that is unusable
- * ("ca", "cert", "key", "pair" or "system"), and OpenSSL's reason. */
+ * (from dqt_load, or "system"), and OpenSSL's reason. */
 static int push_unusable(lua_State *L, const char *what)
 {
   lua_pushnil(L);

@@ -23,8 +23,8 @@ enum { DQT_CA, DQT_CERT, DQT_KEY, DQT_TEXTS };
 SSL_CTX *dqt_new_context(const SSL_METHOD *method);
 
 /* Loads the texts into a context. Returns NULL, or the part that is unusable:
- * "ca", "cert", "key", or "pair" if the last two do not match. Without a CA,
- * the system's are trusted. */
+ * "ca", "cert", "key", "pair" if the last two do not match, or "usage" if the
+ * certificate is not for clients. Without a CA, the system's are trusted. */
 const char *dqt_load(SSL_CTX *ctx, const struct dqt_text texts[DQT_TEXTS]);
 
 /* Sets up a connection as the client of `host`, a name or an IP address,

@@ -239,6 +239,16 @@ describe("a node with TLS", function()
     assert.equal(42, answer(address, as "client"))
   end)
 
+  it("refuses a certificate that is only for servers, at its start and as a renewal", function()
+    made:issue("own", "ca", "node.test", "extendedKeyUsage=serverAuth,clientAuth")
+    made:issue("server", "ca", "other.test", "extendedKeyUsage=serverAuth")
+    local _, err = nodes.make { tls = as "server" }
+    assert.matches("server%.pem: .*does not allow client authentication", err.message)
+    local address = nodes.start({ tls = as "own" }).address
+    made:replace("own", "server")
+    assert.equal(42, answer(address, as "client")) -- which expects the previous name
+  end)
+
   it("keeps all that it has loaded while one of the files cannot be used", function()
     made:issue("own", "ca", "node.test")
     made:issue("trusted", "ca")
