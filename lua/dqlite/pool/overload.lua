@@ -116,8 +116,13 @@ end
 ---@return boolean
 function Meter:skips(entry)
   if self.rate == math.huge or self.pending == 1 then return false end
-  local reserve = math.min(MIN_LEFT_SHARE * timeout_of(self, entry), self.pending / self.rate)
-  return entry.call.deadline - entry.loop.now() < math.max(reserve, HOLD_MARGIN * self.hold_seconds)
+  local timeout = timeout_of(self, entry)
+  local reserve = math.min(MIN_LEFT_SHARE * timeout, self.pending / self.rate)
+  -- The call may be much quicker than the average, and must be if that exceeds its timeout.
+  if self.is_overloaded and self.hold_seconds < timeout then
+    reserve = math.max(reserve, HOLD_MARGIN * self.hold_seconds)
+  end
+  return entry.call.deadline - entry.loop.now() < reserve
 end
 
 --- Returns how many calls a batch may have, so that those of all connections end within a period.

@@ -166,6 +166,20 @@ describe("a pool", function()
     end)
   end)
 
+  -- A quick call waits for a quarter to a half of that time.
+  for _, hold in ipairs { 0.9 * TIMEOUT, 1.5 * TIMEOUT } do
+    it(("serves quick calls among those that keep a connection for %g s"):format(hold), function()
+      with_pool(function()
+        local function work() world.loop.sleep(hold) end
+        for _ = 1, SIZE + 1 do
+          world:spawn(function() for _ = 1, 50 do pool:with(work) end end)
+          world.loop.sleep(hold / SIZE)
+        end
+        assert_all_served(offer(transaction(0.001, "deferred"), 0.25, 80))
+      end)
+    end)
+  end
+
   it("does not take the rate of a light load for its limit", function()
     with_pool(function()
       response_seconds = 0.002
