@@ -91,11 +91,12 @@ const char *dql_keys_of(lua_State *L, int list,
 int dql_push_sequence(lua_State *L, int list)
 {
   int n = 0;
+  size_t length = (size_t)lua_rawlen(L, list); /* at least the final n */
+  if (length == 0 || length > MAX_SEQUENCE) return 0;
   dql_checkstack(L, MAX_SEQUENCE + LUA_MINSTACK);
   for (lua_pushnil(L); lua_next(L, list); lua_insert(L, -2)) {
     n++;
-    if (n > MAX_SEQUENCE || lua_type(L, -2) != LUA_TNUMBER ||
-        lua_tonumber(L, -2) != n) {
+    if (lua_type(L, -2) != LUA_TNUMBER || lua_tonumber(L, -2) != n) {
       lua_pop(L, n + 1);
       return 0;
     }
