@@ -14,7 +14,6 @@ local running = require "dqlite.loop".running
 local statement_info = require "dqlite.client.statement_info"
 
 local next, select, setmetatable, type = next, select, setmetatable, type
-local unpack = table.unpack or unpack
 
 local connection = {}
 
@@ -71,14 +70,15 @@ local function begin_if_pending(self, info)
   return true
 end
 
--- Replaces NaN with NULL, as SQLite does. A table is the call's own copy.
+-- Replaces NaN with NULL, as SQLite does. Several values are in a table, the call's own copy.
 local function without_nan(...)
-  local values = { ... }
-  local params = type(values[1]) == "table" and values[1] or values
+  local params = ...
+  if params ~= params then return NULL, select(2, ...) end
+  if type(params) ~= "table" then return ... end
   for key, value in next, params do
     if value ~= value then params[key] = NULL end
   end
-  return unpack(values, 1, select("#", ...))
+  return ...
 end
 
 -- Makes the node reject writes, again after a statement that may have undone it. Returns an error.
