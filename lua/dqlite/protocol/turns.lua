@@ -46,7 +46,8 @@ local function take(queue, loop, timeout, deadline)
     if now >= limit then return nil, limit end
     for turn = 1, MAX_TURNS do
       local taken_at = queue.taken_at[turn]
-      if not taken_at or now >= math.max(taken_at, queue.moved_at) + STALL_SECONDS then
+      if not taken_at or now >= math.max(taken_at, queue.moved_at) + STALL_SECONDS
+        or now >= taken_at + timeout then -- its caller has left, or it would have given up
         queue.taken_at[turn] = now
         return turn, limit
       end
