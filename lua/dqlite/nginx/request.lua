@@ -22,13 +22,29 @@ end
 local Request = {}
 Request.__index = Request
 
+-- A socket takes memory until its request ends, even once it is closed. So a request that has had
+-- this many keeps the last one open, and shares it.
+local MAX_SOCKETS = 100
+local counts = setmetatable({}, { __mode = "k" }) -- ngx.ctx -> how many it has had
+local kept = setmetatable({}, { __mode = "k" }) -- ngx.ctx -> the Request that it shares
+
+-- An application may pass its ngx.ctx to a later request, which may even get the same address.
+-- nginx refuses to send a function, but only after it has found the socket open.
+local function is_reusable(self)
+  return self.is_open and self:is_current() and not pcall(self.sentinel.send, self.sentinel, pcall)
+end
+
 --- Returns an object that detects the end of the current request.
 -- @treturn table|nil with `has_ended()` and `close()`; nil if nginx cannot open a socket
 function requests.watch()
-  local self = setmetatable({ sentinel = ngx.socket.udp(), is_open = false, id = get_request(),
-    pcall_as_owner = requests.bound_pcall() }, Request)
-  self:open()
   jobs.tick_faster()
+  local ctx = ngx.ctx
+  if kept[ctx] and is_reusable(kept[ctx]) then return kept[ctx] end
+  local count = (counts[ctx] or 0) % MAX_SOCKETS + 1
+  local self = setmetatable({ sentinel = ngx.socket.udp(), is_open = false, id = get_request(),
+    pcall_as_owner = requests.bound_pcall(), is_shared = count == MAX_SOCKETS }, Request)
+  self:open()
+  counts[ctx], kept[ctx] = count, self.is_shared and self or nil
   return self.is_open and self or nil
 end
 
@@ -73,7 +89,7 @@ end
 
 --- Closes the socket, once `has_ended` is no longer needed.
 function Request:close()
-  pcall(self.sentinel.close, self.sentinel)
+  if not self.is_shared then pcall(self.sentinel.close, self.sentinel) end
 end
 
 --- Returns a value that identifies the current request or timer.
