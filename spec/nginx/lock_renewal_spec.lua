@@ -73,7 +73,33 @@ describe("the renewal of a lock in nginx", function()
       assert.is_truthy(sent.results())
       assert_ended()
     end)
+
+    it("ends when the thread above the function's coroutine is killed, with " .. name, function()
+      start(state)
+      local sent = nginx_cluster.send_inside(server, HOLD .. [[
+        local thread = ngx.thread.spawn(function()
+          coroutine.wrap(hold)(function() for _ in db:watch "SELECT 1" do end end)
+        end)
+        gate()
+        ngx.thread.kill(thread)
+        return pool:lock("a", function() return 7 end, { timeout = HOUR })]])
+      nginx_cluster.at_gate(server, await_renewals)
+      assert.equal(7, (sent.results()))
+    end)
   end
+
+  it("outlasts a thread that has returned, and left the function to another", function()
+    start(STATES["a later request"])
+    local sent = nginx_cluster.send_inside(server, HOLD .. [[
+      local resume = coroutine.wrap(hold)
+      local function work() coroutine.yield() gate() return 7 end
+      ngx.thread.wait(ngx.thread.spawn(function() resume(work) end))
+      return resume()]])
+    nginx_cluster.at_gate(server, function()
+      for _ = 1, 5 do await_renewals() end -- longer than a tick
+    end)
+    assert.equal(7, (sent.results()))
+  end)
 
   for _, name in ipairs { "its first request", "a later request" } do
     it("ends with a request that drops the function's coroutine, in " .. name, function()

@@ -67,7 +67,7 @@ end
 
 local function is_needed(self, renewal)
   return renewal.lock.state == "held" and renewal.weak.owner and not renewal.is_lost
-    and not self.pool.slots.closed
+    and not renewal.lock.is_orphaned and not self.pool.slots.closed
 end
 
 -- Sends a renewal unless it has to pause, and schedules the next. A coroutine pauses for only one
