@@ -1,5 +1,6 @@
 -- Optimistic transactions whose requests end, or that have light threads.
 local cluster = require "spec.support.cluster"
+local eventually = require "spec.support.eventually"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
 
 local PRELUDE = [[
@@ -48,5 +49,22 @@ describe("an optimistic transaction in nginx", function()
       assert.equal(0, inside "return db:fetchval 'SELECT n FROM t'") -- reuses the coroutine
     end
     assert.is_true(inside "return db:close(HOUR)")
+  end)
+
+  it("is logged if its request ends after a write, and only then", function()
+    inside [[run(function() end) pcall(run, error) collectgarbage()]]
+    for _, sql in ipairs { "SELECT 1", "DELETE FROM t" } do
+      nginx_cluster.send_inside(server, PRELUDE .. ([[
+        db:transaction(function(tx) tx:execute(%q) ngx.exit(204) end, { mode = "optimistic" })]])
+        :format(sql)).request:read()
+    end
+    eventually("it is logged", function()
+      inside "collectgarbage()"
+      return server:errors()[1]
+    end)
+    server:quit()
+    server:await_end()
+    assert.equal(1, #server:errors())
+    assert.matches("its writes were rolled back .* begun in /%-/inside", server:log())
   end)
 end)

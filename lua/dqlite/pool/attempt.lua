@@ -37,6 +37,7 @@ local CONFLICT, LOCK = setmetatable({}, Verdict), setmetatable({}, Verdict)
 ---@field busy_left number? of `busy_timeout`, once it has waited for the lock
 ---@field owner thread|false false between transactions
 ---@field request any in nginx, identifies the caller's request
+---@field note_writes function|false in nginx, from `monitor_writes`
 ---@field kind table|false the info of the application's first statement
 ---@field outer false? the scope of its coroutine before the run
 ---@field sent_at number
@@ -69,8 +70,10 @@ end
 ---@param plan table
 ---@param began number
 function Attempt:open(plan, began)
-  local context = self.manager.pool.loop.context
+  local pool = self.manager.pool
+  local context, monitor = pool.loop.context, pool.loop.monitor_writes
   self.plan, self.began, self.request = plan, began, context and context()
+  self.note_writes = monitor and (self.note_writes or monitor(pool.settings.database))
   set_busy_timeout(self)
   self.owner, self.busy_left = running(), nil
 end
@@ -225,6 +228,7 @@ for _, name in ipairs(calls.NAMES) do
       if not self.manager:admits(info) then self:stop() end
     end
     self.params[i], self.infos[i] = read_arguments(self, info, ...), info
+    if self.note_writes and info.writes and not self.writes then self.note_writes(true) end
     self.texts[#self.texts + 1], self.writes = text, self.writes or info.writes
     local result
     if info.yields_rows then
@@ -254,6 +258,7 @@ end
 function finish(self, tx, ok, ...)
   tx[ATTEMPT] = false
   self.manager:leave(self)
+  if self.note_writes then self.note_writes(false) end
   if not ok and (self.is_sending or type((...)) == "string" and (...):find "interrupted!$") then
     error((...), 0) -- the caller was cancelled
   end
