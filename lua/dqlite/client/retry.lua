@@ -73,10 +73,8 @@ function retry.final_error(problem, doubt)
 end
 
 -- Raises again what the last attempt has raised. A strict connection raises its errors as strings.
--- Any other value than a string is the application's own signal, and stays as it is.
-local function raise_final(raised, doubt, is_idempotent)
-  local err = doubt and (errors.behind(raised)
-    or is_idempotent and type(raised) == "string" and retry.final_error(raised, doubt))
+local function raise_final(raised, doubt)
+  local err = doubt and errors.behind(raised)
   if not err then error(raised, 0) end
   if err ~= raised then errors.raise(retry.final_error(err, doubt)) end
   error(retry.final_error(err, doubt), 0)
@@ -109,11 +107,9 @@ end
 -- @tparam function should_retry called with the error, and with true if an earlier attempt may have
 -- been applied; returns true to retry
 -- @tparam table observer from dqlite.config.events
--- @tparam[opt] boolean is_idempotent `fn` does not check whether an earlier attempt was applied, so
--- a message that it raises may be a reaction to that
 -- @return the results of the last attempt that began before the deadline. If that attempt raised an
 -- error, it is raised again. Errors pass through `final_error`
-function retry.loop(loop, fn, deadline, retries, should_retry, observer, is_idempotent)
+function retry.loop(loop, fn, deadline, retries, should_retry, observer)
   local tries, previous_error, doubt, try = 0, nil, nil, nil
   local function after_try(ok, ...)
     local problem, second = ...
@@ -127,7 +123,7 @@ function retry.loop(loop, fn, deadline, retries, should_retry, observer, is_idem
       observer:retried(problem, tries)
       return try()
     end
-    if not ok then raise_final(problem, doubt, is_idempotent) end
+    if not ok then raise_final(problem, doubt) end
     if problem ~= nil and doubt then return nil, retry.final_error(problem, doubt) end
     return ...
   end

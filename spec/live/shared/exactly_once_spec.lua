@@ -153,11 +153,10 @@ live.each("pool:once", function(server)
   end)
 
   -- Loses the answer to the first COMMIT. `afterwards` gets the events that follow.
-  local function open_losing_a_commit(afterwards, init)
+  local function open_losing_a_commit(afterwards)
     between = proxy.start(server.address)
     local lost = false
     open(between.address, {
-      init = init,
       translate = function() return between.address end,
       on_event = function(event)
         if lost then return afterwards and afterwards(event) end
@@ -211,37 +210,6 @@ live.each("pool:once", function(server)
     end, { idempotent = true })
     local err = dqlite.error_behind(raised)
     assert.same({ "constraint", true }, { err.kind, err.ambiguous })
-  end)
-
-  -- Returns a function that raises if an earlier run was committed.
-  local function insert_or_raise(value)
-    return function(conn)
-      if conn:fetchval "SELECT count(*) FROM t" > 0 then error(value, 0) end
-      return conn:execute "INSERT INTO t VALUES (1)".rows_affected
-    end
-  end
-
-  for _, mode in ipairs { "immediate", "optimistic" } do
-    it("keeps an " .. mode .. " transaction ambiguous if its idempotent retry raises", function()
-      open_losing_a_commit()
-      local fn, opts = insert_or_raise "it exists", { idempotent = true, mode = mode }
-      local _, raised = pcall(pool.transaction, pool, fn, opts)
-      assert.matches("the retry failed: it exists.*may have been applied", raised)
-      assert.is_true(dqlite.error_behind(raised).ambiguous)
-      assert.same({ false, "it exists" }, { pcall(pool.transaction, pool, fn, opts) })
-    end)
-  end
-
-  it("passes on a table that an idempotent retry raises", function()
-    open_losing_a_commit()
-    local value = {}
-    assert.equal(value,
-      select(2, pcall(pool.transaction, pool, insert_or_raise(value), { idempotent = true })))
-  end)
-
-  it("passes on a message that its function raises once the id is known to be missing", function()
-    open_losing_a_commit(nil, function(conn) conn:execute "DELETE FROM dqlite_once" end)
-    assert.same({ false, "mine" }, { pcall(pool.once, pool, "a", insert_or_raise "mine") })
   end)
 
   it("stays ambiguous if the attempts after a lost COMMIT fail for another reason", function()
