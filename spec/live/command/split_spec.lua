@@ -19,8 +19,10 @@ end
 local function check_status(sides)
   local output = all:run "status"
   assert.matches("independently: " .. sides, output, 1, true)
+  local advice, pages = output:gsub("docs/recovery%.md", "")
+  assert.equal(1, pages)
   for _, text in ipairs { "former member", "aside", "remove", "recover" } do
-    assert.not_matches(text, output)
+    assert.not_matches(text, advice)
   end
 end
 
