@@ -35,6 +35,8 @@ local CONFLICT, LOCK = setmetatable({}, Verdict), setmetatable({}, Verdict)
 ---@field began number when that began
 ---@field settings table
 ---@field busy_left number? of `busy_timeout`, once it has waited for the lock
+---@field waited number seconds for which it has waited for responses
+---@field counted_in dqlite.pool.Congestion|false while it waits for one
 ---@field owner thread|false false between transactions
 ---@field request any in nginx, identifies the caller's request
 ---@field note_writes function|false in nginx, from `monitor_writes`
@@ -75,13 +77,20 @@ function Attempt:open(plan, began)
   self.plan, self.began, self.request = plan, began, context and context()
   self.note_writes = monitor and (self.note_writes or monitor(pool.settings.database))
   set_busy_timeout(self)
-  self.owner, self.busy_left = running(), nil
+  self.busy_left, self.waited, self.counted_in = nil, 0, false
+  self.owner = running()
+end
+
+local function stop_waiting(self, now, is_served)
+  if self.counted_in then self.counted_in:remove(self, now, is_served) end
+  self.counted_in = false
 end
 
 --- Ends the transaction, even if its coroutine is closed.
 function Attempt:__close()
   if not self.owner then return end
   self.owner, self.request = false, nil
+  if self.counted_in then stop_waiting(self, self.manager.pool.loop.now(), false) end
   self.manager:close(self)
 end
 
@@ -153,10 +162,15 @@ local function send(self, flags)
   local manager, texts = self.manager, self.texts
   self.flags, self.sent_at, self.is_sending, self.verdict = flags, math.huge, true, LOCK
   texts[1] = texts[1] or "COMMIT"
+  local began = manager.pool.loop.now()
+  self.counted_in = manager.congestion:add()
   local outcome, err = manager:send(self)
+  local now = manager.pool.loop.now()
+  self.waited = self.waited + now - began
+  stop_waiting(self, now, outcome ~= nil)
   for i = #texts, 1, -1 do texts[i] = nil end
   self.is_sending, self.method_settings = false, false
-  if flags ~= READS then note_wait(self, manager.pool.loop.now() - self.sent_at) end
+  if flags ~= READS then note_wait(self, now - self.sent_at) end
   if outcome == trial.DONE then
     self.verdict, self.confirmed = false, #self.infos
   elseif outcome == trial.CONFLICT then

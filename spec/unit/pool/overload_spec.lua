@@ -1,5 +1,6 @@
 -- A pool that gets more calls than it can serve (docs/pools.md, "Overload"), on a virtual loop.
 -- Tags: #waits
+local Congestion = require "dqlite.pool.congestion"
 local dqlite = require "dqlite"
 local execute_urgent = require "dqlite.pool.calls".execute_urgent
 local fake = require "spec.support.fake"
@@ -19,7 +20,7 @@ describe("a pool", function()
     world, response_seconds, busy_until = virtual_loop.new(1), 0, 0
     local net = network.new(world)
     net.latency = 0.0001
-    function net.any() return guarded(fake.server()) end
+    function net.any() return guarded(fake.server(), true) end
     function net.arrival()
       busy_until = math.max(busy_until, world.time) + response_seconds
       return busy_until
@@ -43,6 +44,14 @@ describe("a pool", function()
       return conn:fetchval "SELECT 1"
     end
     return function() return pool:transaction(work, { mode = mode }) end
+  end
+
+  -- Each trial repeats the earlier statements, so this takes eight responses.
+  local function optimistic()
+    return pool:transaction(function(tx)
+      tx:execute(WRITE)
+      for _ = 1, 2 do tx:fetchval "SELECT 1" end
+    end, { mode = "optimistic" })
   end
 
   -- Starts calls at a steady rate. Returns the counts of their outcomes, which keep changing.
@@ -73,6 +82,7 @@ describe("a pool", function()
     { "writes", write, 0.002, 500 },
     { "transactions", transaction(0.04, "deferred"), 0, 100 },
     { "read transactions", transaction(0.05, "read"), 0, 100 },
+    { "optimistic transactions", optimistic, 0.00125, 100 },
   }
 
   for _, each in ipairs(LOADS) do
@@ -111,7 +121,8 @@ describe("a pool", function()
 
     it(("refuses no %s during a pause of the node, or after it"):format(name), function()
       with_load(function()
-        local pause = (call == write and 0.6 or 0.75) * TIMEOUT -- a batch needs more of its time
+        local is_batched = call == write or call == optimistic -- that needs more of its time
+        local pause = (is_batched and 0.6 or 0.75) * TIMEOUT
         world:after(TIMEOUT, function() busy_until = world.time + pause end)
         assert_all_served(offer(call, 0.6 * capacity, 4 * TIMEOUT))
       end)
@@ -194,6 +205,49 @@ describe("a pool", function()
     end)
   end)
 
+  describe("that has too many optimistic transactions", function()
+    local function while_overloaded(scenario)
+      with_pool(function()
+        assert(optimistic())
+        response_seconds = 0.005
+        offer(optimistic, 250, TIMEOUT)
+        scenario()
+      end)
+    end
+
+    it("serves them again within two timeouts, at ten times its rate", function()
+      while_overloaded(function()
+        offer(optimistic, 250, 2 * TIMEOUT)
+        local served = offer(optimistic, 250, 2 * TIMEOUT).served
+        assert.is_true(served >= 0.6 * 25 * 2 * TIMEOUT, served)
+        assert.is_true(pool.optimistic.congestion.rate > 0)
+      end)
+    end)
+
+    it("does not refuse that of a caller that has a connection", function()
+      while_overloaded(function()
+        function pool.optimistic.congestion.try_admit() return false end
+        local function run() return pool:transaction(function() end, { mode = "optimistic" }) end
+        assert.equal(REFUSAL, select(2, run()).message)
+        assert(pool:with(run, { timeout = 2 * TIMEOUT }))
+      end)
+    end)
+  end)
+
+  if rawget(coroutine, "close") then
+    it("stops counting an optimistic transaction whose coroutine is closed", function()
+      with_pool(function()
+        assert(optimistic())
+        response_seconds = 0.1
+        local thread = world:spawn(optimistic)
+        world.loop.sleep(0.05)
+        assert.equal(1, pool.optimistic.congestion.pending)
+        assert(rawget(coroutine, "close")(thread))
+        assert.equal(0, pool.optimistic.congestion.pending)
+      end)
+    end)
+  end
+
   describe("that is overloaded", function()
     local slow = transaction(0.04, "deferred")
 
@@ -275,5 +329,71 @@ describe("the meter of a pool", function()
     assert.is_true(meter:refuses({ deadline = now + 1 }, now))
     serve(0.4, 0.6, true, 1)
     assert.is_false(meter:refuses({ deadline = now + 1 }, now))
+  end)
+end)
+
+describe("the congestion of a pool", function()
+  local congestion, contact, others
+
+  before_each(function()
+    contact, others = 0, { is_overloaded = false, pending = 1 }
+    congestion = Congestion.new({ slots = { size = 1 }, settings = { timeout = 1 },
+      queue = { meters = { slot = others } },
+      outage = { last_contact = function() return contact end } }, 0)
+    for _ = 1, 10 do congestion:add() end
+  end)
+
+  it("begins with a long wait, but not with one that began in an outage", function()
+    congestion:remove({ began = 0, waited = 0.4 }, 0.6, true)
+    congestion:remove({ began = -0.1, waited = 0.6 }, 0.6, true)
+    assert.is_true(congestion:try_admit(0.6))
+    congestion:remove({ began = 0, waited = 0.6 }, 0.6, true)
+    assert.is_false(congestion:try_admit(0.6))
+  end)
+
+  it("admits what finishes in a period, and at least one for each connection", function()
+    for _ = 1, 20 do congestion:note_finished() end
+    congestion:remove({ began = 0, waited = 0.5 }, 0.5, true)
+    assert.is_true(congestion:add():try_admit(0.5))
+    assert.is_false(congestion:add():try_admit(0.5))
+    for _ = 1, 10 do congestion:remove({ began = 0, waited = 0.8 }, 0.8, true) end
+    assert.is_true(congestion:try_admit(0.8))
+    assert.is_false(congestion:add():try_admit(0.8))
+  end)
+
+  it("ends a timeout after the last refusal", function()
+    congestion:remove({ began = 0, waited = 0.6 }, 0.6, true)
+    assert.is_false(congestion:try_admit(1.5))
+    assert.is_false(congestion:try_admit(2.4))
+    assert.is_true(congestion:try_admit(3.5))
+  end)
+
+  it("refuses nothing while other calls overload the pool", function()
+    congestion:remove({ began = 0, waited = 0.6 }, 0.6, true)
+    others.is_overloaded = true
+    assert.is_true(congestion:try_admit(0.6))
+    others.pending = 0
+    assert.is_false(congestion:try_admit(0.6))
+  end)
+
+  it("is stale soon after the last transaction of an overload", function()
+    for _ = 1, 10 do congestion:remove({ began = 0, waited = 0.6 }, 0.6, true) end
+    assert.is_false(congestion:is_stale(0.61))
+    assert.is_true(congestion:is_stale(0.65))
+  end)
+
+  it("is stale once the leader is silent", function()
+    assert.is_true(congestion:is_stale(0.3))
+    contact = 0.2
+    assert.is_false(congestion:is_stale(0.3))
+    congestion:remove({ began = 0, waited = 0.4 }, 0.4, true)
+    assert.is_false(congestion:is_stale(0.6))
+  end)
+
+  it("is stale in an overload only after a timeout without a response", function()
+    congestion:remove({ began = 0, waited = 0.6 }, 0.6, false)
+    assert.is_false(congestion:try_admit(1.5))
+    assert.is_false(congestion:is_stale(1.5))
+    assert.is_true(congestion:is_stale(1.7))
   end)
 end)

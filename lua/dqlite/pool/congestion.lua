@@ -1,0 +1,85 @@
+--- Tells when a pool must refuse new optimistic transactions. Each of their trials and commits is
+-- queued separately, so an overloaded queue would serve every first trial and no commit.
+-- @module dqlite.pool.congestion
+
+local math, setmetatable = math, setmetatable
+
+-- These are shares of the pool's timeout.
+local OVERLOAD_SHARE = 0.5 -- no transaction is refused until one has waited this long in all
+local PERIOD_SHARE = 0.25 -- the period of measurement, and the longest wait accepted from then on
+local IDLE_SHARE = 0.02 -- an overload has ended if nobody is pending this long after a refusal
+
+---@class dqlite.pool.Congestion
+---@field pool table
+---@field began number
+---@field pending integer the transactions that are waiting for a response
+---@field active_at number the time of the latest response, or sign of overload
+---@field since number when the current period began
+---@field finished integer the transactions in that period
+---@field rate number transactions per second in the period before
+---@field overloaded_at number the time of the latest long wait or refusal
+local Congestion = {}
+Congestion.__index = Congestion
+
+---@param pool table
+---@param now number
+---@return dqlite.pool.Congestion
+function Congestion.new(pool, now)
+  return setmetatable({ pool = pool, began = now, pending = 0, active_at = now, since = now,
+    finished = 0, rate = 0, overloaded_at = -math.huge }, Congestion)
+end
+
+--- True if it must be replaced: after an overload; during an outage, whose waits say nothing about
+-- the load; or if `pending` may count only callers that nginx has discarded.
+---@param now number
+---@return boolean
+function Congestion:is_stale(now)
+  local timeout, quiet = self.pool.settings.timeout, now - self.active_at
+  local calm = now - self.overloaded_at
+  if calm < timeout then
+    return quiet > timeout or self.pending == 0 and calm > IDLE_SHARE * timeout
+  end
+  local period = PERIOD_SHARE * timeout
+  return quiet > period and now - self.pool.outage:last_contact() > period
+end
+
+--- Counts a transaction as pending.
+---@return dqlite.pool.Congestion
+function Congestion:add()
+  self.pending = self.pending + 1
+  return self
+end
+
+--- Stops counting it.
+---@param attempt dqlite.pool.Attempt
+---@param now number
+---@param is_served boolean
+function Congestion:remove(attempt, now, is_served)
+  local timeout = self.pool.settings.timeout
+  local is_late = attempt.began >= self.began and attempt.waited >= OVERLOAD_SHARE * timeout
+  self.pending = self.pending - 1
+  if is_late then self.overloaded_at = now end
+  if is_late or is_served then self.active_at = now end
+  if now - self.since < PERIOD_SHARE * timeout then return end
+  self.rate, self.since, self.finished = self.finished / (now - self.since), now, 0
+end
+
+function Congestion:note_finished()
+  self.finished = self.finished + 1
+end
+
+--- Decides whether a new transaction may begin. A refusal prolongs the overload. If it is the calls
+-- with their own connections that fill the pool, fewer optimistic ones would wait just as long.
+---@param now number
+---@return boolean
+function Congestion:try_admit(now)
+  local timeout, others = self.pool.settings.timeout, self.pool.queue.meters.slot
+  if now - self.overloaded_at >= timeout or others.is_overloaded and others.pending > 0 then
+    return true
+  end
+  local limit = math.max(self.rate * PERIOD_SHARE * timeout, self.pool.slots.size)
+  if self.pending > limit then self.overloaded_at = now end
+  return self.pending <= limit
+end
+
+return Congestion
