@@ -145,6 +145,17 @@ describe("restore --at", function()
     assert.equal("good", (value_at(time)))
   end)
 
+  it("refuses a time during a restore, and accepts an earlier one, as it advises", function()
+    local time = begin()
+    shell "luadqlite sql shop 'CREATE TABLE dqlite_restoring AS SELECT 1 AS id, 1 AS step'"
+    eventually("the restore is archived", function()
+      local said = value_at "latest"
+      return said:find "'shop' was being restored at .*: specify an earlier time", said
+    end)
+    assert.matches("was being restored.*status 1\n$", restore("latest", "--replace shop"))
+    assert.matches("shop: restored\n$", restore(time, "--replace --no-save shop"))
+  end)
+
   it("writes a new file without deleted rows", function()
     begin()
     shell [[luadqlite sql shop "PRAGMA secure_delete = OFF;
