@@ -95,6 +95,49 @@ describe("a crowd of TLS clients", function()
     end)
   end)
 
+  it("overloads a pool, which renews its lock, loses no write, and recovers", function()
+    local EXPIRES = "SELECT expires FROM dqlite_dict WHERE dict = 'dqlite.locks'"
+    local served, doubtful, refused, is_over, tasks = 0, 0, 0, false, {}
+    local function add(pool, mode, timeout)
+      return pool:transaction(function(tx)
+        local n = tx:fetchval "SELECT n FROM t"
+        dqlite.sleep(0.01)
+        if n then tx:execute("UPDATE t SET n = ?", n + 1) end
+      end, { mode = mode, timeout = timeout })
+    end
+    local function keep_adding(pool, mode)
+      repeat
+        local done, err = add(pool, mode)
+        assert(done or err.retryable or err.ambiguous, tostring(err))
+        served, doubtful = served + (done and 1 or 0), doubtful + (err and err.ambiguous and 1 or 0)
+        refused = refused + (err and err.kind == "pool" and 1 or 0)
+        dqlite.sleep(0.2)
+      until is_over
+    end
+    dqlite.run(function()
+      local other, long = dqlite.create_pool(address, options()):strict(), patient().timeout
+      local pool = assert(dqlite.create_pool(address, options { timeout = 0.5, min_size = 0 }))
+      other:script "CREATE TABLE t (n); INSERT INTO t VALUES (0)"
+      other:dict "d":set("creates the table", true)
+      assert(pool:lock("job", function()
+        for i = 1, COUNT do
+          tasks[i] = dqlite.spawn(keep_adding, pool, i % 2 == 0 and "optimistic" or nil)
+        end
+        eventually("calls are refused", function() return refused > COUNT end)
+        local expires = other:fetchval(EXPIRES)
+        eventually("the lock is renewed", function() return other:fetchval(EXPIRES) > expires end)
+        is_over = true
+        for _, task in ipairs(tasks) do task:wait() end
+      end, { ttl = 1, timeout = long }))
+      assert(add(pool, nil, long))
+      assert(add(pool, "optimistic", long))
+      local unreported = other:fetchval "SELECT n FROM t" - served - 2
+      assert.is_true(unreported >= 0 and unreported <= doubtful, unreported)
+      pool:close()
+      other:close()
+    end)
+  end)
+
   it("gets no handshake after it has hung up", function()
     local hello, gone, waiting = client_hello(options()), {}, {}
     leashed.without({ tonumber(subprocess.output_of("LD_PRELOAD= pgrep -P " .. node.pid)) },
