@@ -81,8 +81,12 @@ function Attempt:open(plan, began)
   self.owner = running()
 end
 
+---@param self dqlite.pool.Attempt
+---@param now number
+---@param is_served boolean
 local function stop_waiting(self, now, is_served)
-  if self.counted_in then self.counted_in:remove(self, now, is_served) end
+  local congestion = self.counted_in
+  if congestion then congestion:remove(self, now, is_served) end
   self.counted_in = false
 end
 
