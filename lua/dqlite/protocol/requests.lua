@@ -11,7 +11,7 @@ local node_list = require "dqlite.util.node_list"
 local routes = require "dqlite.protocol.routes"
 
 local ipairs, pairs, setmetatable, table = ipairs, pairs, setmetatable, table
-local math, tonumber = math, tonumber
+local collectgarbage, math, tonumber = collectgarbage, math, tonumber
 
 local requests = {}
 
@@ -238,6 +238,9 @@ end
 
 local WAL_SUFFIX = "-wal"
 
+-- The collectors of Lua 5.1 and LuaJIT take only one small step for a string, however large it is.
+local COLLECTS_LATE = _VERSION == "Lua 5.1"
+
 -- An in-memory stand-in for core.new_file. `receive` needs only the method `write`.
 local MemoryFile = {}
 MemoryFile.__index = MemoryFile
@@ -274,6 +277,7 @@ local function receive(channel, deadline, files, max_size, path, progress)
     end
     local written, _, reason = files[current]:write(bytes)
     if not written then return not_written(path, reason) end
+    if path and COLLECTS_LATE then collectgarbage("step", math.ceil(#bytes / 1024)) end
     if progress then progress(total) end
   until last
   return true

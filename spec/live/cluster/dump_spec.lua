@@ -180,9 +180,7 @@ describe("a copy of a database", function()
     scratch.write(program, DUMP)
     local command = subprocess.lua_command(program, three:leader().address, directory)
     local grown = tonumber(subprocess.output_of(command))
-    -- In KB, of 25 MB. Lua 5.1 and LuaJIT, which has the same collector, free large strings late.
-    local most = _VERSION == "Lua 5.1" and 20000 or 5000
-    assert.is_true(grown < most, grown)
+    assert.is_true(grown < 5000, grown) -- in KB, of 25 MB
     assert.equal("ok\n25\n", read(directory .. "/large", "PRAGMA integrity_check",
       "SELECT count(*) FROM t"))
     directory = new_directory()
