@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # run_page.sh PAGE: runs the code of a page of the handbook on a machine of its own, where the
-# library is installed, /var/lib, /var/backups and /etc/cron.daily are empty, and all addresses
-# 10.x.x.x work. What the page has started ends with it. The last line is `N passed, N failed`.
+# library is installed, /var/lib, /var/backups, /etc/default and /etc/cron.daily are empty, and all
+# addresses 10.x.x.x work. What the page has started ends with it. The last line is `N passed, N failed`.
 set -eu
 page=$(realpath "$1")
 cd "$(dirname "$0")/../.."
@@ -11,7 +11,7 @@ unset "${!LUA_PATH@}" "${!LUA_CPATH@}"
 export PATH=/usr/local/bin:$PATH SOURCE_TREE=$PWD
 [ "$(id -u)" -eq 0 ] || as_root=--map-root-user
 exec unshare ${as_root:-} --net --mount --pid --fork --kill-child --mount-proc bash -euc '
-  for dir in /run /var/{lib,log,backups} /etc/cron.daily; do mount -t tmpfs none "$dir"; done
+  for dir in /run /var/{lib,log,backups} /etc/{cron.daily,default}; do mount -t tmpfs none "$dir"; done
   mkdir /var/{lib,log}/nginx
   ip address add 10.0.0.0/8 dev lo
   ip link set lo up
