@@ -16,7 +16,7 @@ function drop.define(command)
   command:argument("database", "The database name.")
   command:epilog [[
 Removes all tables immediately, without asking for confirmation. Only a backup can bring them back:
-   luadqlite backup shop /var/backups/shop.db]]
+   luadqlite backup shop shop.db]]
 end
 
 local function clear(conn)
