@@ -35,7 +35,8 @@ bool dql_push_names_refusal(lua_State *L, int columns)
     if (!lua_isnil(L, -1)) {
       lua_pushfstring(L,
                       "two columns are named '%s': rename one with AS, or use "
-                      "fetchall (or the option `arrays`)",
+                      "fetchall (in rows, pipeline and atomic, the option "
+                      "`arrays`)",
                       dql_push_truncated(L, -2));
       lua_replace(L, -5);
       lua_pop(L, 3);
