@@ -227,7 +227,7 @@ describe("the archiver", function()
   end)
 
   it("follows a standby through a change of the leader, and through a lag", function()
-    begin { nodes = 3, roles = { "voter", "voter", "standby" }, latency = cluster.NO_ELECTIONS }
+    begin { nodes = 3, roles = { "voter", "voter", "standby" }, latency = cluster.STEADY }
     nodes:transfer_to(nodes.nodes[2])
     archive_value "after the transfer"
     nodes.nodes[3]:freeze()
