@@ -4,7 +4,7 @@ local uv = require "luv"
 
 local machine = {}
 
-local PACKAGES = "libsqlite3-0 lua5.4 libluajit2-5.1-2 lua-luv gcc golang-go"
+local PACKAGES = "libsqlite3-0 lua5.4 libluajit2-5.1-2 lua-luv golang-go"
   .. " golang-github-canonical-go-dqlite-dev nginx libnginx-mod-http-lua wrk redis-server"
   .. " lua-nginx-redis mariadb-server-core postgresql etcd-server"
 
@@ -42,6 +42,7 @@ function machine.describe()
   return table.concat({
     "* Date: " .. os.date "!%Y-%m-%d",
     "* libdqlite: " .. require "dqlite.node.library".release,
+    "* Compiler: " .. output_of "${CC:-cc} --version | head -n 1",
     ("* Machine: %s, %s cores, %s GB of memory, Linux %s"):format(
       output_of "sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -n 1", output_of "nproc",
       output_of "free --giga":match "%d+", output_of "uname -r"),
