@@ -65,7 +65,7 @@ bench-instructions: built $(BUILD)/bench/core
 	@$(SETUP) all
 	@$(lua54) bench/instructions/run.lua $(BUILD) $(if $(UPDATE),update)
 
-bench_compile := $(CC) -std=c99 $(warnings) $(CPPFLAGS) $(CFLAGS)
+bench_compile := $(CC) -std=c2x $(warnings) $(CPPFLAGS) $(CFLAGS)
 $(BUILD)/bench/c: $(addprefix bench/clients/,baseline.c wire.c wire.h)
 $(BUILD)/bench/core: bench/instructions/core.c $(wildcard src/core/*.[ch])
 $(BUILD)/bench/delay: bench/writes/delay.c

@@ -39,7 +39,7 @@ library := $(BUILD)/$(LUA)/libluadqlite.a
 # -isystem: no warnings about other libraries' headers.
 flags_of = $(patsubst -I%,-isystem %,$(shell $(PKG_CONFIG) --cflags $(LUA) $(1)))
 libs_of = $(shell $(PKG_CONFIG) --libs $(1) $(LUA))
-compile := $(CC) -std=c99 -Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes $(WERROR) \
+compile := $(CC) -std=c2x -Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes $(WERROR) \
   -I$(BUILD)/$(LUA) $(CPPFLAGS) $(CFLAGS)
 
 .PHONY: all run check valgrind tsan clean library packages

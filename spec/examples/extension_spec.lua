@@ -6,7 +6,7 @@ local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
 local subprocess = require "spec.support.subprocess"
 
-local COMPILE = "cc -std=c99 -Wall -Wextra -shared -fPIC -o %s examples/extension/regexp.c"
+local COMPILE = "cc -std=c2x -Wall -Wextra -shared -fPIC -o %s examples/extension/regexp.c"
   .. " -lpcre2-8 2>&1"
 
 local SCHEMA = [[SELECT InitSpatialMetadata('WGS84');

@@ -16,7 +16,7 @@ const char *dqc_message_refusal(const struct dqc_message *message)
     return f[0].word ? "DESCRIBE supports only format 0" : NULL;
   case DQC_REQUEST_ASSIGN:
     if (f[1].word > 2) return "unknown role: 0 voter, 1 standby, 2 spare";
-    /* fall through */
+    [[fallthrough]];
   case DQC_REQUEST_ADD:
   case DQC_REQUEST_REMOVE: return f[0].word ? NULL : "a node id cannot be 0";
   default: return NULL;

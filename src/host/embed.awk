@@ -1,7 +1,7 @@
 # Writes C code that defines a list of Lua modules (embedded.h):
 #     LC_ALL=C awk -v list=NAME -f embed.awk lua/dqlite/init.lua...
 # The text of each module becomes string literals of up to 4095 characters, which
-# every C99 compiler accepts.
+# every C compiler accepts.
 
 # Returns a line as the content of a string literal. \? prevents trigraphs.
 function quoted(line,    i, text) {

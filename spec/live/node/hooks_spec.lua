@@ -125,14 +125,14 @@ describe("DQN_HOOK", function()
       #include "node/os/plt_hook.h"
       void *hook(%s);
       struct dqn_hook entry = DQN_HOOK(%s, hook);]]):format(parameters, original)
-    local command = "LC_ALL=C cc -std=c99 -w -Isrc -fsyntax-only -xc - 2>&1"
+    local command = "LC_ALL=C cc -std=c2x -w -Isrc -fsyntax-only -xc - 2>&1"
     return (subprocess.output_of("echo " .. subprocess.quote(text) .. " | " .. command))
   end
 
   it("does not compile with a wrong name or type, even if warnings are ignored", function()
     assert.equal("", compile("realloc", "void *, size_t"))
     assert.matches("undeclared", compile("relaloc", "void *, size_t"))
-    assert.matches("error[^\n]*hook_has_the_wrong_type", compile("realloc", "size_t, void *"))
+    assert.matches("error[^\n]*hook has the wrong type", compile("realloc", "size_t, void *"))
   end)
 
   it("is used in every table of hooks", function()

@@ -4,6 +4,7 @@
 #ifndef DQN_PLT_HOOK_H
 #define DQN_PLT_HOOK_H
 
+#include <assert.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -22,8 +23,9 @@ struct dqn_hook {
   {#original, DQN_CHECK_TYPE(*original, hook) ? hook : NULL}
 #define DQN_CHECK_TYPE(a, b)                                                  \
   sizeof(struct {                                                             \
-    unsigned hook_has_the_wrong_type                                          \
-        : __builtin_types_compatible_p(__typeof__(a), __typeof__(b));         \
+    static_assert(__builtin_types_compatible_p(__typeof__(a), __typeof__(b)), \
+                  "the hook has the wrong type");                             \
+    char unused;                                                              \
   })
 
 /* The same for a function whose declaration is not available */
