@@ -48,7 +48,7 @@ end
 local compile_host = use.lazy(function()
   local build = quote(place.tree .. "/build/lua5.4")
   return shell("cc -O2 -o host %s -I%s %s/libluadqlite.a $(pkg-config --cflags --libs lua5.4)"
-    .. " -pthread", quote(uv.cwd() .. "/bench/wide/host.c"), build, build)
+    .. " -lm -pthread", quote(uv.cwd() .. "/bench/wide/host.c"), build, build)
 end)
 
 ---@param program string
