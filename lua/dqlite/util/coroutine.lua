@@ -66,7 +66,9 @@ coroutines.yield = coroutines.refusable(yield)
 
 -- ---- a pcall that allows yields, even in Lua 5.1 ----
 
-local callers = setmetatable({}, { __mode = "k" }) -- maps helper coroutines to their callers
+-- Maps helper coroutines to their callers. A caller refers to its helper, so Lua 5.1 would collect
+-- neither if the values were strong.
+local callers = setmetatable({}, { __mode = "kv" })
 
 local function forward_yields(thread, ok, ...)
   if ok and status(thread) ~= "dead" then

@@ -2,6 +2,7 @@
 local core = require "dqlite.core"
 local coroutines = require "dqlite.util.coroutine"
 local dqlite = require "dqlite"
+local finalizers = require "spec.support.finalizers"
 local handles = require "spec.support.handles"
 local raises = require "spec.support.raises"
 local selection = require "spec.support.selection"
@@ -92,6 +93,18 @@ describe("pcall for what may wait", function()
     assert.same({ "deep" }, yielded)
     assert.is_true(ok)
     assert.is_true(inner)
+  end)
+
+  it("lets a coroutine that is abandoned in it be collected", function()
+    local abandoned = setmetatable({}, { __mode = "k" })
+    local function abandon()
+      local thread = coroutine.create(function() coroutines.pcall(coroutine.yield) end)
+      assert(coroutine.resume(thread))
+      abandoned[thread] = true
+    end
+    abandon()
+    finalizers.collect()
+    assert.is_nil(next(abandoned))
   end)
 
   it("accepts what is not a function, and does not raise itself", function()
