@@ -66,6 +66,7 @@ static int copy_arguments(lua_State *L)
  * them is returned as separate values, which spares a table. */
 static int keep_arguments(lua_State *L)
 {
+  luaL_checkany(L, 1);
   lua_Integer want = lua_tointeger(L, 1);
   bool is_encoded = want <= DQL_WANT_WRITE;
   if (is_encoded && lua_gettop(L) == 3 && lua_istable(L, 3)) {
