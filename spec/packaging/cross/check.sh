@@ -35,10 +35,10 @@ mkdir -p "$build/include"
 # The only header of Debian's Lua 5.4 that is next to those of this C library.
 ln -sf "/usr/include/$(gcc -print-multiarch)/lua5.4-deb-multiarch.h" "$build/include"
 
-# SQLite itself is only installed for this machine.
+# SQLite and libuv are only installed for this machine.
 core="$make CC=$cc BUILD=$build INSTRUMENT='$instrument' RUN='${qemu:+$qemu -L /usr/$triplet}' \
   LEAVE_OUT='$(echo spec/core/{abi,luv_abi,sqlite,plt_hook,file_hooks,large_messages,copies,schema_refresh}_test.c \
-    spec/core/{member_memory,temp_files,throttle,unloading}_test.c spec/fuzz/trial_fuzz.c)'"
+    spec/core/{lease,member_memory,temp_files,throttle,unloading}_test.c spec/fuzz/trial_fuzz.c)'"
 suites=("core in C=$core run-c-tests" "fuzz replay=$core fuzz-replay")
 
 # modules LUA: builds the client, and the module that its specs need if they can run
