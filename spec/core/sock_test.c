@@ -6,11 +6,13 @@
 #include <fcntl.h>
 #include <signal.h>
 #include <string.h>
+#include <sys/socket.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "core/sock.h"
 #include "core/status.h"
+#include "core/system.h"
 #include "support/check.h"
 #include "support/make.h"
 #include "support/peer.h"
@@ -335,6 +337,19 @@ static void test_not_retransmitting(const char *address)
   CHECK_EQ(dqc_sock_is_unreachable(&sock, 0), 0);
 }
 
+static void test_closed_standard_input(void)
+{
+  int saved = dup(STDIN_FILENO);
+  close(STDIN_FILENO);
+  int fd = dqc_adopt_socket(socket(AF_UNIX, SOCK_STREAM, 0));
+  CHECK(fd > STDERR_FILENO);
+  CHECK_EQ(fcntl(fd, F_GETFD), FD_CLOEXEC);
+  CHECK_EQ(fcntl(STDIN_FILENO, F_GETFD), -1);
+  close(fd);
+  dup2(saved, STDIN_FILENO);
+  close(saved);
+}
+
 int main(void)
 {
   char name[PEER_NAME_SIZE];
@@ -358,5 +373,6 @@ int main(void)
   TEST(test_alive());
   TEST(test_not_retransmitting(LOOPBACK));
   TEST(test_not_retransmitting(name));
+  TEST(test_closed_standard_input());
   return check_done();
 }
