@@ -6,13 +6,11 @@
 #include <fcntl.h>
 #include <signal.h>
 #include <string.h>
-#include <sys/socket.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "core/sock.h"
 #include "core/status.h"
-#include "core/system.h"
 #include "support/check.h"
 #include "support/make.h"
 #include "support/peer.h"
@@ -339,15 +337,20 @@ static void test_not_retransmitting(const char *address)
 
 static void test_closed_standard_input(void)
 {
+  struct dqc_sock sock;
+  struct peer peer;
+  dqc_sock_init(&sock);
+  CHECK(peer_listen(&peer, LOOPBACK));
   int saved = dup(STDIN_FILENO);
   close(STDIN_FILENO);
-  int fd = dqc_adopt_socket(socket(AF_UNIX, SOCK_STREAM, 0));
-  CHECK(fd > STDERR_FILENO);
-  CHECK_EQ(fcntl(fd, F_GETFD), FD_CLOEXEC);
+  CHECK_EQ(dqc_sock_connect(&sock, &peer.addr, PEER_WATCHDOG), DQC_DONE);
+  CHECK(sock.fd > STDERR_FILENO);
+  CHECK_EQ(fcntl(sock.fd, F_GETFD), FD_CLOEXEC);
   CHECK_EQ(fcntl(STDIN_FILENO, F_GETFD), -1);
-  close(fd);
   dup2(saved, STDIN_FILENO);
   close(saved);
+  peer_accept(&peer);
+  peer_unpair(&peer, &sock);
 }
 
 int main(void)
