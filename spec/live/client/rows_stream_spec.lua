@@ -11,7 +11,7 @@ local NUMBERS, COUNT = live.NUMBERS, live.ROWS
 local loop, fails = live.count, live.raises_error
 local ROWS = scale.count(100000)
 -- These Luas let more garbage pile up between collections, however many rows there are.
-local MAX_GROWTH_MIB = ({ ["Lua 5.1"] = 6, ["Lua 5.2"] = 8, ["Lua 5.3"] = 8 })[_VERSION] or 4
+local MAX_GROWTH_MIB = ({ ["Lua 5.1"] = 6, ["Lua 5.2"] = 8, ["Lua 5.3"] = 6 })[_VERSION] or 4
 
 live.each("rows", function(server)
   local conn
