@@ -61,7 +61,6 @@ local function answer(self, stream, handler, request)
   local name = request.name
   local frames, what = fault(self, name, request, stream.source)
   if QUERIES[name] and request.sql ~= "ROLLBACK" then self.queries = self.queries + 1 end
-  if request.sql == "ROLLBACK" and what == "never" then self.world.stalled_at = self.world.time end
   if self.world.tracing and name ~= "HANDSHAKE" then
     self.world:note(("%d: %s %s%s"):format(stream.number, name, request.sql or request.stmt or "",
       what and ", answered by " .. what or ""))

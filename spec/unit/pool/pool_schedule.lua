@@ -82,11 +82,7 @@ local TAKES = { acquire = true, with = true, transaction = true, execute = true,
 local function call(self, what, seconds, fn, ...)
   self.watch:enter(self.thread, TAKES[what])
   self.world:note(("%s: %s"):format(self.name, what))
-  local began = self.world.time
   local ok, first, second = pcall(fn, ...)
-  -- A transaction whose time is nearly up waits for its rollback, for up to another timeout.
-  local has_stalled = (self.world.stalled_at or 0) >= began
-  if has_stalled and what:find "transaction" then seconds = 2 * seconds end
   self.watch:exit(self.thread, what, seconds, ok and first)
   if self.world.tracing then
     self.world:note(("%s: %s: %s"):format(self.name, what,
