@@ -410,8 +410,9 @@ end
 local function release_to_pool(self, idle, size)
   keepalive.set_limits(self.pool, idle, size)
   local conn, kept, err = self.conn, true, nil
-  self.conn = nil
   if conn then
+    set_deadline(self, self.read_ms) -- for the rollback
+    self.conn = nil
     kept, err = keepalive.release(self.pool, conn)
   else
     keepalive.count_use(self.pool)

@@ -490,6 +490,19 @@ describe("resty.dqlite, on one node,", function()
       assert.equal("closed", got[5])
     end)
 
+    it("gives the rollback a read timeout of its own, and keeps the socket", function()
+      assert.same({ "1" }, run [[
+        local clock = require "spec.support.library_clock"
+        db = support.open { pool = "late" }
+        db:set_timeouts(120000, 120000, 120000)
+        assert(db:query "BEGIN")
+        local pool = db.pool
+        clock.shift(121)
+        db:set_keepalive(0)
+        clock.reset()
+        return pool:stats().idle]])
+    end)
+
     it("numbers may be given as strings", function()
       assert.same({ "1", "1", "1", "1", "pool", "string", "text" }, run [[
         local opts = support.at { pool_size = "1", backlog = "0", max_packet_size = "1e6",

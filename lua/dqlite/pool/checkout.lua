@@ -48,9 +48,12 @@ local function is_obsolete(pool, slot, now)
   return now > slot.expires_at or eviction.is_stale(pool, slot)
 end
 
+-- The fast path sets no limit of its own, so an idle connection must not keep one.
 local function put(pool, slot, conn)
   local slots, now = pool.slots, pool.loop.now()
   if slots.closed or is_obsolete(pool, slot, now) then return slots:drop(slot) end
+  conn = conn or slot.conn
+  if conn.limit then conn:set_limit(false) end
   slots:put(slot, now, conn)
 end
 
@@ -188,24 +191,27 @@ local function is_ready(conn)
   return channel.stream and not channel.owner and conn.core:is_idle()
 end
 
--- Rolls back and drains unread responses. Returns whether the connection can be reused.
-local function clean(pool, _, conn)
+-- Rolls back and drains unread responses, before the deadline of the last user's call, if any.
+-- Returns whether the connection can be reused. Otherwise, closing it ends its transaction.
+local function clean(pool, _, conn, deadline)
   local channel = conn.channel
   if not channel.stream or channel.core:is_altered() then return false end
   if channel:is_in_call() then
     channel:fail("closed", "the connection was released to the pool in the middle of a call")
     return false
   end
+  conn:set_limit(deadline)
   return loops.can_wait(pool.loop) and conn:reset() and channel.stream
 end
 
 local function clean_and_put(pool, slot, conn, is_internal)
   if not slot.holder:hold() then return false end
+  local deadline = conn.limit
   if not is_internal then
     conn = connection.renew(conn)
     pool.slots:new_lease(slot, conn, pool, on_leak)
   end
-  if is_ready(conn) or protect(clean, pool, slot, conn) then
+  if is_ready(conn) or protect(clean, pool, slot, conn, deadline) then
     put(pool, slot, conn)
     return true
   end
@@ -224,10 +230,7 @@ function checkout.give(pool, conn, is_internal)
   local slot = pool_slots.of(conn.lease)
   if not slot then return end
   is_internal = is_internal and not pool.options.setup
-  if is_internal and is_ready(conn) then
-    if conn.limit then conn:set_limit(false) end
-    return put(pool, slot, conn)
-  end
+  if is_internal and is_ready(conn) then return put(pool, slot, conn) end
   local generation = pool.slots:reserve(slot, running()).generation
   local ok, done = pcall(clean_and_put, pool, slot, conn, is_internal)
   if ok and done then return end
