@@ -11,7 +11,9 @@ local NUMBERS, COUNT = live.NUMBERS, live.ROWS
 local loop, fails = live.count, live.raises_error
 local ROWS = scale.count(100000)
 -- These Luas let more garbage pile up between collections, however many rows there are.
-local MAX_GROWTH_MIB = ({ ["Lua 5.1"] = 6, ["Lua 5.2"] = 8, ["Lua 5.3"] = 6 })[_VERSION] or 4
+local MAX_GROWTH_MIB = ({ ["Lua 5.1"] = 6, ["Lua 5.2"] = 6, ["Lua 5.3"] = 6 })[_VERSION] or 4
+-- Lua interns texts of up to 40 bytes. With those, its table of strings would decide the growth.
+local LONG_TEXTS = NUMBERS .. "SELECT n, printf('row %060d', n) AS name FROM c"
 
 live.each("rows", function(server)
   local conn
@@ -127,7 +129,7 @@ live.each("rows", function(server)
   describe("in large numbers", function()
     for _, by in ipairs { "name", "position, reused" } do
       it("need the memory of a few: by " .. by, function()
-        local output = subprocess.run(READER, server.address, server.database, COUNT, by,
+        local output = subprocess.run(READER, server.address, server.database, LONG_TEXTS, by,
           tostring(ROWS))
         local seen, sum, more = output:match "^(%d+) (%d+) (%S+)\n$"
         assert.equal(ROWS, tonumber(seen), output)
