@@ -68,15 +68,12 @@ function Congestion:note_finished()
   self.finished = self.finished + 1
 end
 
---- Decides whether a new transaction may begin. A refusal prolongs the overload. If it is the calls
--- with their own connections that fill the pool, fewer optimistic ones would wait just as long.
+--- Decides whether a new transaction may begin. A refusal prolongs the overload.
 ---@param now number
 ---@return boolean
 function Congestion:try_admit(now)
-  local timeout, others = self.pool.settings.timeout, self.pool.queue.meters.slot
-  if now - self.overloaded_at >= timeout or others.is_overloaded and others.pending > 0 then
-    return true
-  end
+  local timeout = self.pool.settings.timeout
+  if now - self.overloaded_at >= timeout then return true end
   local limit = math.max(self.rate * PERIOD_SHARE * timeout, self.pool.slots.size)
   if self.pending > limit then self.overloaded_at = now end
   return self.pending <= limit

@@ -126,10 +126,13 @@ function Meter:skips(entry)
 end
 
 --- Returns how many calls a batch may have, so that those of all connections end within a period.
+-- While other callers overload the pool, a sender has about one connection.
 ---@param entry table the oldest one
 ---@return number
 function Meter:batch_size(entry)
-  return math.max(self.rate * PERIOD_SHARE * timeout_of(self, entry) / self.pool.slots.size, 1)
+  local others = self.pool.queue.meters.slot
+  local connections = others.is_overloaded and others.pending > 0 and 1 or self.pool.slots.size
+  return math.max(self.rate * PERIOD_SHARE * timeout_of(self, entry) / connections, 1)
 end
 
 return Meter

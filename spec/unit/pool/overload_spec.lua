@@ -16,7 +16,8 @@ describe("a pool", function()
   local world, pool, response_seconds, busy_until
 
   -- The node sends one response at a time.
-  local function with_pool(scenario)
+  local function with_pool(scenario, size)
+    size = size or SIZE
     world, response_seconds, busy_until = virtual_loop.new(1), 0, 0
     local net = network.new(world)
     net.latency = 0.0001
@@ -27,7 +28,7 @@ describe("a pool", function()
     end
     world:spawn(function()
       pool = assert(dqlite.create_pool(fake.ADDRESS,
-        { loop = world.loop, max_size = SIZE, min_size = SIZE, timeout = TIMEOUT }))
+        { loop = world.loop, max_size = size, min_size = size, timeout = TIMEOUT }))
       scenario()
       world.stopped = true
     end)
@@ -248,6 +249,27 @@ describe("a pool", function()
     end)
   end
 
+  for _, size in ipairs { 1, 10 } do
+    it(("shares %d connections between its senders and an overload"):format(size), function()
+      with_pool(function()
+        local slow, rate = transaction(0.04, "deferred"), 50 * size
+        response_seconds = 0.001
+        local writes
+        world:spawn(function() offer(optimistic, 100, 5 * TIMEOUT) end)
+        world:spawn(function()
+          offer(write, 400, 3 * TIMEOUT)
+          writes = offer(write, 400, TIMEOUT)
+          offer(write, 400, TIMEOUT)
+        end)
+        offer(slow, rate, 3 * TIMEOUT)
+        local transactions = offer(slow, rate, TIMEOUT)
+        offer(slow, rate, TIMEOUT)
+        assert.same({ 0, 0 }, { writes.refused, writes.failed })
+        assert.is_true(transactions.served >= 2 * size, transactions.served)
+      end, size)
+    end)
+  end
+
   describe("that is overloaded", function()
     local slow = transaction(0.04, "deferred")
 
@@ -279,6 +301,23 @@ describe("a pool", function()
           assert(read())
         end
         assert(pool:transaction(function() end, { timeout = 2 * TIMEOUT }))
+      end)
+    end)
+
+    it("serves the optimistic transactions and shared writes that fit", function()
+      while_overloaded(function()
+        response_seconds = 0.0002
+        assert_all_served(offer(optimistic, 50, 2 * TIMEOUT))
+        assert_all_served(offer(write, 1000, 2 * TIMEOUT))
+      end)
+    end)
+
+    it("keeps committing optimistic transactions if these are too many as well", function()
+      while_overloaded(function()
+        response_seconds = 0.001 -- enough for 125 of them per second
+        offer(optimistic, 250, 3 * TIMEOUT)
+        local served = offer(optimistic, 250, 2 * TIMEOUT).served
+        assert.is_true(served >= 0.5 * 125 * 2 * TIMEOUT, served)
       end)
     end)
 
@@ -333,12 +372,11 @@ describe("the meter of a pool", function()
 end)
 
 describe("the congestion of a pool", function()
-  local congestion, contact, others
+  local congestion, contact
 
   before_each(function()
-    contact, others = 0, { is_overloaded = false, pending = 1 }
+    contact = 0
     congestion = Congestion.new({ slots = { size = 1 }, settings = { timeout = 1 },
-      queue = { meters = { slot = others } },
       outage = { last_contact = function() return contact end } }, 0)
     for _ = 1, 10 do congestion:add() end
   end)
@@ -366,14 +404,6 @@ describe("the congestion of a pool", function()
     assert.is_false(congestion:try_admit(1.5))
     assert.is_false(congestion:try_admit(2.4))
     assert.is_true(congestion:try_admit(3.5))
-  end)
-
-  it("refuses nothing while other calls overload the pool", function()
-    congestion:remove({ began = 0, waited = 0.6 }, 0.6, true)
-    others.is_overloaded = true
-    assert.is_true(congestion:try_admit(0.6))
-    others.pending = 0
-    assert.is_false(congestion:try_admit(0.6))
   end)
 
   it("is stale soon after the last transaction of an overload", function()
