@@ -10,6 +10,7 @@ local connection = require "dqlite.client.connection"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local eviction = require "dqlite.pool.eviction"
+local failures = require "dqlite.client.failure"
 local fork = require "dqlite.util.fork"
 local loops = require "dqlite.loop"
 local pool_slots = require "dqlite.pool.slots"
@@ -59,11 +60,24 @@ end
 
 -- ---- taking a connection ----
 
+-- Raises if a hook has left a transaction open: the next write would join it, be confirmed, and
+-- then be rolled back. Only the server knows for certain. Returns the error of asking it, if any.
+local function check_no_transaction(conn, hook)
+  if not conn:in_transaction() then return nil end
+  local was_open, err = conn:execute "ROLLBACK"
+  if was_open then
+    errors.misuse(("the pool's `%s` leaves a transaction open: end it with COMMIT"):format(hook))
+  end
+  return not failures.is_no_transaction(err) and err or nil
+end
+
 -- Runs the `init` or `setup` hook, which may fail with `nil, err` or `false, err`.
-local function run_hook(pool, fn, conn, deadline)
+local function run_hook(pool, hook, conn, deadline)
   conn:set_limit(deadline)
-  local done, err = fn(conn.public)
+  local done, err = pool.options[hook](conn.public)
   if errors.is_failure(done, err) then return nil, err end
+  err = check_no_transaction(conn, hook)
+  if err then return nil, err end
   pool.slots:keep_settings(conn)
   return true
 end
@@ -105,7 +119,7 @@ local function dial(pool, slot, call)
     channel:is_shareable() and not pool.options.setup)
   pool.observer:connected(channel, slot.since - began)
   if pool.slots.closed or not pool.options.init then return true end
-  return run_hook(pool, pool.options.init, slot.conn, call.acquire_by)
+  return run_hook(pool, "init", slot.conn, call.acquire_by)
 end
 
 local function check_or_dial(pool, slot, call)
@@ -131,7 +145,7 @@ local function ensure_connection(pool, slot, call)
 end
 
 local function set_up(pool, conn, deadline, limit)
-  local ok, done, err = pcall(run_hook, pool, pool.options.setup, conn, deadline)
+  local ok, done, err = pcall(run_hook, pool, "setup", conn, deadline)
   conn:set_limit(limit)
   if ok and done then return conn end
   pcall(checkout.give, pool, conn, false)

@@ -288,6 +288,35 @@ live.each("a pool", function(server)
     assert.same({ 0, 0 }, { pool:stats().in_use, pool:stats().connecting })
   end)
 
+  for _, hook in ipairs { "init", "setup" } do
+    it("refuses a transaction that is left open by " .. hook, function()
+      local other = server:connect()
+      assert(other:execute "CREATE TABLE t (a)")
+      for _, begin in ipairs {
+        function(conn) assert(conn:execute "BEGIN IMMEDIATE") end,
+        function(conn) assert(conn:execute "SAVEPOINT a") end,
+        function(conn) assert(conn:begin()) end,
+      } do
+        open { min_size = 0, [hook] = begin }
+        local ok, raised = pcall(pool.execute, pool, "INSERT INTO t VALUES (1)")
+        assert.is_false(ok)
+        assert.matches("`" .. hook .. "` leaves a transaction open", raised, 1, true)
+        assert(other:execute "INSERT INTO t VALUES (2)")
+        pool:close()
+      end
+    end)
+
+    it("accepts the transactions that are ended by " .. hook, function()
+      open { [hook] = function(conn)
+        assert(conn:transaction(function() end))
+        assert(conn:execute "SAVEPOINT a")
+        assert(conn:execute "RELEASE a") -- the client cannot tell that this commits
+      end }
+      assert(pool:execute "CREATE TABLE t (a)")
+      assert.equal(0, server:connect():fetchval "SELECT count(*) FROM t")
+    end)
+  end
+
   it("opens min_size connections in advance", function()
     open { min_size = 4, max_size = 6 }
     assert.same({ 4, 4 }, { pool:stats().size, pool:stats().idle })
