@@ -101,8 +101,13 @@ end
 --- The options that any call on a statement has.
 options.ANY_CALL = ANY_CALL
 
+local check_mode = check.one_of("immediate", "deferred", "exclusive", "read")
+
 options.TRANSACTION = {
-  mode = check.one_of("immediate", "deferred", "exclusive", "read"),
+  mode = function(mode)
+    if mode ~= "optimistic" then return check_mode(mode) end
+    return check_mode(mode) .. ' on a connection ("optimistic" needs a pool)'
+  end,
   on_error = check.one_of("rollback", "commit"),
 }
 
