@@ -358,6 +358,15 @@ describe("the meter of a pool", function()
     assert.equal(math.huge, meter.rate)
   end)
 
+  it("sizes a batch for one connection only while other calls overload the pool", function()
+    local others = { is_overloaded = true, pending = 1 }
+    local entry = { call = { began = 0, deadline = 1 } }
+    meter.pool.queue, meter.rate, slots.size = { meters = { slot = others } }, 1000, 10
+    assert.near(100, meter:batch_size(entry), 0.1)
+    others.pending = 0 -- the flag stays until another call waits
+    assert.near(10, meter:batch_size(entry), 0.1)
+  end)
+
   it("measures nothing while no connection works", function()
     serve(0.05, 0.6, true, 0)
     assert.equal(math.huge, meter.rate)
