@@ -99,7 +99,7 @@ fetch() {
 # ---- building ----
 
 link_library() { # ARGUMENT...
-  ${CC:-cc} -std=c11 -D_GNU_SOURCE -shared -fPIC -pthread -Wl,--as-needed,-z,defs,-z,relro,-z,now "$@"
+  $compiler -std=c11 -D_GNU_SOURCE -shared -fPIC -pthread -Wl,--as-needed,-z,defs,-z,relro,-z,now "$@"
 }
 
 # probe CODE FLAG...: prints the flags if the code compiles and links with them
@@ -123,7 +123,8 @@ system_flags() {
 
 # The caller's CFLAGS and LDFLAGS are ignored: -flto or -Bsymbolic would bypass the node's hooks.
 compile() (
-  local libraries
+  local libraries compiler
+  compiler=$(tools/compiler.sh)
   libraries=$(${PKG_CONFIG:-pkg-config} --cflags --libs libuv sqlite3 liblz4) &&
     tar -xzof "$tarball" --strip-components=1 -C "$scratch" && cp $exports "$scratch" && cd "$scratch" &&
     link_library -O2 -g -ffile-prefix-map="$PWD"=. -fvisibility=hidden -fno-strict-aliasing \

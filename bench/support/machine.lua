@@ -42,7 +42,7 @@ function machine.describe()
   return table.concat({
     "* Date: " .. os.date "!%Y-%m-%d",
     "* libdqlite: " .. require "dqlite.node.library".release,
-    "* Compiler: " .. output_of "${CC:-cc} --version | head -n 1",
+    "* Compiler: " .. output_of "$(tools/compiler.sh) --version | head -n 1",
     ("* Machine: %s, %s cores, %s GB of memory, Linux %s"):format(
       output_of "sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -n 1", output_of "nproc",
       output_of "free --giga":match "%d+", output_of "uname -r"),

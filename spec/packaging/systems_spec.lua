@@ -93,6 +93,61 @@ describe("a new warning", function()
   end)
 end)
 
+describe("the compiler", function()
+  -- `pretend NAME MACRO=VERSION` provides a compiler of that version.
+  local function with_compilers(script)
+    return run([[
+      unset CC; hide cc gcc gcc-16 clang-22
+      pretend() { fake $1 "exec /usr/bin/clang-22 -w -U__clang_major__ -D$2 \"\$@\""; }
+    ]] .. script)
+  end
+
+  it("is cc or gcc if that is new enough, and otherwise one with a version in its name", function()
+    assert.equal("cc\nclang-22\ngcc-16\ngcc-16\ncc\ncc\nown\n", with_compilers [[
+      pretend cc __clang_major__=21; pretend gcc __GNUC__=15; tools/compiler.sh
+      pretend clang-22 __clang_major__=22; tools/compiler.sh
+      pretend gcc-16 __GNUC__=16; tools/compiler.sh; CC=gcc tools/compiler.sh
+      pretend cc __GNUC__=16; tools/compiler.sh
+      pretend cc __clang_major__=23; tools/compiler.sh
+      pretend own __GNUC__=15; CC=own tools/compiler.sh]])
+  end)
+
+  for _, command in ipairs { "make -j 4", "make static", "make install PREFIX=$dir", "make demo",
+    "make test", "make libdqlite", "make run-c-tests", "make oom-host", "make $dir/b/bench/core",
+    "make -C examples/c_host", "make -f src/rock.mk CC=gcc LIBDIR=$dir", "busted" } do
+    it("gets one message from `" .. command .. "` if it is too old", function()
+      local output = with_compilers([[
+        ln -s /usr/bin/{cc,gcc} $dir/bin
+        export SETUP=true BUILD=$dir/b; ]] .. command .. " && echo success")
+      output = output:gsub("make[^\n]*\n", ""):gsub("0 passed, 1 failed\n", "")
+      assert.matches("^The C compiler g?cc [^\n]*GCC 16 or Clang 22[^\n]*\n"
+        .. "  apt%-get install clang%-22[^\n]*\n" .. ("  [^\n]*\n"):rep(4) .. "$", output)
+    end)
+  end
+
+  it("is installed only if cc is too old, even if apt's lists do not have it yet", function()
+    local compilers = "gcc,gcc-16|clang-22,gcc-16|libclang-rt-22-dev\n"
+    assert.equal("none\n" .. compilers .. "none\n", with_compilers [[
+      fake dpkg-query '/usr/bin/dpkg-query "$@" | grep -v -e gcc -e clang'
+      fake apt-cache "cat $dir/lists"
+      fake apt-get "printf '%s | 1 | Packages\n' dpkg gcc clang-22 libclang-rt-22-dev >$dir/lists
+        echo \$* >$dir/last"
+      set_up() {
+        echo 'dpkg | 1 | Packages' >$dir/lists; echo none >$dir/last
+        spec/support/setup.sh build test >/dev/null; sed 's/.* //' $dir/last
+      }
+      pretend cc __GNUC__=16; set_up
+      pretend cc __GNUC__=15; set_up
+      pretend own __GNUC__=16; CC=own set_up]])
+  end)
+
+  it("of a program that includes luadqlite.h can be older, or one for C++", function()
+    assert.equal("", run [[
+      flags='-Wall -Wextra -pedantic-errors -fsyntax-only src/host/luadqlite.h'
+      cc -xc -std=c89 $flags; clang-22 -xc++ -std=c++98 $flags]])
+  end)
+end)
+
 describe("a Lua with 32-bit numbers", function()
   it("stops the build", function()
     local output = run [[

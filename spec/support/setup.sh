@@ -12,8 +12,8 @@ cd "$(dirname "$0")/../.."
 wanted() {
   local groups
   groups=$(IFS='|'; echo "$*")
-  sed -nE "s/^([a-z0-9][a-z0-9.+|-]*) +# ([a-z]+, )*(${groups:-[a-z]+})(, [a-z]+)*: .*/\1/p" \
-    .ci/packages
+  sed -nE -e "${has_compiler:+/^# The compiler/,/^\$/d}" \
+    -e "s/^([a-z0-9][a-z0-9.+|-]*) +# ([a-z]+, )*(${groups:-[a-z]+})(, [a-z]+)*: .*/\1/p" .ci/packages
 }
 
 installed() {
@@ -42,9 +42,9 @@ offered() {
   done
 }
 
-# Sets $missing, and ends the script if there is nothing to install.
+# find_missing FILTER: sets $missing, and ends the script if there is nothing to install
 find_missing() {
-  missing=$(missing <<<"$list" | $filter | paste -sd,)
+  missing=$(missing <<<"$list" | $1 | paste -sd,)
   [ -n "$missing" ] || exit 0
 }
 
@@ -54,6 +54,7 @@ quietly() {
 }
 
 [[ "$* " =~ ^((build|test|libdqlite)\ )+$ ]] && filter='offered' || filter='cat'
+tools/compiler.sh supports "${CC:-cc}" && has_compiler=yes || has_compiler=''
 list=$(wanted "$@")
 if [ -z "$list" ]; then
   echo "setup: no package in .ci/packages for: $*" >&2
@@ -64,7 +65,8 @@ if ! command -v apt-get >/dev/null; then
     echo "setup: this system has no apt. Install what .ci/packages lists for the groups: ${*:-all of them}" >&2
   exit 0
 fi
-find_missing
+# The compiler may be newer than apt's lists, and nothing can be built without it.
+if tools/compiler.sh check 2>/dev/null; then find_missing $filter; else find_missing cat; fi
 # Debian 12 has two packages of LuaJIT, which exclude each other. On 13, this name is virtual.
 if [[ $missing == *luajit2* ]] && [ -n "$(apt-cache show libluajit2-5.1-2 2>/dev/null)" ] &&
   installed | grep -qx libluajit-5.1-2; then
@@ -87,5 +89,5 @@ if [ ${#sudo[@]} -gt 0 ] && ! command -v sudo >/dev/null; then
   exit 1
 fi
 quietly "${update[@]}"
-find_missing
+find_missing $filter
 quietly "${install[@]}" "$missing"

@@ -12,6 +12,11 @@ make_rock() {
   build "$source" "$made" "$@"
 }
 
+make_rock_without() { # HEADER NAME
+  install -D /dev/stdin "$scratch/$2/$1" <<<'#error' &&
+    make_rock "$2" "CFLAGS=-fsyntax-only -I$scratch/$2"
+}
+
 test_rock() (
   unset BUILD
   cd "$source" && CFLAGS=$cflags tests_client rocks "$made" test && [ "$(ls build/client-rock)" = "$lua" ]
@@ -72,6 +77,7 @@ backs_up_without_node() {
 
 tar xf "$tarball" -C "$scratch"
 source=$(echo "$scratch"/lua-dqlite-*/)
+step 'an old compiler is named' fails_with 'GCC 16 or Clang 22' make_rock lua-dqlite CC=/usr/bin/false
 step 'luarocks make lua-dqlite' make_rock lua-dqlite
 step 'it contains only the client' has_only_client
 step "its handbook's links" "$root/spec/packaging/install/links.sh" "$made"/lib/luarocks/*/lua-dqlite/*/
@@ -93,14 +99,14 @@ step 'certificates' luadqlite "$made" certificates "$scratch/tls" --name db.exam
 step 'TLS names its rock' with_tls fails_with lua-dqlite-tls luadqlite "$made" status
 
 step 'without libdqlite it says what to install' \
-  fails_with 'Debian: libdqlite-dev' make_rock lua-dqlite-node CC=false
+  fails_with 'Debian: libdqlite-dev' make_rock_without dqlite.h lua-dqlite-node
 step 'luarocks make lua-dqlite-node' make_rock lua-dqlite-node
 step 'the quick start with its node' quick_start_with_node "$lua" "$made"
 step 'its definitions for editors' defines dqlite.app
 step 'the command with the node' with_own_node luadqlite "$made" restore other "$scratch/copy.db"
 
 step 'without OpenSSL it says what to install' \
-  fails_with 'Debian: libssl-dev' make_rock lua-dqlite-tls CC=false
+  fails_with 'Debian: libssl-dev' make_rock_without openssl/ssl.h lua-dqlite-tls
 step 'luarocks make lua-dqlite-tls' make_rock lua-dqlite-tls
 step 'the rocks have each Lua file once' has_all_lua_files
 step 'exported symbols' exports "$made"

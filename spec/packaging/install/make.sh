@@ -115,7 +115,7 @@ runs_alone() {
 as_sudo() {
   [ "$(id -u)" -eq 0 ] || return 0
   install -d -o 54321 "$scratch/user"
-  ! run_make install "$lua" BUILD="$scratch/user/build" CC=false PREFIX="$prefix" &&
+  ! run_make install "$lua" BUILD="$scratch/user/build" CFLAGS=--invalid PREFIX="$prefix" &&
     [ -e "$scratch/user/build/$lua/compile" ] && ! find "$scratch/user" -user 0 | grep .
 }
 
