@@ -62,19 +62,19 @@ static int grow(struct dqc_buf *buf, size_t need)
   return DQC_DONE;
 }
 
+/* Not inlined, so that the usual case needs no stack frame. */
+[[gnu::noinline]] static int make_room(struct dqc_buf *buf, size_t n)
+{
+  if (n > SIZE_MAX - buf->end) return DQC_ENOMEM;
+  move_to_front(buf);
+  return n > dqc_buf_room(buf) ? grow(buf, buf->end + n) : DQC_DONE;
+}
+
 int dqc_buf_reserve(struct dqc_buf *buf, size_t n, uint8_t **room)
 {
-  *room = NULL;
-  if (n > SIZE_MAX - buf->end) return DQC_ENOMEM;
-  if (n > dqc_buf_room(buf)) {
-    move_to_front(buf);
-    if (n > dqc_buf_room(buf)) {
-      int rc = grow(buf, buf->end + n);
-      if (rc) return rc;
-    }
-  }
-  if (buf->data) *room = buf->data + buf->end;
-  return DQC_DONE;
+  int rc = n > dqc_buf_room(buf) ? make_room(buf, n) : DQC_DONE;
+  *room = !rc && buf->data ? buf->data + buf->end : nullptr;
+  return rc;
 }
 
 int dqc_buf_append(struct dqc_buf *buf, const void *bytes, size_t n)

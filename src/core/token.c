@@ -198,13 +198,12 @@ struct dqc_token dqc_token_first(struct dqc_bytes text)
 
 bool dqc_token_is(struct dqc_token token, const char *word)
 {
-  size_t len = strlen(word);
-  if (token.kind != DQC_TOKEN_WORD || token.bytes.len != len) return false;
-  for (size_t i = 0; i < len; i++) {
+  if (token.kind != DQC_TOKEN_WORD) return false;
+  for (size_t i = 0; i < token.bytes.len; i++) {
     /* 0xDF clears the bit that makes a letter lower case */
-    if ((token.bytes.ptr[i] & 0xDF) != word[i]) return false;
+    if (!word[i] || (token.bytes.ptr[i] & 0xDF) != word[i]) return false;
   }
-  return true;
+  return !word[token.bytes.len];
 }
 
 bool dqc_token_is_name(struct dqc_token token)
