@@ -148,6 +148,28 @@ describe("the compiler", function()
   end)
 end)
 
+describe("a module", function()
+  local function checks_after(build)
+    return run(build .. [[ >/dev/null
+      nm -Du $(find $dir -name terminal_core.so) | grep -oE 'snprintf_chk|stack_chk' | xargs]])
+  end
+  local MAKE = "make WERROR=-Werror BUILD=$dir $dir/lua5.4/dqlite/terminal_core.so "
+
+  it("has a stack protector and fortified calls, from make and from LuaRocks", function()
+    assert.equal("snprintf_chk stack_chk\n", checks_after(MAKE))
+    assert.equal("snprintf_chk stack_chk\n", checks_after [[
+      luarocks --lua-version=5.4 --lua-dir=/usr --tree $dir make --deps-mode none \
+        rocks/luadqlite-* 2>/dev/null]])
+  end)
+
+  it("follows the user's flags instead, without a warning", function()
+    assert.equal("snprintf_chk stack_chk\n", checks_after(MAKE .. "CPPFLAGS=-D_FORTIFY_SOURCE=2"))
+    assert.equal("snprintf_chk\n", checks_after(MAKE .. "CFLAGS='-Os -fno-stack-protector'"))
+    assert.equal("stack_chk\n", checks_after(MAKE .. "CPPFLAGS=-U_FORTIFY_SOURCE"))
+    assert.equal("stack_chk\n", checks_after(MAKE .. "CFLAGS='-O2 -O0'"))
+  end)
+end)
+
 describe("a Lua with 32-bit numbers", function()
   it("stops the build", function()
     local output = run [[
@@ -249,7 +271,7 @@ describe("the choice of suites", function()
 
   it("delays a different kind of call in each round of `make test-jitter`", function()
     local output = run [=[
-      make -s BUILD=$dir/build jitter-library
+      make -s BUILD=$dir/build $dir/build/lua5.4/spec/support/jitter.so
       cat >$dir/calls.lua <<'END'
         local ffi, uv = require "ffi", require "luv"
         ffi.cdef "int posix_fallocate(int, long, long), fsync(int), listen(int, int);"
