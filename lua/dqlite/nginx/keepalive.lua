@@ -5,13 +5,13 @@
 -- @module dqlite.nginx.keepalive
 
 local checkout = require "dqlite.pool.checkout"
+local borrow = require "dqlite.pool.borrow"
 local endpoints = require "dqlite.leader.endpoints"
 local errors = require "dqlite.error"
 local eviction = require "dqlite.pool.eviction"
 local loops = require "dqlite.loop"
 local new_pool = require "dqlite.pool".new
 local options = require "dqlite.config.options"
-local pool_calls = require "dqlite.pool.calls"
 local pool_options = require "dqlite.config.pool_options"
 local slot_of = require "dqlite.pool.slots".of
 local tls = require "dqlite.config.tls"
@@ -150,7 +150,7 @@ end
 -- @treturn table|nil the error
 function keepalive.acquire(pool, seconds)
   pool:bind()
-  return pool_calls.acquire(pool, keepalive.throttle(pool, seconds))
+  return borrow.acquire(pool, keepalive.throttle(pool, seconds))
 end
 
 local function is_count(value)

@@ -31,7 +31,7 @@ local CONFLICT, LOCK = setmetatable({}, Verdict), setmetatable({}, Verdict)
 --- An attempt is reused, for the next run of its function and then for other transactions.
 ---@class dqlite.pool.Attempt: dqlite.client.TrialPlan
 ---@field manager dqlite.pool.Optimistic
----@field plan table that of the whole transaction, see pool_calls.transact
+---@field plan dqlite.pool.TransactionPlan that of the whole transaction
 ---@field began number when that began
 ---@field settings table
 ---@field busy_left number? of `busy_timeout`, once it has waited for the lock
@@ -69,7 +69,7 @@ local function set_busy_timeout(self, seconds)
 end
 
 --- Takes on the caller's transaction.
----@param plan table
+---@param plan dqlite.pool.TransactionPlan
 ---@param began number
 function Attempt:open(plan, began)
   local pool = self.manager.pool

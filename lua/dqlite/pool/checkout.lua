@@ -14,7 +14,7 @@ local failures = require "dqlite.client.failure"
 local fork = require "dqlite.util.fork"
 local loops = require "dqlite.loop"
 local pool_slots = require "dqlite.pool.slots"
-local queues = require "dqlite.pool.queue"
+local queue_errors = require "dqlite.pool.queue_errors"
 local records = require "dqlite.pool.call_record"
 
 local math, error, pcall = math, error, pcall
@@ -141,7 +141,7 @@ local function ensure_connection(pool, slot, call)
   if ok and done and not pool.slots.closed then return slot end
   pool.slots:drop(slot)
   if not ok then error(done, 0) end
-  return nil, err or queues.closed_error()
+  return nil, err or queue_errors.closed()
 end
 
 local function set_up(pool, conn, deadline, limit)
@@ -188,7 +188,7 @@ end
 -- @treturn true|nil
 -- @treturn table|nil the error
 function checkout.add(pool, deadline)
-  if pool.slots.closed then return nil, queues.closed_error() end
+  if pool.slots.closed then return nil, queue_errors.closed() end
   local call = records.set_wait(records.new(pool.loop.now(), math.huge), deadline, false)
   local slot = pool.slots:add(running())
   if not slot then return true end

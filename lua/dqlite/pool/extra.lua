@@ -31,9 +31,9 @@ function extras.caller_level(pool)
 end
 
 --- Returns the kind of extra connection that a call may get, or false.
----@param call table from dqlite.pool.call_record
+---@param call dqlite.pool.Call
 ---@param level integer
----@return "statement"|integer|false
+---@return dqlite.pool.ExtraKind|false
 function extras.kind_for(call, level)
   if call.is_read or level < 0 then return call.is_internal and "statement" or level end
   return call.is_locking_read and level > 0 and level
@@ -55,7 +55,7 @@ end
 ---@param queue table
 ---@return boolean?
 function extras.may_borrow(queue)
-  local slot = queue.pool.slots.extra.statement
+  local slot = queue.pool.slots.extra.statement ---@type dqlite.pool.Slot|false
   return slot and queue.pool.loop.now() - slot.extra_since >= SLOW_READ_SECONDS
 end
 

@@ -44,12 +44,14 @@ function Meter.new(pool)
   return reset(setmetatable({ pool = pool, pending = 0, served_at = 0 }, Meter))
 end
 
+---@param entry dqlite.pool.Entry
 local function timeout_of(self, entry)
   return math.min(entry.call.deadline - entry.call.began, self.pool.settings.timeout)
 end
 
 -- Ends the period if it is long enough. It cannot end while no connection works, so a pause or a
 -- failover spoils only one.
+---@param entry dqlite.pool.Entry
 local function end_period(self, entry, now)
   local slots, seconds = self.pool.slots, now - self.since
   local checkouts = entry.slot and slots.acquires - self.acquires or math.huge
@@ -66,7 +68,7 @@ end
 
 --- True if a call has waited for a period. A sender is measured only while its calls do: if it
 -- keeps up, its rate is merely that of their arrival.
----@param entry table from dqlite.pool.queue
+---@param entry dqlite.pool.Entry
 ---@param now number
 ---@return boolean
 function Meter:is_slow(entry, now)
@@ -83,7 +85,7 @@ function Meter:add(now)
 end
 
 --- Stops counting a call.
----@param entry table from dqlite.pool.queue
+---@param entry dqlite.pool.Entry
 ---@param is_served boolean it has got a slot or its result
 function Meter:remove(entry, is_served)
   self.pending = self.pending - 1
@@ -101,7 +103,7 @@ end
 
 --- True if a new call would wait for too long. Calls that need much of their time are left to
 -- `skips`, since only the newest of them can finish.
----@param call table from dqlite.pool.call_record
+---@param call dqlite.pool.Call
 ---@param now number
 ---@return boolean
 function Meter:refuses(call, now)
@@ -112,7 +114,7 @@ function Meter:refuses(call, now)
 end
 
 --- True if a call whose turn has come has too little time left, and another one is waiting.
----@param entry table from dqlite.pool.queue
+---@param entry dqlite.pool.Entry
 ---@return boolean
 function Meter:skips(entry)
   if self.rate == math.huge or self.pending == 1 then return false end
@@ -127,7 +129,7 @@ end
 
 --- Returns how many calls a batch may have, so that those of all connections end within a period.
 -- While other callers overload the pool, a sender has about one connection.
----@param entry table the oldest one
+---@param entry dqlite.pool.Entry the oldest one
 ---@return number
 function Meter:batch_size(entry)
   local others = self.pool.queue.meters.slot

@@ -1,0 +1,72 @@
+---@meta _
+-- The pool's private records, for the type checker (tools/check_new_code.sh). The files that create
+-- them explain their fields.
+
+---@alias dqlite.pool.ExtraKind "statement"|integer
+
+--- Created by dqlite.pool.call_record
+---@class dqlite.pool.Call
+---@field began number
+---@field deadline number
+---@field acquire_by number
+---@field cutoff number|false
+---@field is_internal boolean
+---@field is_read boolean
+---@field is_locking_read boolean
+---@field is_urgent boolean
+---@field err dqlite.Error|false
+---@field reported dqlite.pool.Entry|false
+---@field may_repeat boolean
+---@field is_idempotent boolean
+---@field once_more boolean
+---@field doubt dqlite.Error|false|nil
+---@field spare dqlite.pool.Call|false
+
+--- Created by dqlite.pool.queue
+---@class dqlite.pool.Entry
+---@field [integer] any
+---@field loop table
+---@field cond table
+---@field state "queued"|"sent"|"done"|"again"|"left"
+---@field owner thread|false
+---@field next dqlite.pool.Entry|false
+---@field previous dqlite.pool.Entry|false
+---@field spare dqlite.pool.Entry|false
+---@field call dqlite.pool.Call
+---@field began number
+---@field waits_since number|false
+---@field in_backlog "read"|"other"|false
+---@field meter dqlite.pool.Meter|false
+---@field sender table|false
+---@field extra dqlite.pool.ExtraKind|false
+---@field node table|false
+---@field slot dqlite.pool.Slot|false
+---@field value any
+---@field err dqlite.Error|false|nil
+---@field name string|false
+---@field text string|false
+---@field settings table|false
+---@field n integer
+---@field list table|false
+---@field exchange table|false
+---@field address string|false
+---@field sent_at number
+---@field in_doubt boolean
+---@field reported_at number|false
+
+--- Created by dqlite.pool.slots
+---@class dqlite.pool.Slot
+---@field state "reserved"|"used"|"idle"|"gone"
+---@field generation integer
+---@field holder table
+---@field waiter dqlite.pool.Entry|false
+---@field extra dqlite.pool.ExtraKind|false
+---@field extra_since number
+---@field channel table|false
+---@field conn table|false
+---@field lease table|false
+---@field ready_seconds number
+---@field uses integer
+---@field expires_at number
+---@field since number
+---@field changes integer

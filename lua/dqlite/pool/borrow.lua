@@ -1,0 +1,96 @@
+--- Borrows a pool's connection for a call, and retries the call while that is safe.
+-- @module dqlite.pool.borrow
+
+local checkout = require "dqlite.pool.checkout"
+local mark_scoped = require "dqlite.pool.slots".mark_scoped
+local records = require "dqlite.pool.call_record"
+local restore_id = require "dqlite.client.last_insert_id".restore
+local retry = require "dqlite.client.retry"
+
+local error, pcall, type = error, pcall, type
+
+---@class dqlite.pool.borrow
+local borrow = {}
+
+---@param call dqlite.pool.Call
+---@param now number
+local function check_out(pool, call, now)
+  local slot, err = pool.queue:take(call, now)
+  if not slot then return nil, err end
+  return checkout.lease(pool, slot, call)
+end
+
+--- Checks out a connection for the application. Returns it, or nil and the error.
+---@param seconds number
+function borrow.acquire(pool, seconds)
+  pool:bind()
+  local now = pool.loop.now()
+  return check_out(pool, records.set_external(records.new(now, seconds), true), now)
+end
+
+--- Checks out a connection for an attempt, within `acquire_timeout`. See checkout.lease.
+---@param call dqlite.pool.Call
+function borrow.take(pool, call)
+  local now = pool.loop.now()
+  records.begin_attempt(call, pool, now)
+  return check_out(pool, call, now)
+end
+
+--- Returns a connection to the pool, then returns or re-raises the results of pcall.
+---@param is_internal boolean
+function borrow.give_back(pool, conn, is_internal, ok, ...)
+  if not ok then
+    pcall(checkout.give, pool, conn, is_internal)
+    error((...), 0)
+  end
+  checkout.give(pool, conn, is_internal)
+  return ...
+end
+
+local take, give_back = borrow.take, borrow.give_back
+
+--- Calls `fn(...)`, and returns the connection to the pool when the function or its coroutine ends.
+---@param fn function
+---@return any ... the function's results; its errors are re-raised
+function borrow.with(pool, conn, fn, ...)
+  mark_scoped(conn.lease)
+  for _ in type, conn, nil, conn do -- luacheck: ignore 512 (runs once, and closes `conn`)
+    return give_back(pool, conn, false, pcall(fn, ...))
+  end
+end
+
+--- Calls a method until it succeeds, fails permanently, or times out. If the very first attempt
+-- cannot connect, there is no retry. An error beside a pipeline's result only triggers a retry.
+---@param call dqlite.pool.Call
+---@param method function
+function borrow.run_with_retries(pool, call, method, ...)
+  local err = call.err or nil
+  local tries, was_lost, result = err and 1 or 0, err ~= nil, nil
+  while true do
+    if err then
+      local again = was_lost and call.may_repeat and retry.is_lost(err, call.is_idempotent)
+        or records.use_once_more(call, err)
+      if not (again and retry.pause(pool.loop, tries, call.deadline)) then break end
+      records.note_doubt(call, err)
+      pool.observer:retried(err, tries)
+    end
+    local previous = err
+    local conn, refused
+    conn, err, refused = take(pool, call)
+    tries, result = tries + 1, nil
+    if conn or refused then was_lost = true end
+    if conn then
+      result, err = give_back(pool, conn, true, conn:pcall(call.reported, method, conn, ...))
+      if err == nil then return restore_id(pool, result) end
+      if previous and retry.timed_out_before_start(err) then
+        return nil, retry.final_error(previous, call.doubt)
+      end
+    elseif pool.outage:rejects(call) then
+      break
+    end
+  end
+  if result ~= nil then return result end
+  return nil, retry.final_error(err, call.doubt)
+end
+
+return borrow

@@ -1,0 +1,85 @@
+--- The caller's side of a statement that a sender runs on a shared connection (dqlite.pool.sender).
+-- @module dqlite.pool.submit
+
+local errors = require "dqlite.error"
+local extras = require "dqlite.pool.extra"
+local limit_wait = require "dqlite.pool.call_record".limit_wait
+local queue_errors = require "dqlite.pool.queue_errors"
+
+local math = math
+local allows_extra, caller_level = extras.are_allowed, extras.caller_level
+
+-- Returns when to check again, or nothing if the caller is to stop waiting.
+---@param entry dqlite.pool.Entry
+---@param now number
+local function check_statement(queue, entry, now, sender)
+  local pool, limit = queue.pool, entry.call.deadline
+  local meter = now > entry.began and not entry.meter and queue.meters[sender.kind]
+  if meter and meter:is_slow(entry, now) then queue.add_to_meter(entry, meter, now) end
+  local exchange = entry.exchange or sender:ensure(now) or entry.exchange -- it may be sent at once
+  if not exchange then return nil end
+  local check_at = now + sender.CHECK_SECONDS
+  if entry.exchange then
+    check_at = sender:next_check(entry, now)
+  elseif now > entry.began then
+    check_at = queue:check_time(entry, now, sender.CHECK_SECONDS)
+  end
+  if not check_at then return nil end
+  if exchange.conn then
+    if pool.observer.hook and not entry.reported_at then
+      queue:report_start(entry, exchange.conn.address, now)
+    end
+  elseif not entry.exchange then
+    limit_wait(entry.call, pool, now)
+    limit = pool.outage:limit(entry.call)
+    local must_wait = exchange.is_waiting or now == entry.began and not pool.slots:has_free()
+    if must_wait and sender.kind == "read" and allows_extra(queue) then
+      must_wait = exchange.is_waiting and pool.slots.extra.statement
+      if exchange.is_waiting and not must_wait then queue:unblock() end
+    end
+    if must_wait and not entry.waits_since then queue:admit(entry, now, sender.kind == "read") end
+  end
+  return entry.state ~= "done" and math.min(limit, check_at)
+end
+
+-- Returns the state and the error of a statement whose caller has stopped waiting.
+---@param entry dqlite.pool.Entry
+local function outcome_of_left(queue, entry)
+  local now = entry.loop.now()
+  if entry.exchange and (entry.in_doubt or now >= entry.call.deadline) then
+    local about = { address = entry.address, sql = entry.text, write = entry.in_doubt }
+    return "done", errors.lost("timeout", "no response in time", about)
+  elseif not entry.exchange and now >= entry.call.acquire_by then
+    return "done", queue_errors.after_wait(queue.pool, entry)
+  end
+  return "again"
+end
+
+--- Has a sender run a statement on a shared connection, and waits for the outcome.
+---@param call dqlite.pool.Call
+---@param ... any see Queue:push_statement
+---@return string state "done", or "again" if the caller is to run it, if the error allows that
+---@return any result
+---@return dqlite.Error?
+---@return dqlite.pool.Entry? reported if the caller must pass it to `report_end` after running it
+local function submit(queue, sender, call, ...)
+  local meter, now = queue.meters[sender.kind], queue.pool.loop.now()
+  local is_metered = meter.since and meter.pending > 0 and caller_level(queue.pool) == 0
+  if is_metered and meter:refuses(call, now) then return "done", queue:refuse() end
+  local entry = queue:push_statement(sender, call, now, ...) ---@type dqlite.pool.Entry
+  if is_metered then queue.add_to_meter(entry, meter, now) end
+  queue:wait(entry, check_statement, sender)
+  local state, value, err = entry.state, entry.value, entry.err or nil
+  if state == "left" then state, err = outcome_of_left(queue, entry) end
+  if not entry.reported_at and queue.pool.observer.hook and entry.exchange then
+    queue:report_start(entry, entry.address, entry.began)
+  end
+  if entry.reported_at then
+    if state == "again" and not err then return state, nil, nil, entry end
+    queue:report_end(entry, err)
+  end
+  queue:recycle(entry)
+  return state, value, err
+end
+
+return submit
