@@ -97,8 +97,8 @@ describe("a pool", function()
       end)
     end
 
-    for _, factor in ipairs { 1.5, 4 } do
-      it(("keeps its rate under %g times too many %s"):format(factor, name), function()
+    for factor, tag in pairs { [1.5] = "", [4] = " #gate" } do
+      it(("keeps its rate under %g times too many %s"):format(factor, name .. tag), function()
         with_load(function()
           offer(call, factor * capacity, 2 * TIMEOUT)
           local counts = offer(call, factor * capacity, 2 * TIMEOUT)
@@ -110,7 +110,8 @@ describe("a pool", function()
       end)
     end
 
-    it(("serves a burst of %s that fits, also after a slow overload"):format(name), function()
+    it(("serves a burst of %s that fits, also after a slow overload"):format(name)
+      .. (capacity > 100 and " #gate" or ""), function()
       with_load(function()
         response_seconds = seconds + 0.002
         assert.is_true(offer(call, 2 * capacity, 3 * TIMEOUT).refused > 0)
@@ -149,7 +150,7 @@ describe("a pool", function()
     end)
   end)
 
-  it("skips late reads instead of losing its connection to their timeouts", function()
+  it("skips late reads instead of losing its connection to their timeouts #gate", function()
     with_pool(function()
       response_seconds = 0.002
       local messages = {}
@@ -192,7 +193,7 @@ describe("a pool", function()
     end)
   end
 
-  it("does not take the rate of a light load for its limit", function()
+  it("does not take the rate of a light load for its limit #gate", function()
     with_pool(function()
       response_seconds = 0.002
       world:after(1, function() busy_until = world.time + 0.6 * TIMEOUT end)
@@ -249,8 +250,8 @@ describe("a pool", function()
     end)
   end
 
-  for _, size in ipairs { 1, 10 } do
-    it(("shares %d connections between its senders and an overload"):format(size), function()
+  for size, tag in pairs { [1] = "", [10] = " #gate" } do
+    it(("shares %d connections between its senders and an overload%s"):format(size, tag), function()
       with_pool(function()
         local slow, rate = transaction(0.04, "deferred"), 50 * size
         response_seconds = 0.001
@@ -304,7 +305,7 @@ describe("a pool", function()
       end)
     end)
 
-    it("serves the optimistic transactions and shared writes that fit", function()
+    it("serves the optimistic transactions and shared writes that fit #gate", function()
       while_overloaded(function()
         response_seconds = 0.0002
         assert_all_served(offer(optimistic, 50, 2 * TIMEOUT))
@@ -312,7 +313,7 @@ describe("a pool", function()
       end)
     end)
 
-    it("keeps committing optimistic transactions if these are too many as well", function()
+    it("keeps committing optimistic transactions if these are too many as well #gate", function()
       while_overloaded(function()
         response_seconds = 0.001 -- enough for 125 of them per second
         offer(optimistic, 250, 3 * TIMEOUT)
