@@ -78,6 +78,9 @@ describe("a pool in a worker of nginx", function()
     one.nodes[1].proxy:delay(0.05)
     local results = { nginx_cluster.send_inside(server, [[
       local spawn, own, results = ngx.thread.spawn, kept.own, {}
+      -- The pool would also close a connection on which a second read or a ping is late.
+      function own.reads.next_check(_, _, now) return now + 0.02 end
+      own.reads.ping_at = math.huge
       local before = own:stats().connects
       local function ask(conn) return conn:fetchval "SELECT a FROM t" end
       local threads = {
