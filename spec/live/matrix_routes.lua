@@ -101,15 +101,13 @@ end
 
 -- Records the texts that the senders complete. Returns a function that stops this.
 local function record(queue)
-  local submit = queue.submit
-  function queue.submit(self, sender, ...)
+  local wait = queue.wait
+  function queue.wait(self, entry, check, sender)
     local texts = sender.kind == "read" and routes.multiplexed or routes.batched
-    local text = select(3, ...)
-    local state, value, err, call = submit(self, sender, ...)
-    texts[text] = texts[text] or state == "done"
-    return state, value, err, call
+    wait(self, entry, check, sender)
+    texts[entry.text] = texts[entry.text] or entry.state == "done"
   end
-  return function() queue.submit = nil end
+  return function() queue.wait = nil end
 end
 
 -- The call waits between a read and a write, which must get their own results.

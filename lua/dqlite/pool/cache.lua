@@ -168,7 +168,7 @@ local function may_retry(pool, err, call)
     and not pool.outage:rejects(call)
 end
 
--- Reads `data_version` on a new connection, and retries like any other read (dqlite.pool.calls): a
+-- Reads `data_version` on a new connection, and retries like any other read (dqlite.pool.borrow): a
 -- failure to connect is final unless the call has already lost a connection.
 local function reconnect(pool, call, was_lost)
   local tries = 0
