@@ -52,8 +52,9 @@ describe("in a long queue,", function()
   end
 
   for name, call in pairs(CALLS) do
-    for count, label in pairs { [MANY / 5] = "2,000", [MANY] = "10,000 #gate" } do
-      it(("a %s wakes up hardly more often than among 100, among %s"):format(name, label), function()
+    for count, label in pairs { [MANY / 5] = "2,000 than among 100",
+      [MANY] = "10,000 than among 100 #gate" } do
+      it(("a %s wakes up hardly more often among %s"):format(name, label), function()
         local few, many = wake_ups_per_call(call, FEW), wake_ups_per_call(call, count)
         assert.is_true(many < 1.5 * few and many < 12, ("%.1f; %.1f with 100"):format(many, few))
       end)

@@ -150,18 +150,20 @@ describe("a pool", function()
     end)
   end)
 
-  it("skips late reads instead of losing its connection to their timeouts #gate", function()
-    with_pool(function()
-      response_seconds = 0.002
-      local messages = {}
-      offer(function()
-        local done, err = read()
-        if err then messages[err.message] = true end
-        return done, err
-      end, 3000, 2 * TIMEOUT)
-      assert.same({ [REFUSAL] = true }, messages)
+  for rate, tag in pairs { [900] = "", [3000] = " #gate" } do
+    it("skips late reads instead of losing its connection to their timeouts" .. tag, function()
+      with_pool(function()
+        response_seconds = 0.002
+        local messages = {}
+        offer(function()
+          local done, err = read()
+          if err then messages[err.message] = true end
+          return done, err
+        end, rate, 2 * TIMEOUT)
+        assert.same({ [REFUSAL] = true }, messages)
+      end)
     end)
-  end)
+  end
 
   it("keeps its rate if each call needs half of its timeout", function()
     with_pool(function()
@@ -193,7 +195,7 @@ describe("a pool", function()
     end)
   end
 
-  it("does not take the rate of a light load for its limit #gate", function()
+  it("does not take the rate of a light load for its limit", function()
     with_pool(function()
       response_seconds = 0.002
       world:after(1, function() busy_until = world.time + 0.6 * TIMEOUT end)
@@ -305,15 +307,17 @@ describe("a pool", function()
       end)
     end)
 
-    it("serves the optimistic transactions and shared writes that fit #gate", function()
-      while_overloaded(function()
-        response_seconds = 0.0002
-        assert_all_served(offer(optimistic, 50, 2 * TIMEOUT))
-        assert_all_served(offer(write, 1000, 2 * TIMEOUT))
+    for rate, tag in pairs { [200] = "", [1000] = " #gate" } do
+      it("serves the optimistic transactions and shared writes that fit" .. tag, function()
+        while_overloaded(function()
+          response_seconds = 0.0002
+          assert_all_served(offer(optimistic, 50, 2 * TIMEOUT))
+          assert_all_served(offer(write, rate, 2 * TIMEOUT))
+        end)
       end)
-    end)
+    end
 
-    it("keeps committing optimistic transactions if these are too many as well #gate", function()
+    it("keeps committing optimistic transactions if these are too many as well", function()
       while_overloaded(function()
         response_seconds = 0.001 -- enough for 125 of them per second
         offer(optimistic, 250, 3 * TIMEOUT)
