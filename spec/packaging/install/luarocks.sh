@@ -14,7 +14,7 @@ make_rock() {
 
 make_rock_without() { # HEADER NAME
   install -D /dev/stdin "$scratch/$2/$1" <<<'#error' &&
-    make_rock "$2" "CFLAGS=-fsyntax-only -I$scratch/$2"
+    make_rock "$2" "CC=$("$root/tools/compiler.sh") -fsyntax-only -I$scratch/$2"
 }
 
 test_rock() (
