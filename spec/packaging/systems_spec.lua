@@ -103,18 +103,25 @@ describe("the compiler", function()
   end
 
   it("is cc or gcc if that is new enough, and otherwise one with a version in its name", function()
-    assert.equal("cc\nclang-22\ngcc-16\ngcc-16\ncc\ncc\nown\n", with_compilers [[
+    assert.equal("cc\nclang-22\ngcc-16\ngcc-16\ncc\ncc\nown\nenv A=1 cc\n", with_compilers [[
       pretend cc __clang_major__=21; pretend gcc __GNUC__=15; tools/compiler.sh
       pretend clang-22 __clang_major__=22; tools/compiler.sh
       pretend gcc-16 __GNUC__=16; tools/compiler.sh; CC=gcc tools/compiler.sh
       pretend cc __GNUC__=16; tools/compiler.sh
       pretend cc __clang_major__=23; tools/compiler.sh
-      pretend own __GNUC__=15; CC=own tools/compiler.sh]])
+      pretend own __GNUC__=15; CC=own tools/compiler.sh
+      CC='env A=1 gcc' tools/compiler.sh]])
   end)
 
-  for _, command in ipairs { "make -j 4", "make static", "make install PREFIX=$dir", "make demo",
-    "make test", "make libdqlite", "make run-c-tests", "make oom-host", "make $dir/b/bench/core",
-    "make -C examples/c_host", "make -f src/rock.mk CC=gcc LIBDIR=$dir", "busted" } do
+  it("must be unset if it is an old one that the user has named", function()
+    assert.matches("^The C compiler own [^\n]*unset it", with_compilers [[
+      pretend cc __GNUC__=16; pretend own __GNUC__=15; make CC=own BUILD=$dir/b]])
+  end)
+
+  for _, command in ipairs { "make -j 4", "make node", "make static", "make install PREFIX=$dir",
+    "make demo", "make test", "make libdqlite", "make run-c-tests", "make oom-host",
+    "make $dir/b/bench/core", "make -C examples/c_host",
+    "make -f src/rock.mk CC=gcc LIBDIR=$dir", "busted" } do
     it("gets one message from `" .. command .. "` if it is too old", function()
       local output = with_compilers([[
         ln -s /usr/bin/{cc,gcc} $dir/bin
@@ -125,20 +132,24 @@ describe("the compiler", function()
     end)
   end
 
-  it("is installed only if cc is too old, even if apt's lists do not have it yet", function()
-    local compilers = "gcc,gcc-16|clang-22,gcc-16|libclang-rt-22-dev\n"
-    assert.equal("none\n" .. compilers .. "none\n", with_compilers [[
+  it("is installed only where it is lacking, even if apt's lists do not have it yet", function()
+    local clang = "gcc-16|clang-22,gcc-16|libclang-rt-22-dev"
+    local expected = { "gcc," .. clang, "none", clang, "none", "gcc-16|libclang-rt-22-dev\n" }
+    assert.equal(table.concat(expected, "\n"), with_compilers [[
       fake dpkg-query '/usr/bin/dpkg-query "$@" | grep -v -e gcc -e clang'
       fake apt-cache "cat $dir/lists"
       fake apt-get "printf '%s | 1 | Packages\n' dpkg gcc clang-22 libclang-rt-22-dev >$dir/lists
         echo \$* >$dir/last"
       set_up() {
-        echo 'dpkg | 1 | Packages' >$dir/lists; echo none >$dir/last
-        spec/support/setup.sh build test >/dev/null; sed 's/.* //' $dir/last
+        echo none >$dir/last
+        make "$@" --eval 'try: ; $(SETUP) build test' try >/dev/null; sed 's/.* //' $dir/last
       }
+      reset_lists() { echo 'dpkg | 1 | Packages' >$dir/lists; }
+      reset_lists; set_up
       pretend cc __GNUC__=16; set_up
-      pretend cc __GNUC__=15; set_up
-      pretend own __GNUC__=16; CC=own set_up]])
+      pretend cc __GNUC__=15; reset_lists; set_up
+      pretend own __GNUC__=16; set_up CC=own
+      pretend clang-22 __clang_major__=22; set_up]])
   end)
 
   it("of a program that includes luadqlite.h can be older, or one for C++", function()

@@ -12,8 +12,22 @@ cd "$(dirname "$0")/../.."
 wanted() {
   local groups
   groups=$(IFS='|'; echo "$*")
-  sed -nE -e "${has_compiler:+/^# The compiler/,/^\$/d}" \
-    -e "s/^([a-z0-9][a-z0-9.+|-]*) +# ([a-z]+, )*(${groups:-[a-z]+})(, [a-z]+)*: .*/\1/p" .ci/packages
+  sed -nE "s/^([a-z0-9][a-z0-9.+|-]*) +# ([a-z]+, )*(${groups:-[a-z]+})(, [a-z]+)*: .*/\1/p" \
+    .ci/packages
+}
+
+has_compiler() {
+  tools/compiler.sh check 2>/dev/null
+}
+
+# compiler_groups GROUP...: prints the further groups that these need on this system. A compiler that
+# is there need not be a package. Debian's Clang has its sanitizers in a separate one.
+compiler_groups() {
+  [[ " $* " == *' build '* ]] || return 0
+  command -v cc >/dev/null || echo cc
+  has_compiler || echo compiler
+  [[ " $* " == *' test '* ]] || return 0
+  has_compiler && [[ $(tools/compiler.sh) != *clang-22 ]] || echo sanitizers
 }
 
 installed() {
@@ -54,8 +68,7 @@ quietly() {
 }
 
 [[ "$* " =~ ^((build|test|libdqlite)\ )+$ ]] && filter='offered' || filter='cat'
-tools/compiler.sh supports "${CC:-cc}" && has_compiler=yes || has_compiler=''
-list=$(wanted "$@")
+list=$(wanted "$@" $(compiler_groups "$@"))
 if [ -z "$list" ]; then
   echo "setup: no package in .ci/packages for: $*" >&2
   exit 1
@@ -66,7 +79,7 @@ if ! command -v apt-get >/dev/null; then
   exit 0
 fi
 # The compiler may be newer than apt's lists, and nothing can be built without it.
-if tools/compiler.sh check 2>/dev/null; then find_missing $filter; else find_missing cat; fi
+if has_compiler; then find_missing $filter; else find_missing cat; fi
 # Debian 12 has two packages of LuaJIT, which exclude each other. On 13, this name is virtual.
 if [[ $missing == *luajit2* ]] && [ -n "$(apt-cache show libluajit2-5.1-2 2>/dev/null)" ] &&
   installed | grep -qx libluajit-5.1-2; then
