@@ -63,7 +63,7 @@ static int grow(struct dqc_buf *buf, size_t need)
 }
 
 /* Not inlined, so that the usual case needs no stack frame. */
-[[gnu::noinline]] static int make_room(struct dqc_buf *buf, size_t n)
+__attribute__((noinline)) static int make_room(struct dqc_buf *buf, size_t n)
 {
   if (n > SIZE_MAX - buf->end) return DQC_ENOMEM;
   move_to_front(buf);
@@ -73,7 +73,7 @@ static int grow(struct dqc_buf *buf, size_t need)
 int dqc_buf_reserve(struct dqc_buf *buf, size_t n, uint8_t **room)
 {
   int rc = n > dqc_buf_room(buf) ? make_room(buf, n) : DQC_DONE;
-  *room = !rc && buf->data ? buf->data + buf->end : nullptr;
+  *room = !rc && buf->data ? buf->data + buf->end : NULL;
   return rc;
 }
 
