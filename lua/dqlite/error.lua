@@ -17,6 +17,8 @@
 -- @tfield[opt] string sql the statement, truncated and without parameters
 -- @tfield[opt] string leader the new leader, if a leader change interrupted the call
 -- @tfield[opt] int index the position of the statement or parameter set that failed, in a batch
+-- @tfield[opt] {PipelineAnswer,...} results for a pipeline: the outcome of each statement, which is
+-- `{ error = err }` for those that failed
 
 --- The kinds of errors.
 --

@@ -114,7 +114,7 @@ Run.__index = Run
 
 function Run:fail(i, err)
   self.results[i] = { error = err }
-  self.failure = self.failure or err
+  self.has_failed = true
 end
 
 -- Returns the name of the call that runs a statement: a fetch if it yields rows, else "execute".
@@ -223,7 +223,7 @@ local function run(conn, batch)
     in_doubt = {}, -- by index: true if a lost response would make the outcome ambiguous
     refused = {}, -- by index: true if the statement was rejected before it was sent
     results = {},
-    failure = nil, -- the first error
+    has_failed = false,
     mistake = nil, -- a misuse error to raise at the end
     stopped = false,
   }, Run)
@@ -237,10 +237,9 @@ local function run(conn, batch)
   conn:postpone_close(false)
   if broken then return nil, broken end
   last_insert_id.check_ids(conn, request)
-  if self.failure then
+  if self.has_failed then
     fail_unsent(self)
     if is_autocommit then mark_partial(self) end
-    lifecycle.fail_transaction(conn, self.failure)
   end
   return self.results
 end
@@ -273,7 +272,8 @@ local function check_and_run(conn, batch)
 end
 
 --- Runs a batch from `plan` as a call of its own.
--- @return as Connection:pipeline
+-- @treturn table|nil the outcome of each statement, for `conclude`
+-- @treturn table|nil the error if none was sent
 function pipeline.perform(conn, batch)
   if not batch.infos[1] then return {} end
   local ready, err = lifecycle.begin_with(conn, batch.widest.text, batch.settings, batch)
@@ -282,12 +282,28 @@ function pipeline.perform(conn, batch)
   return lifecycle.finish(conn, batch.results, err)
 end
 
+--- Passes on the results of `perform`, unless a statement has failed. The error is then that of the
+-- first ambiguous statement, or else of the first that has failed.
+-- @return as Connection:pipeline
+function pipeline.conclude(results, err)
+  if not results then return nil, err end
+  local index
+  for i = #results, 1, -1 do
+    local failed = results[i].error
+    if failed and (failed.ambiguous or not (err and err.ambiguous)) then index, err = i, failed end
+  end
+  if not index then return results end
+  return nil, errors.with(err, { index = index, results = results })
+end
+
 --- See Connection:pipeline.
 function pipeline.run(conn, list, opts)
   lifecycle.check_usable(conn)
   local batch, err = pipeline.plan(list, opts, conn.settings, conn)
   if not batch then return lifecycle.reject(conn, err) end
-  return pipeline.perform(conn, batch)
+  local results, failed = pipeline.conclude(pipeline.perform(conn, batch))
+  if results then return results end
+  return lifecycle.reject(conn, failed)
 end
 
 return pipeline

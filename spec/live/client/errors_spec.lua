@@ -87,7 +87,7 @@ live.each("a failing statement", function(server)
       verify(db:script(READ))
       verify(db:executemany(WRITE, { { 1 }, { 2 } }))
       verify(db:atomic { { WRITE, 1 }, { READ } })
-      verify(nil, db:pipeline { { READ } }[1].error)
+      verify(db:pipeline { { READ } })
     end
     pool:close()
   end)

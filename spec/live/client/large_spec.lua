@@ -2,6 +2,7 @@
 
 local dqlite = require "dqlite"
 local live = require "spec.support.live"
+local outcomes = require "spec.support.outcomes"
 
 -- The numbers 1 to `last` as rows, without a table.
 local function numbers(select, last)
@@ -215,7 +216,7 @@ live.each("a write of several megabytes", function(server)
     prepare = function() return assert(conn:prepare(UPDATE)):execute() end,
     executemany = function() return conn:executemany(UPDATE .. " WHERE ?", { { 1 } }) end,
     pipeline = function()
-      local results = assert(conn:pipeline { { "SELECT 1" }, { UPDATE } })
+      local results = outcomes(conn:pipeline { { "SELECT 1" }, { UPDATE } })
       return results[2].rows_affected, results[2].error
     end,
     RETURNING = function() return conn:fetch(UPDATE .. " RETURNING a") end,

@@ -222,7 +222,7 @@ live.each("more than 255 parameters", function(server)
     { "a pipeline", function(sql, values)
       local results, err = conn:pipeline { { sql, params = values } }
       if not results then return nil, err end
-      return not results[1].error and results[1] or nil, results[1].error
+      return results[1]
     end },
     { "RETURNING", function(sql, values) return conn:fetch(sql .. " RETURNING v", values) end },
     { "a transaction", function(sql, values)

@@ -4,6 +4,7 @@
 local cluster = require "spec.support.cluster"
 local in_loop = require "spec.support.in_loop"
 local live = require "spec.support.live"
+local outcomes = require "spec.support.outcomes"
 
 local INSERT = "INSERT INTO t VALUES (?)"
 
@@ -22,7 +23,7 @@ describe("a pipeline whose node dies", function()
     end } }
     assert(conn:execute "CREATE TABLE t (a INTEGER UNIQUE)")
     first = node.received
-    local results = assert(conn:pipeline(list))
+    local results = outcomes(conn:pipeline(list))
     assert.is_false(conn:is_open())
     live.fails("closed", conn:fetch "SELECT 1")
     conn:close()

@@ -2,6 +2,7 @@
 -- back.
 local fake = require "spec.support.fake"
 local new_random = require "spec.support.random"
+local outcomes = require "spec.support.outcomes"
 local state_of = require "dqlite.util.class".state_of
 
 local unpack = table.unpack or rawget(_G, "unpack")
@@ -58,7 +59,7 @@ local STEPS = {
   end,
   function(self, conn, unit)
     local list = { { self:text() }, { "SELECT 1" }, { self:text() } }
-    local results = conn:pipeline(list) or {}
+    local results = outcomes(conn:pipeline(list)) or {}
     for i = 1, 3, 2 do
       if results[i] and not results[i].error then unit[#unit + 1] = list[i][1] end
     end
