@@ -79,18 +79,22 @@ live.each("atomic", function(server)
     live.left(conn, other, { 2 })
   end)
 
-  it("is a nested transaction inside another", function()
+  it("is undone alone inside a transaction, which it fails like any statement", function()
     assert(conn:transaction(function()
       assert(conn:atomic { { INSERT, 1 } })
       assert.equal(2, live.fails("constraint", conn:atomic { { INSERT, 2 }, { INSERT, 1 } }).index)
       assert.same({}, other:fetch(ALL))
+    end, { on_error = "commit" }))
+    live.fails("constraint", conn:transaction(function()
+      conn:execute(INSERT, 2)
+      conn:atomic { { "DELETE FROM t WHERE 0", required = true } }
     end))
     assert(conn:execute "BEGIN")
     assert(conn:atomic { { INSERT, 3 } })
     assert(conn:rollback())
     live.fails("policy",
       conn:transaction(function() conn:atomic { { INSERT, 4 } } end, { mode = "read" }))
-    live.fails("sql", conn:transaction(function()
+    live.fails("constraint", conn:transaction(function()
       conn:atomic { { "INSERT OR ROLLBACK INTO t VALUES (1)" } }
       conn:atomic { { INSERT, 5 } }
     end))
