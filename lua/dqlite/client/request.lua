@@ -161,7 +161,10 @@ end
 
 handlers[wants.REFUSAL] = function(conn, _, kind, reason, stmt)
   if kind == "misuse" then return DONE, nil, lifecycle.mistake(reason) end
-  if kind == "rows" then
+  local has_run = kind == "policy" or kind == "names" -- only its result was rejected
+  if kind == "names" then
+    kind = "value"
+  elseif kind == "rows" then
     kind, reason = "value", request.info(conn, stmt).verb .. " yields no rows: use execute"
   end
   return DONE, nil, errors.new {
@@ -169,8 +172,7 @@ handlers[wants.REFUSAL] = function(conn, _, kind, reason, stmt)
     message = errors.visible(reason),
     address = kind ~= "value" and conn.address or nil,
     sql = text_of(conn, stmt),
-    -- For a write, "policy" means that it ran and only its result was rejected.
-    ambiguous = kind == "policy" and conn.core:in_doubt(),
+    ambiguous = has_run and conn.core:in_doubt(),
   }
 end
 

@@ -72,12 +72,13 @@ function retry.final_error(problem, doubt)
   return err
 end
 
--- Raises again what the last attempt has raised. A strict connection raises its errors as strings.
-local function raise_final(raised, doubt)
-  local err = doubt and errors.behind(raised)
-  if not err then error(raised, 0) end
-  if err ~= raised then errors.raise(retry.final_error(err, doubt)) end
-  error(retry.final_error(err, doubt), 0)
+--- Raises again what the last attempt has raised, or else the ambiguous error of the whole call. A
+-- strict connection raises its errors as strings.
+function retry.raise_final(raised, doubt)
+  if not doubt then error(raised, 0) end
+  local err = retry.final_error(errors.behind(raised) or raised, doubt)
+  if errors.is_error(raised) then error(err, 0) end
+  errors.raise(err)
 end
 
 -- ---- retrying ----
@@ -123,7 +124,7 @@ function retry.loop(loop, fn, deadline, retries, should_retry, observer)
       observer:retried(problem, tries)
       return try()
     end
-    if not ok then raise_final(problem, doubt) end
+    if not ok then retry.raise_final(problem, doubt) end
     if problem ~= nil and doubt then return nil, retry.final_error(problem, doubt) end
     return ...
   end

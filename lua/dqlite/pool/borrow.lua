@@ -59,6 +59,14 @@ function borrow.with(pool, conn, fn, ...)
   end
 end
 
+-- Like `take`, after an attempt that may have been applied. The pool's hooks can raise.
+---@param call dqlite.pool.Call
+local function take_in_doubt(pool, call)
+  local ok, conn, err, refused = pcall(take, pool, call)
+  if not ok then retry.raise_final(conn, call.doubt) end
+  return conn, err, refused
+end
+
 --- Calls a method until it succeeds, fails permanently, or times out. If the very first attempt
 -- cannot connect, there is no retry. An error beside a pipeline's result only triggers a retry.
 ---@param call dqlite.pool.Call
@@ -76,7 +84,7 @@ function borrow.run_with_retries(pool, call, method, ...)
     end
     local previous = err
     local conn, refused
-    conn, err, refused = take(pool, call)
+    conn, err, refused = (call.doubt and take_in_doubt or take)(pool, call)
     tries, result = tries + 1, nil
     if conn or refused then was_lost = true end
     if conn then

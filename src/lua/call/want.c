@@ -78,7 +78,7 @@ int dql_refuse_result(lua_State *L, const struct dql_session *s, int refs)
 {
   if (s->result.rejection == DQL_EQUAL_NAMES) {
     lua_rawgeti(L, refs, DQL_NAMES_REFUSAL);
-    return dql_want_with(L, DQL_WANT_REFUSAL, "value", lua_tostring(L, -1));
+    return dql_want_with(L, DQL_WANT_REFUSAL, "names", lua_tostring(L, -1));
   }
   if (s->result.rejection == DQL_PARAM_COUNT_MISMATCH) {
     const char *text =
