@@ -340,8 +340,14 @@ static void decode_trailing(lua_State *L, struct dql_session *s, int refs)
 static void track_transaction(lua_State *L, struct dql_session *s,
                               uint32_t flags)
 {
-  if (s->transaction.state == DQL_TX_NONE) s->transaction.writer = NULL;
-  if (flags & DQL_LOCKS) s->transaction.writer = L;
+  if (s->transaction.state == DQL_TX_NONE) {
+    s->transaction.writer = NULL;
+    s->transaction.has_writes = false;
+  }
+  if (flags & DQL_LOCKS) {
+    s->transaction.writer = L;
+    if (!(flags & (DQL_BEGINS | DQL_ALTERS))) s->transaction.has_writes = true;
+  }
   if (flags & DQL_BEGINS) s->transaction.state = DQL_TX_OPEN;
   if (flags & DQL_ENDS) s->transaction.state = DQL_TX_NONE;
   if (flags & DQL_RELEASES && s->transaction.state == DQL_TX_OPEN)

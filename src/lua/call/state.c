@@ -358,6 +358,15 @@ static int session_has_write_lock(lua_State *L)
   return 2;
 }
 
+/* has_uncommitted() -> true if the transaction has run a write, and has not
+ * been ended, although the server may have rolled it back */
+static int session_has_uncommitted(lua_State *L)
+{
+  const struct dql_transaction *tx = &dql_session_of(L)->transaction;
+  return push_bool(L, tx->has_writes &&
+                          (tx->state != DQL_TX_NONE || tx->has_level));
+}
+
 /* set_transaction(may_be_open, is_open): corrects the transaction state, for
  * example after an error has revealed it. */
 static int session_set_transaction(lua_State *L)
@@ -475,6 +484,7 @@ const luaL_Reg dql_state_methods[] = {
     {"cursor_id", session_cursor_id},
     {"transaction", session_transaction},
     {"has_write_lock", session_has_write_lock},
+    {"has_uncommitted", session_has_uncommitted},
     {"set_transaction", session_set_transaction},
     {"set_internal", session_set_internal},
     {"set_scope", session_set_scope},
