@@ -198,7 +198,9 @@ local function enter_lsqlite3(db, context, use)
 end
 
 local function open_resty(server, own)
-  return ways.resty_on(pool()(server, own))
+  local shared = pool()(server, own)
+  shared.settings.has_sqlite_rules = true -- as in the pools that it makes itself
+  return ways.resty_on(shared)
 end
 
 local function send_resty(db, step)

@@ -19,6 +19,7 @@
 --   write may have been applied. "done": the call succeeds without that frame.
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
+local outcomes = require "spec.support.outcomes"
 local paths = require "spec.support.paths"
 local statement_info = require "dqlite.client.statement_info"
 
@@ -286,7 +287,7 @@ add("executemany that fails in a transaction", insert_taken,
 -- A statement that the server refuses has the result "sql". Any other error fails the call.
 local function pipeline(list, opts)
   return function(conn)
-    local results, err = conn:pipeline(list, opts)
+    local results, err = outcomes(conn:pipeline(list, opts))
     if not results then return nil, err end
     for i, result in ipairs(results) do
       if result.error and result.error.kind ~= "sql" then return nil, result.error end
@@ -389,7 +390,8 @@ for _, ending in ipairs { "commit", "rollback" } do
 end
 
 add("BEGIN inside of BEGIN, and COMMIT", in_turn(does("execute", "BEGIN"), function(conn)
-  local _, err = conn:execute "BEGIN"
+  local strict = conn:strict()
+  local err = dqlite.error_behind(select(2, pcall(strict.execute, strict, "BEGIN")))
   if err.code ~= 1 then return nil, err end
   return insert(conn)
 end, does("execute", "COMMIT")),

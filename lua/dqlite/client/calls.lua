@@ -4,6 +4,7 @@
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local levels = require "dqlite.client.level"
 local lifecycle = require "dqlite.client.lifecycle"
 local may_repeat_names = require "dqlite.client.column_names".may_repeat
 local options = require "dqlite.config.options"
@@ -137,7 +138,8 @@ function calls.run(conn, name, info, ...)
     local answer, failed = request.run(conn, name, ...)
     if info.begins then write_lock.track(conn) end
     -- The server does not report whether a RELEASE has ended the transaction.
-    if answer and info.releases and not conn.level then savepoints.find_open(conn) end
+    local may_have_ended = answer and info.releases and (not conn.level or conn.level.opened_by)
+    if may_have_ended then savepoints.find_open(conn) end
     local needs_transaction = failed and not conn.level
       and server_features.needs_transaction(conn, info, failed)
     if not needs_transaction then return answer, failed end
@@ -147,13 +149,11 @@ function calls.run(conn, name, info, ...)
   return savepoints.run(conn, mode, run_wrapped, name, ...)
 end
 
---- Updates the handle from `conn:begin` if the statement was a COMMIT or ROLLBACK. `err` is the
--- statement's error, if any.
-function calls.end_handle(conn, info, err)
-  local level = conn.level
-  if not level or level.scoped or info.kind ~= "commit" and info.kind ~= "rollback" then return end
-  if err and err.ambiguous then return level:mark_unknown(err) end
-  if not conn.core:transaction() then level:finish() end
+--- Lets the application begin anew if a failure has ended the transaction of its BEGIN statement.
+function calls.forget_lost(conn, info)
+  local level = info.kind == "begin" and info.control and conn.level
+  if not (level and level.opened_by) then return end
+  if savepoints.find_open(conn) and not conn.core:transaction() then level:finish() end
 end
 
 -- ---- running a method such as conn:fetch from start to finish ----
@@ -166,12 +166,13 @@ local function run_after_preflight(conn, name, stmt, ...)
   if params and (params ~= ... or select("#", ...) > 1) then
     return run_after_preflight(conn, name, stmt, params)
   end
+  if conn.level then calls.forget_lost(conn, info) end
   local rejection = calls.refusal(conn, info, ...)
   if rejection then return nil, rejection end
   local ready, err = preflight.send(conn, info, ...)
   if not ready then return nil, err end
   local value, failed = calls.run(conn, name, info, stmt, ...)
-  if info.control then calls.end_handle(conn, info, failed) end
+  if info.control then levels.note_control(conn, info, failed) end
   return value, failed
 end
 

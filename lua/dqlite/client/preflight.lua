@@ -195,6 +195,24 @@ function preflight.ensure_consistency(conn, info)
   return nil, refuse_barrier(conn)
 end
 
+-- ---- commits ----
+
+local AFTER_FAILURE = "; the transaction was rolled back instead of committed. To allow a statement"
+  .. " to fail, run it in conn:transaction, or use conn:begin { on_error = \"commit\" }"
+
+-- Rolls back instead of committing after a failed statement. `ready` and `err` are the outcome of
+-- the other checks. A transaction that has been rolled back ends here.
+local function check_commit(conn, level, ready, err)
+  local failed = ready and level:failure()
+  if failed then
+    savepoints.undo(conn, level.scope)
+    level:lose(errors.with(failed, { message = failed.message .. AFTER_FAILURE }))
+  end
+  if level.state ~= "lost" then return ready, err end
+  conn:set_level(false)
+  return nil, level.error
+end
+
 -- ---- entry points ----
 
 --- Runs the steps that need not wait for the earlier statements of a pipeline.
@@ -233,6 +251,10 @@ end
 -- those of `check_ahead`.
 function preflight.send(conn, info, ...)
   local ready, err = preflight.check(conn, info, ...)
+  local level = info.commits and conn.level
+  if level and level:is_committed_by(info) then
+    ready, err = check_commit(conn, level, ready, err)
+  end
   if not ready then return nil, err end
   if info.begins then conn:monitor_transaction() end
   return preflight.ensure_consistency(conn, info)

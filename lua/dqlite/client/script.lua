@@ -6,6 +6,7 @@ local calls = require "dqlite.client.calls"
 local cleanup = require "dqlite.util.cleanup"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local levels = require "dqlite.client.level"
 local lifecycle = require "dqlite.client.lifecycle"
 local options = require "dqlite.config.options"
 local preflight = require "dqlite.client.preflight"
@@ -52,11 +53,12 @@ local function run_one(conn, info, opened)
   local ready, err = true, nil
   -- Outside a transaction, SAVEPOINT opens one.
   if info.kind == "savepoint" then ready, err = savepoints.find_open(conn) end
+  calls.forget_lost(conn, info)
   local was_open = conn.core:transaction()
   if ready then ready, err = preflight.send(conn, info) end
   if not ready then return opened, err end
   local done, failed = calls.run(conn, "execute", info, info.text)
-  calls.end_handle(conn, info, failed)
+  if info.control then levels.note_control(conn, info, failed) end
   if not done then return opened, failed end
   if info.kind == "commit" or info.kind == "rollback" then return false end
   return info.kind == "begin" or opened or info.kind == "savepoint" and not was_open
@@ -104,6 +106,7 @@ local function run_all(conn, text, count)
     done, at = done + succeeded, after
     if err then
       if opened and conn.core:transaction() then savepoints.undo(conn, "transaction") end
+      if opened and conn.level then conn.level:finish() end
       return nil, with_index(done + 1, has_committed and retry.as_partial(err) or err)
     end
     local _, surely_open = conn.core:transaction()

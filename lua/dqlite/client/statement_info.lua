@@ -149,6 +149,17 @@ local function classify(info)
     and not (info.problem or info.fails or info.returns_star)
 end
 
+local NAMES_SAVEPOINT = { savepoint = true, release = true, rollback_to = true }
+
+-- The name comes last in each of these statements. SQLite ignores its case.
+local function savepoint_of(text)
+  local name
+  for kind, value in core.tokens(text) do
+    if kind ~= ";" then name = value end
+  end
+  return name:lower()
+end
+
 local function examine(text, scanned)
   local effect = not scanned.explain and scanned.kind or "read" -- EXPLAIN only reads
   local changes, inserts = effect == "change", scanned.verb == "INSERT" or scanned.verb == "REPLACE"
@@ -187,6 +198,7 @@ local function examine(text, scanned)
     mode = scanned.mode, -- of BEGIN: "deferred", "immediate", "exclusive", or nil if it names none
     ends = ENDS[effect] or false,
     releases = effect == "release",
+    savepoint = NAMES_SAVEPOINT[effect] and savepoint_of(scanned.text) or false,
     -- Inside a transaction, only these statements can make writes permanent.
     commits = effect == "commit" or effect == "release",
     alters = alters(scanned), -- changes the state of the connection

@@ -4,6 +4,7 @@
 
 local coroutines = require "dqlite.util.coroutine"
 local errors = require "dqlite.error"
+local levels = require "dqlite.client.level"
 
 local error, getmetatable, ipairs, setmetatable = error, getmetatable, ipairs, setmetatable
 local select, tostring, type = select, tostring, type
@@ -17,7 +18,10 @@ local Strict = { __name = "dqlite.strict", __metatable = "dqlite.strict" }
 local function raise_on_error(ok, first, ...)
   local err = first
   if ok then err = errors.is_failure(first, ...) and ... or nil end
-  if errors.is_error(err) then errors.raise(err) end
+  if errors.is_error(err) then
+    levels.note_raised(err)
+    errors.raise(err)
+  end
   if not ok then error(err, 0) end
   return first, ...
 end

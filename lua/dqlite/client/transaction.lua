@@ -13,6 +13,7 @@
 local calls = require "dqlite.client.calls"
 local classes = require "dqlite.util.class"
 local errors = require "dqlite.error"
+local levels = require "dqlite.client.level"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.options"
@@ -20,8 +21,7 @@ local preflight = require "dqlite.client.preflight"
 local request = require "dqlite.client.request"
 local savepoints = require "dqlite.client.savepoint"
 
-local error, pcall, select, setmetatable = error, pcall, select, setmetatable
-local tostring, type = tostring, type
+local error, pcall, select, tostring, type = error, pcall, select, tostring, type
 
 local transaction = {}
 
@@ -45,76 +45,6 @@ end
 
 -- ---- nesting levels: the transaction and the savepoints inside it ----
 
--- One nesting level: a transaction or savepoint that the application has opened. Only the
--- connection's current level, `conn.level`, may send a statement or be removed. Its `state` is:
--- * "open"
--- * "lost": the server has rolled the transaction back
--- * "unknown": COMMIT was sent, and no response has shown whether it was applied
--- * "ended": the application has committed or rolled back
-local Level = {}
-Level.__index = Level
-
---- Records that a statement has failed.
--- @local
-function Level:fail(err)
-  self.failed = self.failed or err
-  if err.kind == "constraint" or err == self.error then return end
-  self.unexpected = self.unexpected or err
-end
-
---- Records that the server has rolled back the whole transaction, and returns the error for that.
--- @local
-function Level:lose()
-  if self.state ~= "ended" then self.state = "lost" end
-  self.error = self.parent and self.parent:lose() or errors.new {
-    kind = "sql",
-    message = "an earlier failure ended the transaction: all of it was rolled back",
-    address = self.conn.address,
-    sql = self.conn.sql,
-  }
-  return self.error
-end
-
---- Records that the outcome of COMMIT is unknown.
--- @local
-function Level:mark_unknown(err)
-  self.state, self.error = "unknown", err
-end
-
---- Has a function approve each later statement of this level and of those inside it.
--- @tparam function|false inspect called with the connection and the statement's info, within the
--- call; returns true, or nil and the statement's error
--- @tparam[opt] function is_exempt called with the text of a script's simple write; returns true if
--- `inspect` would approve it
--- @local
-function Level:set_inspector(inspect, is_exempt)
-  self.inspect, self.is_exempt = inspect, is_exempt
-  if self.conn.level == self then self.conn:set_level(self) end
-end
-
---- True if a script's simple write has to go through the inspector.
--- @local
-function Level:must_inspect(text)
-  return self.inspect and not (self.is_exempt and self.is_exempt(text))
-end
-
---- Ends the level and, if it is the current one, returns to the enclosing level.
--- @local
-function Level:finish()
-  if self.conn.level == self then self.conn:set_level(self.parent) end
-  self.state = "ended"
-end
-
--- Lua 5.4 closes the fourth value of a generic `for` on every exit, and unlike `<close>` that
--- compiles in all versions. Only coroutine.close leaves it during BEGIN or inside transaction(fn).
--- Lua 5.1 and 5.2 miscompile a `local` that is the first statement of such a loop.
-function Level:__close(err)
-  local conn = self.conn
-  local is_unfinished = self.scoped and conn.level == self
-    or not self.scope and conn.channel:user() == self.owner
-  if is_unfinished and err == nil then conn:abandon_transaction() end
-end
-
 -- True if a nested transaction is running inside the level.
 local function has_nested(level)
   local inner = level.conn.level
@@ -122,34 +52,12 @@ local function has_nested(level)
   return inner ~= false
 end
 
--- Creates a level. That precedes BEGIN, so that running out of memory cannot leave an untracked
--- transaction open.
-local function new_level(conn, mode, scoped)
-  local parent = conn.level
-  return setmetatable({
-    conn = conn,
-    state = "open",
-    error = false, -- why the state is or was "lost" or "unknown"
-    parent = parent, -- the enclosing level
-    scope = false, -- "transaction" or a savepoint's name (dqlite.client.savepoint)
-    scoped = scoped, -- true for transaction(fn), false for begin()
-    owner = loops.running(), -- the coroutine that opened the level
-    read_only = mode == "read" or parent and parent.read_only or false,
-    inspect = parent and parent.inspect, -- see set_inspector
-    is_exempt = nil,
-    ends_on_failure = false, -- any failed statement rolls back the whole transaction
-    failed = nil, -- the first error at this level
-    unexpected = nil, -- the first one that is neither a constraint violation nor `error`
-  }, Level)
-end
-
 local function enter(level, mode)
   local conn, text = level.conn, BEGIN[mode]
   local scope, err =
     perform(conn, text, savepoints.open, text, level.scoped and "savepoint" or "refuse")
   if not scope then return nil, err end
-  level.scope = scope
-  conn:set_level(level)
+  level:enter(scope)
   return level
 end
 
@@ -214,7 +122,7 @@ local function commit(conn, level)
   elseif err.ambiguous then
     level:mark_unknown(err)
   else
-    level.state = "open"
+    level:reopen()
   end
   return done, err
 end
@@ -289,16 +197,16 @@ end
 
 -- Returns the outcome of a level that was rolled back on a working connection. `ok, ...` are the
 -- results of pcall. The database's failure comes before the function's reaction to it.
-local function report_failure(level, counts_failures, ok, ...)
+local function report_failure(level, ok, ...)
   local first, second = ...
   local has_failed = not ok or errors.is_failure(first, second)
   local reason = errors.behind(ok and second or not ok and first)
-  local unexpected = counts_failures and level.unexpected
+  local unexpected = level.counts_failures and level.unexpected
   local is_passed_on = ok and reason and reason ~= level.error
   if not has_failed then
     return nil, level.failed
   elseif level.error and not is_passed_on then -- the server has rolled back
-    return nil, unexpected or counts_failures and level.failed or level.error
+    return nil, unexpected or level:failure() or level.error
   elseif not ok then
     error(with_cause(first, level.unexpected or level.failed), 0)
   elseif unexpected and not reason then
@@ -308,16 +216,16 @@ local function report_failure(level, counts_failures, ok, ...)
 end
 
 -- Decides the outcome of transaction(fn), and so of every call that runs a function in one.
-local function leave(conn, level, settings, ok, ...)
+local function leave(conn, level, ok, ...)
   local is_cancelled = not ok and is_cancellation(conn, (...))
   local interruption = not is_cancelled and find_interruption(conn, level, not ok)
   close_if_unusable(conn)
-  local inside, counts_failures = unwind_to(conn, level), settings.on_error ~= "commit"
-  if interruption or not ok or counts_failures and level.failed or errors.is_failure(...) then
+  local inside = unwind_to(conn, level)
+  if interruption or not ok or level.failed and level:failure() or errors.is_failure(...) then
     if inside then roll_back_scoped(conn, level) end
     if is_cancelled then error((...), 0) end
     if interruption then return nil, interruption end
-    return report_failure(level, counts_failures, ok, ...)
+    return report_failure(level, ok, ...)
   end
   conn.channel:check_process()
   if not inside then return nil, conn.channel:closed_error() end
@@ -335,13 +243,12 @@ function transaction.run(conn, fn, opts)
     errors.misuse("a transaction requires a function, not a " .. type(fn))
   end
   local settings = options.transaction(opts)
-  local level = new_level(conn, settings.mode, true)
+  local level = levels.new(conn, settings, true)
   local entered, err
   for _ in type, level, nil, level do -- luacheck: ignore 512 (see Level:__close)
     entered, err = enter(level, settings.mode)
     if not entered then return lifecycle.reject(conn, err) end
-    level.ends_on_failure = level.scope == "transaction" and settings.on_error ~= "commit"
-    return leave(conn, level, settings, pcall(fn, conn.public))
+    return leave(conn, level, pcall(fn, conn.public))
   end
 end
 
@@ -375,12 +282,17 @@ end
 function transaction.begin(conn, mode)
   local level = check_no_level(conn, "begin")
   if conn.began_by then lifecycle.check_owner(conn) end
-  local settings = options.transaction { mode = mode }
+  local settings = options.transaction(type(mode) == "table" and mode or { mode = mode })
+  if level and level.opened_by and lifecycle.begin(conn, "BEGIN") then
+    calls.forget_lost(conn, request.info(conn, "BEGIN"))
+    lifecycle.leave(conn)
+    level = conn.level
+  end
   local _, surely_open = conn.core:transaction()
   if level or surely_open and conn.channel.stream then
     errors.misuse "begin: a transaction is already open: end it first, or nest conn:transaction"
   end
-  level = new_level(conn, settings.mode, false)
+  level = levels.new(conn, settings, false)
   conn:claim_transaction()
   local handle = classes.public(level, Transaction, {})
   local entered, err
@@ -391,8 +303,9 @@ function transaction.begin(conn, mode)
   end
 end
 
---- Commits. If the server rejects the COMMIT, the transaction stays open and must be rolled back.
--- If the server has rolled it back, or the response was lost, further calls return the same error.
+--- Commits, or rolls back and returns the error if a statement has failed (see `conn:begin`).
+-- If the server rejects the COMMIT, the transaction stays open and must be rolled back. If it has
+-- been rolled back, or the response was lost, further calls return the same error.
 -- @treturn true|nil
 -- @treturn dqlite.error|nil the error; `ambiguous` if the response was lost
 function Transaction:commit()
@@ -440,7 +353,7 @@ end
 -- Commits or rolls back the connection's transaction, whether or not it has a handle.
 local function finish(conn, method, text)
   local level = check_no_level(conn, method)
-  if level then return Transaction[method](level) end
+  if level and not level.opened_by then return Transaction[method](level) end
   local done, err = calls.perform(conn, "execute", text)
   if not done then return nil, err end
   return true

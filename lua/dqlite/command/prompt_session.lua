@@ -3,6 +3,7 @@
 -- @module dqlite.command.prompt_session
 
 local cancel = require "dqlite.command.cancel"
+local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local failures = require "dqlite.client.failure"
@@ -49,6 +50,7 @@ local function connect(self, is_quiet)
   self.conn = cancel.wait_for(function()
     return shell_statement.connect(self.context, self.database, true)
   end)
+  classes.state_of(self.conn):use_sqlite_rules()
   self.context:progress()
 end
 

@@ -311,10 +311,12 @@ function options.over(given, settings)
   return build_settings(check.options(given, CONNECT), settings)
 end
 
---- Like `over`, for resty.dqlite. As in lua-resty-mysql, the last of two equal column names wins.
+--- Like `over`, for resty.dqlite. As in lua-resty-mysql, the last of two equal column names wins,
+-- and a transaction can be committed after a failed statement.
 function options.resty(given, settings)
   local own = options.over(given, settings or options.DEFAULTS)
   own.allows_equal_names = true
+  own.has_sqlite_rules = true
   return own
 end
 

@@ -28,6 +28,7 @@ local WEAK = { __mode = "k" } -- a cursor that was garbage-collected does not co
 -- @treturn table
 -- @local
 function connection.new(handle, is_read_only)
+  classes.state_of(handle):use_sqlite_rules()
   return object.new(Connection, {
     handle = handle,
     is_read_only = is_read_only,
@@ -62,7 +63,8 @@ end
 local function begin_if_pending(self, info)
   if needs_begin(self) then
     local writes = info.writes and info.kind ~= "unknown" and not self.is_read_only
-    local begun, err = self.handle:begin(writes and "immediate" or "deferred")
+    local begun, err =
+      self.handle:begin { mode = writes and "immediate" or "deferred", on_error = "commit" }
     if not begun then return nil, err end
     give_transaction(classes.state_of(self.handle), self.begin_pending)
   end

@@ -36,7 +36,6 @@ live.each("two columns with the same name", function(server)
 
   local function first_of_pipeline(client, sql)
     local results, err = client:pipeline { { sql } }
-    err = err or results[1].error
     if err then return nil, err end
     return results[1]
   end
@@ -79,7 +78,7 @@ live.each("two columns with the same name", function(server)
       if not has_returning() then return pending "the server lacks RETURNING" end
       live.fails(name == "pipeline" and not can_pipeline() and "unsupported" or "value",
         call "INSERT INTO t (a) VALUES (2) RETURNING a, a")
-      assert(conn:execute "BEGIN")
+      assert(conn:begin { on_error = "commit" })
       assert(conn:execute "INSERT INTO t (a) VALUES (3)")
       refused(call "UPDATE t SET a = 0 RETURNING *, a")
       assert(call "INSERT INTO t (a) VALUES (4) RETURNING *, a AS b")
@@ -103,6 +102,20 @@ live.each("two columns with the same name", function(server)
     end
   end)
 
+  it("are ambiguous if the text hides them, and the write has been committed", function()
+    local hidden = [[a + 1 /* fee */, 3 AS "a + 1 /* fee */"]]
+    local calls = { function()
+      return conn:atomic { { "UPDATE t SET a = a + 1" }, { "SELECT " .. hidden .. " FROM t" } }
+    end }
+    if has_returning() then
+      calls[2] = function() return conn:fetch("UPDATE t SET a = a + 1 RETURNING " .. hidden) end
+    end
+    for _, call in ipairs(calls) do
+      local before, err = other:fetchval "SELECT a FROM t", live.fails("value", call())
+      assert.equal(other:fetchval "SELECT a FROM t" > before, err.ambiguous)
+    end
+  end)
+
   it("undo a write with OR FAIL", function()
     if not has_returning() then return pending "the server lacks RETURNING" end
     refused(conn:fetch "UPDATE OR FAIL t SET a = 0 RETURNING a, a")
@@ -119,8 +132,7 @@ live.each("two columns with the same name", function(server)
     assert.same({ { id = 3, a = 3 } }, results[2])
     assert.equal(4, results[3].last_insert_id)
     if not can_pipeline() then return end
-    results = conn:pipeline { { insert, 5 }, { insert .. " RETURNING a, a", 6 }, { insert, 7 } }
-    refused(nil, results[2].error)
+    refused(conn:pipeline { { insert, 5 }, { insert .. " RETURNING a, a", 6 }, { insert, 7 } })
     live.left(conn, other, { 1, 2, 3, 4, 5, 7 })
   end)
 

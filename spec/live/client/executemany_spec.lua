@@ -248,7 +248,7 @@ live.each("executemany", function(server)
     it("fails alone: earlier writes stay", function()
       for _, finish in ipairs { "commit", "COMMIT" } do
         assert(conn:execute "DELETE FROM t")
-        assert(finish == "commit" and conn:begin() or conn:execute "BEGIN")
+        assert(conn:begin { on_error = "commit" })
         assert(conn:execute "INSERT INTO t VALUES (7, 'before')")
         assert.equal(7, live.fails("constraint", conn:executemany(INSERT, sets(9))).index)
         live.fails("value", conn:executemany(INSERT, sets(2, 2, {})))

@@ -4,6 +4,7 @@
 
 local dqlite = require "dqlite"
 local live = require "spec.support.live"
+local outcomes = require "spec.support.outcomes"
 
 local INSERT = "INSERT INTO t VALUES (?)"
 
@@ -77,7 +78,7 @@ live.each("pipeline", function(server)
   end)
 
   it("continues after a failure, which is marked in its place", function()
-    local results = assert(conn:pipeline {
+    local results = outcomes(conn:pipeline {
       { INSERT, 1 }, { INSERT, 1 }, { "SELECT nobody" }, { "SELECT max(a) AS a FROM t" },
       { "nonsense" }, { INSERT, 2 },
     })
@@ -126,7 +127,7 @@ live.each("pipeline", function(server)
   end)
 
   it("applies the limits to each result separately", function()
-    local results = assert(conn:pipeline({ { "VALUES (1), (2)" }, { "VALUES (1)" } },
+    local results = outcomes(conn:pipeline({ { "VALUES (1), (2)" }, { "VALUES (1)" } },
       { max_rows = 1 }))
     assert.equal("policy", results[1].error.kind)
     assert.equal(1, #results[2])
@@ -140,7 +141,7 @@ live.each("pipeline", function(server)
         list[i] = i % 3 == 0 and { "SELECT ? + 1 AS v", i } or i % 3 == 1
           and { "SELECT ? - 1 AS v", i } or { "SELECT nobody, ?", i }
       end
-      for i, result in ipairs(assert(conn:pipeline(list))) do
+      for i, result in ipairs(outcomes(conn:pipeline(list))) do
         if i % 3 == 2 then
           assert.equal("sql", result.error.kind)
         else
@@ -164,7 +165,7 @@ live.each("pipeline", function(server)
       live.fails("constraint", conn:transaction(function() return conn:pipeline(list) end))
       assert.same({}, left())
       assert(conn:transaction(function()
-        assert.same({ "fine", "constraint", "sql", "fine" }, tell(conn:pipeline(list)))
+        assert.same({ "fine", "constraint", "sql", "fine" }, tell(outcomes(conn:pipeline(list))))
         return true
       end, { on_error = "commit" }))
       assert.same({ 1, 2 }, left())
@@ -193,7 +194,7 @@ live.each("pipeline", function(server)
         for _ = 1, 3 do
           local results
           live.fails("constraint", conn:transaction(function()
-            results = assert(conn:pipeline(list))
+            results = outcomes(conn:pipeline(list))
             live.fails("sql", conn:execute(INSERT, 8))
             return true
           end))
@@ -213,10 +214,10 @@ live.each("pipeline", function(server)
     end
 
     it("also runs reads", function()
-      assert(conn:execute "BEGIN")
+      assert(conn:begin { on_error = "commit" })
       assert(conn:execute(INSERT, 1))
-      assert.same({ "sql", "fine", "fine" }, tell(conn:pipeline { { "SELECT nobody" },
-        { "SELECT 1" }, { "SELECT a FROM t" } }))
+      assert.same({ "sql", "fine", "fine" }, tell(outcomes(conn:pipeline { { "SELECT nobody" },
+        { "SELECT 1" }, { "SELECT a FROM t" } })))
       assert(conn:execute "COMMIT")
       assert.same({ 1 }, left())
     end)
@@ -225,9 +226,9 @@ live.each("pipeline", function(server)
   it("does not wait while another connection writes", function()
     assert(other:execute "BEGIN IMMEDIATE")
     local opts, pauses = live.counting_pauses()
-    local results = server:connect(opts):pipeline {
+    local results = outcomes(server:connect(opts):pipeline {
       { INSERT, 1 }, { "SELECT 1 AS one" }, { INSERT, 2 },
-    }
+    })
     assert.equal(0, pauses())
     local err = results[1].error
     assert.same({ "busy", 5, false, true, false },

@@ -102,7 +102,7 @@ live.each("script", function(server)
     end)
 
     it("but not one that was open before", function()
-      assert(conn:execute "BEGIN")
+      assert(conn:begin { on_error = "commit" })
       assert(conn:execute "INSERT INTO t VALUES (1)")
       live.fails("sql", conn:script "INSERT INTO t VALUES (2); SELECT nobody")
       assert.is_true(conn:in_transaction())

@@ -8,6 +8,7 @@ local patient = require "spec.support.patient"
 local random = require "spec.support.random"
 local scale = require "spec.support.scale"
 local sqlite = require "dqlite.cluster.restore_source"
+local sqlite_rules = require "spec.support.sqlite_rules"
 
 local SEED = tonumber(os.getenv "SEED" or 1)
 local TIMEOUT_SECONDS = 0.005
@@ -39,7 +40,7 @@ describe("an interrupted statement", function()
 
   local function start(timeout)
     node = assert(nodes.start { extensions = { TINY }, statement_timeout = timeout })
-    conn = assert(dqlite.connect(node.address, patient()))
+    conn = sqlite_rules(assert(dqlite.connect(node.address, patient())))
     pool = assert(dqlite.create_pool(node.address, patient()))
     assert(execute "CREATE TABLE t (id, a)")
   end

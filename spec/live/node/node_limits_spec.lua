@@ -5,8 +5,10 @@ local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local node_core = require "dqlite.node_core"
 local nodes = require "spec.support.nodes"
+local outcomes = require "spec.support.outcomes"
 local patient = require "spec.support.patient"
 local plain = require "spec.faults.harmful.plain"
+local sqlite_rules = require "spec.support.sqlite_rules"
 local watchdog = require "spec.support.watchdog"
 local wire = require "dqlite.wire"
 
@@ -79,13 +81,13 @@ describe("a node", function()
     local conn = connect { statement_timeout = 0.001 }
     local costly = "INSERT INTO t " .. ENDLESS
       .. " SELECT length(hex(zeroblob(100000 + n))) FROM c LIMIT 2000"
-    local results = assert(conn:pipeline { { "INSERT INTO t VALUES (1)" }, { costly } })
+    local results = outcomes(conn:pipeline { { "INSERT INTO t VALUES (1)" }, { costly } })
     fails(4, "statement_timeout", nil, results[2].error)
     assert.same({ 1 }, conn:fetchcol "SELECT a FROM t")
   end)
 
   it_limits("refuses the rest of a transaction that it has rolled back", function(limit)
-    local conn = connect { statement_timeout = limit }
+    local conn = sqlite_rules(connect { statement_timeout = limit })
     assert(conn:execute "BEGIN")
     assert(conn:execute "INSERT INTO t VALUES (1)")
     fails(4, "statement_timeout", conn:execute("INSERT INTO t " .. ENDLESS .. " SELECT n FROM c"

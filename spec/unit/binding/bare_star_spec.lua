@@ -2,6 +2,7 @@
 -- table, the first answer to a bare `*` would have the old column names over the new values, for
 -- texts and for prepared statements. In these specs the schema changes whenever it can.
 local fake = require "spec.support.fake"
+local outcomes = require "spec.support.outcomes"
 local paths = require "spec.support.paths"
 local state_of = require "dqlite.util.class".state_of
 
@@ -222,13 +223,13 @@ describe("a star in a pipeline", function()
   after_each(fake.verify)
 
   it("may be mixed with other statements", function()
-    for _, begin in ipairs { false, "BEGIN" } do
+    for _, begin in ipairs { false, { on_error = "commit" } } do
       local conn, server = open()
-      if begin then assert(conn:execute(begin)) end
+      if begin then assert(conn:begin(begin)) end
       server:on("DELETE FROM stops", { fake.failure(1811, "stop") })
       for _ = 1, 3 do
-        local results = assert(conn:pipeline { { "SELECT b FROM u" }, { ALL }, { "DELETE FROM t" },
-          { ALL }, { "DELETE FROM stops" }, { "SELECT b FROM u" }, { ALL } })
+        local results = outcomes(conn:pipeline { { "SELECT b FROM u" }, { ALL },
+          { "DELETE FROM t" }, { ALL }, { "DELETE FROM stops" }, { "SELECT b FROM u" }, { ALL } })
         for _, i in ipairs { 1, 2, 4, 6, 7 } do assert.same({ { a = 1 } }, results[i], i) end
         assert.equal(1811, results[5].error.code)
         assert.same({ rows_affected = 1 }, results[3])

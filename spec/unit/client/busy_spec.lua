@@ -3,6 +3,7 @@
 -- BEGIN.
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
+local outcomes = require "spec.support.outcomes"
 local paths = require "spec.support.paths"
 
 local unpack = table.unpack or rawget(_G, "unpack")
@@ -169,7 +170,7 @@ describe("BUSY outside of a transaction", function()
   it("is not repeated in a pipeline, which returns it at once", function()
     local conn, server = fake.open()
     server:on("DELETE FROM t", BUSY)
-    local results = assert(conn:pipeline { { "DELETE FROM t" }, { "SELECT a FROM t" } })
+    local results = outcomes(conn:pipeline { { "DELETE FROM t" }, { "SELECT a FROM t" } })
     assert.equal("busy", results[1].error.kind)
     assert.is_true(results[1].error.retryable)
     assert.same({ { a = 1 } }, results[2])
@@ -269,7 +270,8 @@ describe("BUSY inside a transaction", function()
   end)
 
   it("leaves the transaction open: a write is not ambiguous, and COMMIT works", function()
-    local conn, server = once("BEGIN", "DELETE FROM t")
+    local conn, server = once("SAVEPOINT a", "DELETE FROM t")
+    assert(conn:execute "ROLLBACK TO a")
     assert(conn:execute "DELETE FROM u")
     assert(conn:execute "COMMIT")
     assert.same({ "DELETE FROM u" }, server.applied)

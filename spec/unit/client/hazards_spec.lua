@@ -141,9 +141,9 @@ describe("a write that may fail and keep rows", function()
   it("fails with its own reason and keeps the rows", function()
     local text = "INSERT OR FAIL INTO t SELECT a FROM u"
     each_version(function(version)
-      for _, begin in ipairs { false, "BEGIN" } do
+      for _, begin in ipairs { false, { on_error = "commit" } } do
         local conn, server = fake.open(version)
-        if begin then assert(conn:execute(begin)) end
+        if begin then assert(conn:begin(begin)) end
         server:on(text, function()
           server:apply(text)
           return { fake.failure(1555, "UNIQUE constraint failed: t.a") }

@@ -2,6 +2,7 @@
 -- answer, in each state of a transaction.
 local fake = require "spec.support.fake"
 local paths = require "spec.support.paths"
+local sqlite_rules = require "spec.support.sqlite_rules"
 
 -- ---- ambiguous, retryable, fatal ----
 
@@ -100,7 +101,7 @@ local WAYS = {
 
 local function prepared_state(state, way)
   local opts = { busy_timeout = 0, statement_cache = WAYS[way].statement_cache }
-  local conn, server = fake.open(nil, opts)
+  local conn, server = sqlite_rules(fake.open(nil, opts))
   STATES[state](conn, server)
   if way == "at once" then assert(conn:fetchval "SELECT 1") end
   return conn, server

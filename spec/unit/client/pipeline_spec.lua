@@ -4,6 +4,8 @@
 local dqlite = require "dqlite"
 local assert_raises = require "spec.support.raises"
 local fake = require "spec.support.fake"
+local outcomes = require "spec.support.outcomes"
+local sqlite_rules = require "spec.support.sqlite_rules"
 local state_of = require "dqlite.util.class".state_of
 
 local READ, WRITE = "SELECT a FROM t WHERE b = ?", "DELETE FROM t WHERE b = ?"
@@ -91,7 +93,8 @@ describe("a pipeline", function()
     server:on(READ, { fake.rows { columns = { "a" }, { 1 }, more = true },
       fake.failure(1, "overflow") })
     for _ = 1, 3 do
-      local results = assert(conn:pipeline { { READ, 1 }, { READ, 2 }, { WRITE, 3 }, { READ, 4 } })
+      local results =
+        outcomes(conn:pipeline { { READ, 1 }, { READ, 2 }, { WRITE, 3 }, { READ, 4 } })
       assert.equal("overflow", results[1].error.message)
       assert.same({ rows_affected = 1 }, results[3])
     end
@@ -226,7 +229,7 @@ describe("a pipeline in a transaction", function()
         server:roll_back()
         return STOP
       end)
-      local results = assert(conn:pipeline(entries(6, case.text)))
+      local results = outcomes(conn:pipeline(entries(6, case.text)))
       assert.equal(1, together(server), name)
       assert.equal(3, n, name)
       assert.same({ rows_affected = 1 }, { rows_affected = results[2].rows_affected }, name)
@@ -242,7 +245,7 @@ describe("a pipeline in a transaction", function()
 
   it("checks first whether an uncertain transaction still exists", function()
     for _, gone in ipairs { false, true } do
-      local conn, server = open()
+      local conn, server = sqlite_rules(open())
       assert(conn:execute "BEGIN")
       server:on("DELETE FROM stops", function()
         if gone then server:roll_back() end
@@ -292,7 +295,7 @@ describe("a pipeline whose connection is lost", function()
       local conn, server = fake.open()
       server:on("SELECT b FROM lost", ANSWERS[i])
       assert.same({ "ok", "ok", "fatal partial", "fatal ambiguous", "fatal partial" },
-        shown(assert(conn:pipeline(LIST))))
+        shown(outcomes(conn:pipeline(LIST))))
       assert.is_false(conn:is_open())
     end
   end)
@@ -301,7 +304,7 @@ describe("a pipeline whose connection is lost", function()
     for i = 3, #ANSWERS do
       local conn, server = fake.open()
       server:on("SELECT b FROM lost", ANSWERS[i])
-      assert.same({ "ok", "ok", "fatal partial", "ok", "ok" }, shown(assert(conn:pipeline(LIST))))
+      assert.same({ "ok", "ok", "fatal partial", "ok", "ok" }, shown(outcomes(conn:pipeline(LIST))))
       assert.is_false(conn:is_open())
     end
   end)
@@ -312,7 +315,7 @@ describe("a pipeline whose connection is lost", function()
       assert(conn:execute "BEGIN")
       server:on("SELECT b FROM lost", answer)
       assert.same({ "ok", "ok", "fatal retryable", "fatal retryable", "fatal retryable" },
-        shown(assert(conn:pipeline(LIST))))
+        shown(outcomes(conn:pipeline(LIST))))
     end
   end)
 
@@ -321,7 +324,7 @@ describe("a pipeline whose connection is lost", function()
     server:on("SELECT b FROM lost", { "close" })
     local list = entries(1000)
     list[1] = { "SELECT b FROM lost" }
-    local results = assert(conn:pipeline(list))
+    local results = outcomes(conn:pipeline(list))
     assert.equal(1000, #results)
     local sent = {}
     for _, request in ipairs(server.sent) do
@@ -346,7 +349,7 @@ describe("a pipeline whose connection is lost", function()
       server:on("SELECT a FROM many", frames)
       local stream = state_of(conn).channel.stream
       server.delay = 20
-      local results = assert(conn:pipeline { { READ, 1 }, { "SELECT a FROM many" } })
+      local results = outcomes(conn:pipeline { { READ, 1 }, { "SELECT a FROM many" } })
       assert.equal("timeout", results[1].error.kind)
       server.delay = 0.5
       assert.is_true(conn:close())
@@ -359,7 +362,7 @@ describe("a pipeline whose connection is lost", function()
     local conn, server = fake.open()
     server.refuse_send = "closed"
     assert.same({ "fatal retryable", "fatal retryable", "fatal retryable", "fatal retryable",
-      "fatal retryable" }, shown(assert(conn:pipeline(LIST))))
+      "fatal retryable" }, shown(outcomes(conn:pipeline(LIST))))
   end)
 
   it("has ambiguous errors only for what was sent", function()
@@ -370,7 +373,7 @@ describe("a pipeline whose connection is lost", function()
       n = n + 1
       if n == 256 then server.refuse_send = "closed" end
     end)
-    local results, failed = assert(conn:pipeline(entries(257))), 0
+    local results, failed = outcomes(conn:pipeline(entries(257))), 0
     for i = 1, 256 do
       local err = results[i].error
       if err then
@@ -385,7 +388,7 @@ describe("a pipeline whose connection is lost", function()
     local conn, server = fake.open()
     server.delay = 0.01
     local started = server.time
-    local results = assert(conn:pipeline(entries(2000), { timeout = 2 }))
+    local results = outcomes(conn:pipeline(entries(2000), { timeout = 2 }))
     local first = 1
     while not results[first].error do first = first + 1 end
     assert.same({ "timeout", true }, { results[first].error.kind, results[first].error.ambiguous })

@@ -3,6 +3,7 @@
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local paths = require "spec.support.paths"
+local sqlite_rules = require "spec.support.sqlite_rules"
 
 local VERSIONS = { "1.11.1", "1.14", "1.18.6" }
 local READ, WRITE = "SELECT a FROM t WHERE b = 1", "DELETE FROM t WHERE b = 1"
@@ -59,7 +60,7 @@ describe("RETURNING", function()
       assert.is_nil(answer, path.name)
       assert.equal("unsupported", err.kind, path.name)
       assert.matches("install 1%.18%.7", err.message)
-      assert(conn:begin())
+      assert(conn:begin { on_error = "commit" })
       answer, err = returns_row(conn, path)
       assert.same({ nil, "unsupported" }, { answer, err.kind }, path.name)
       assert(conn:execute(WRITE))
@@ -152,7 +153,7 @@ describe("RETURNING", function()
 
   it("checks after a failure whether the transaction is still open", function()
     each_version(function(version)
-      local conn, server = fake.open(version)
+      local conn, server = sqlite_rules(fake.open(version))
       assert(conn:execute "BEGIN")
       server:on(WRITE, { fake.failure(1811, "stop") })
       assert.is_nil(conn:execute(WRITE))
@@ -164,7 +165,7 @@ describe("RETURNING", function()
 
   it("gets its own transaction after a failure that ended the previous one", function()
     for _, version in ipairs { "1.11.1", "1.14" } do
-      local conn, server = fake.open(version)
+      local conn, server = sqlite_rules(fake.open(version))
       assert(conn:execute "BEGIN")
       server:roll_back_on(WRITE, { fake.failure(1811, "stop") })
       assert.is_nil(conn:execute(WRITE))

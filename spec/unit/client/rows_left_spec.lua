@@ -4,6 +4,7 @@
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local paths = require "spec.support.paths"
+local sqlite_rules = require "spec.support.sqlite_rules"
 local state_of = require "dqlite.util.class".state_of
 
 local ALL = "SELECT a FROM t"
@@ -83,7 +84,7 @@ describe("rows that are left unread", function()
   end)
 
   it("make the state of a transaction uncertain if they end in a failure", function()
-    local conn, server = fake.open "1.11.1"
+    local conn, server = sqlite_rules(fake.open "1.11.1")
     assert(conn:execute "BEGIN")
     server:on(ALL, { frame(1, true), fake.failure(1, "integer overflow") })
     abandon(conn)

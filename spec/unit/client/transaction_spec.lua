@@ -2,9 +2,11 @@
 -- that a real server does not have on demand (docs/internals/server-hazards.md, "Transactions and
 -- writes"). spec/live/client/transaction_spec.lua has the rest.
 local fake = require "spec.support.fake"
+local outcomes = require "spec.support.outcomes"
 local paths = require "spec.support.paths"
 local raises = require "spec.support.raises"
 local selection = require "spec.support.selection"
+local sqlite_rules = require "spec.support.sqlite_rules"
 local state_of = require "dqlite.util.class".state_of
 
 local load_text = rawget(_G, "loadstring") or load
@@ -458,7 +460,7 @@ local function many(answer)
 end
 
 local function pipeline_fails(conn)
-  assert(conn:pipeline({ { "SELECT 1" }, { STOPS } })[2].error)
+  assert(outcomes(conn:pipeline({ { "SELECT 1" }, { STOPS } }))[2].error)
 end
 
 local function script_fails(conn)
@@ -487,7 +489,7 @@ end
 
 local KEY = failure(787, "FOREIGN KEY constraint failed")
 
--- What the client knows after some steps. "maybe": a ROLLBACK is needed. "surely": the next
+-- What a facade knows after some steps. "maybe": a ROLLBACK is needed. "surely": the next
 -- statement also runs inside of the transaction.
 local STATES = {
   none = {
@@ -556,7 +558,7 @@ for state, codes in pairs {
 end
 
 local function after(steps, version)
-  local conn, server = open(version)
+  local conn, server = sqlite_rules(open(version))
   for _, step in ipairs(steps) do
     if type(step) == "function" then step(conn, server) else assert(conn:execute(step)) end
   end
