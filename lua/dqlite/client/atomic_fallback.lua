@@ -7,6 +7,7 @@ local errors = require "dqlite.error"
 local extensions = require "dqlite.core".extensions
 local failures = require "dqlite.client.failure"
 local last_insert_id = require "dqlite.client.last_insert_id"
+local own_rowid = require "dqlite.client.own_rowid"
 local preflight = require "dqlite.client.preflight"
 local request = require "dqlite.client.request"
 local savepoints = require "dqlite.client.savepoint"
@@ -94,6 +95,7 @@ end
 function Run:one_by_one()
   for i, info in ipairs(self.plan.infos) do
     local result, err = preflight.check(self.conn, info, self:params(i))
+    if result then result, err = own_rowid.check(self.conn, request, info) end
     if result then result, err = self:request(request.run, i) end
     if not self:record(i, result, err) then return end
   end

@@ -8,6 +8,7 @@ local levels = require "dqlite.client.level"
 local lifecycle = require "dqlite.client.lifecycle"
 local may_repeat_names = require "dqlite.client.column_names".may_repeat
 local options = require "dqlite.config.options"
+local own_rowid = require "dqlite.client.own_rowid"
 local preflight = require "dqlite.client.preflight"
 local request = require "dqlite.client.request"
 local savepoints = require "dqlite.client.savepoint"
@@ -167,10 +168,9 @@ local function run_after_preflight(conn, name, stmt, ...)
     return run_after_preflight(conn, name, stmt, params)
   end
   if conn.level then calls.forget_lost(conn, info) end
-  local rejection = calls.refusal(conn, info, ...)
-  if rejection then return nil, rejection end
-  local ready, err = preflight.send(conn, info, ...)
-  if not ready then return nil, err end
+  local err = calls.refusal(conn, info, ...) or select(2, preflight.send(conn, info, ...))
+  if err and info.inserts then own_rowid.note_insert(conn, info.text, true) end
+  if err then return nil, err end
   local value, failed = calls.run(conn, name, info, stmt, ...)
   if info.control then levels.note_control(conn, info, failed) end
   return value, failed

@@ -25,6 +25,15 @@ local function has_rowid(insert, rows)
   end
 end
 
+--- Returns whether the target of an INSERT has rowids, or nil if the server does not tell.
+-- @tparam table conn a connection with a call in progress
+-- @tparam table request the module dqlite.client.request
+-- @tparam table insert from core.scan_insert
+function last_insert_id.has_rowid(conn, request, insert)
+  return has_rowid(insert,
+    conn.channel.stream and request.run_internal(conn, "fetchall", table_list_sql(insert)))
+end
+
 -- Results whose id was removed only because it could not be checked -> { id, insert, deadline }
 local unverified = setmetatable({}, { __mode = "k" })
 
@@ -40,8 +49,7 @@ function last_insert_id.check_id(conn, request, stmt, result)
   local insert = core.scan_insert(request.info(conn, stmt).text)
   local sets_id = false
   if insert.table and not insert.updates then
-    sets_id = has_rowid(insert,
-      conn.channel.stream and request.run_internal(conn, "fetchall", table_list_sql(insert)))
+    sets_id = last_insert_id.has_rowid(conn, request, insert)
   end
   if sets_id == nil and not conn.channel.stream then
     local _, deadline = conn.core:times()

@@ -9,6 +9,7 @@ local window = require "dqlite.client.window"
 local last_insert_id = require "dqlite.client.last_insert_id"
 local lifecycle = require "dqlite.client.lifecycle"
 local options = require "dqlite.config.options"
+local own_rowid = require "dqlite.client.own_rowid"
 local preflight = require "dqlite.client.preflight"
 local request = require "dqlite.client.request"
 local retry = require "dqlite.client.retry"
@@ -32,7 +33,7 @@ local params_of = entries.params_of
 -- even if only one of its statements has them.
 local TRAITS = {
   "writes", "fails", "needs_guard", "returning", "rollback", "temporary",
-  "disables_foreign_keys", "suspected", "is_read", "limits_pages",
+  "disables_foreign_keys", "suspected", "is_read", "limits_pages", "reads_rowid",
 }
 
 -- Adds a statement that is new to the batch. Records `i` as the first entry with each of its TRAITS
@@ -127,9 +128,11 @@ function Run:enqueue(i, info)
   local conn = self.conn
   local inspect = conn.level and conn.level.inspect
   local runs_alone = info.returning and calls.may_refuse_names(conn, self.fetch_call, info)
-  if inspect or runs_alone then
+  if inspect or runs_alone or info.reads_rowid and self.checks_rowid then
     request.end_pipeline(conn)
     local err = inspect and select(2, inspect(conn, info))
+      or select(2, own_rowid.check(conn, request, info))
+    if err then own_rowid.note_insert(conn, info.text, true) end
     if runs_alone and not err then
       self.results[i], err = calls.run(conn, self.fetch_call, info, info.text,
         params_of(info, self.entries[i], self.counts[i]))
@@ -225,9 +228,10 @@ local function run(conn, batch)
     results = {},
     has_failed = false,
     mistake = nil, -- a misuse error to raise at the end
+    checks_rowid = batch.first.reads_rowid and conn.core:own_rowid() ~= nil,
     stopped = false,
   }, Run)
-  if batch.first.returning and has_lone_write(self) then max_in_flight = 1 end
+  if self.checks_rowid or batch.first.returning and has_lone_write(self) then max_in_flight = 1 end
   local is_autocommit = not conn.core:transaction()
   last_insert_id.defer_checks(conn)
   -- After "not leader", the later responses show which writes were not applied. A transaction is
@@ -282,15 +286,22 @@ function pipeline.perform(conn, batch)
   return lifecycle.finish(conn, batch.results, err)
 end
 
---- Passes on the results of `perform`, unless a statement has failed. The error is then that of the
--- first ambiguous statement, or else of the first that has failed.
+local function severity_of(err)
+  if err.ambiguous then return 3 end
+  return err.fatal and 2 or 1
+end
+
+--- Passes on the results of `perform`, unless a statement has failed. The error is then the first
+-- that is ambiguous, or else the first that is fatal, or else the first.
 -- @return as Connection:pipeline
 function pipeline.conclude(results, err)
   if not results then return nil, err end
   local index
   for i = #results, 1, -1 do
     local failed = results[i].error
-    if failed and (failed.ambiguous or not (err and err.ambiguous)) then index, err = i, failed end
+    if failed and (not index or severity_of(failed) >= severity_of(err)) then
+      index, err = i, failed
+    end
   end
   if not index then return results end
   return nil, errors.with(err, { index = index, results = results })

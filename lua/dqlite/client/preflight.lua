@@ -4,6 +4,7 @@
 -- @module dqlite.client.preflight
 
 local errors = require "dqlite.error"
+local own_rowid = require "dqlite.client.own_rowid"
 local request = require "dqlite.client.request"
 local savepoints = require "dqlite.client.savepoint"
 local server_features = require "dqlite.client.server_features"
@@ -251,6 +252,7 @@ end
 -- those of `check_ahead`.
 function preflight.send(conn, info, ...)
   local ready, err = preflight.check(conn, info, ...)
+  if ready and info.reads_rowid then ready, err = own_rowid.check(conn, request, info) end
   local level = info.commits and conn.level
   if level and level:is_committed_by(info) then
     ready, err = check_commit(conn, level, ready, err)

@@ -12,6 +12,7 @@ local fork = require "dqlite.util.fork"
 local last_insert_id = require "dqlite.client.last_insert_id"
 local lifecycle = require "dqlite.client.lifecycle"
 local options = require "dqlite.config.options"
+local own_rowid = require "dqlite.client.own_rowid"
 local statement_info = require "dqlite.client.statement_info"
 
 local pcall, type = pcall, type
@@ -152,6 +153,7 @@ handlers[wants.FAILURE] = function(conn, retry, code, text, stmt, ...)
   local err = errors.from_failure(code, text, error_context(conn, stmt))
   if err.fatal then conn:close_after(err) end
   failures.note(conn, info, err)
+  if info and info.inserts then own_rowid.note_insert(conn, info.text, true) end
   if err.kind == "busy" and not errors.restore_state(err) and busy_retry.waits_for_itself(conn) then
     return DONE, nil, lifecycle.mistake(SELF_DEADLOCK)
   end
@@ -161,6 +163,7 @@ end
 
 handlers[wants.REFUSAL] = function(conn, _, kind, reason, stmt)
   if kind == "misuse" then return DONE, nil, lifecycle.mistake(reason) end
+  own_rowid.note_insert(conn, text_of(conn, stmt), true)
   local has_run = kind == "policy" or kind == "names" -- only its result was rejected
   if kind == "names" then
     kind = "value"
@@ -211,9 +214,15 @@ handlers[LOST] = function(conn, _, kind, reason, stmt)
   return DONE, nil, conn.mistake
 end
 
+handlers[wants.NO_ROWID] = function(conn, _, result, _, stmt)
+  own_rowid.note_insert(conn, text_of(conn, stmt))
+  return DONE, result
+end
+
 -- C cannot tell whether the result's last_insert_id was set by this INSERT or an earlier one.
 -- Verify it now, or for a pipelined statement (no `retry`), after the last response.
 handlers[wants.INSERT_ID] = function(conn, retry, result, _, stmt)
+  own_rowid.note_insert(conn, text_of(conn, stmt))
   if retry then
     last_insert_id.check_id(conn, request, stmt, result)
   elseif conn.unchecked_ids then

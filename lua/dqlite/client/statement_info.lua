@@ -134,7 +134,7 @@ local ENDS = { commit = true, rollback = true }
 -- Transaction control never is, so that Lua sees each transaction begin and end.
 local function is_plain(info)
   return not (info.returning or info.fails or info.needs_guard or info.temporary or info.releases
-    or info.disables_foreign_keys or info.suspected or info.control
+    or info.disables_foreign_keys or info.suspected or info.control or info.reads_rowid
     or info.limits_pages or info.params > statement_info.MAX_PORTABLE_PARAMS)
 end
 
@@ -190,6 +190,7 @@ local function examine(text, scanned)
     -- last_insert_rowid(), "counts" for changes() and total_changes(), otherwise false.
     depends_on = not scanned.explain
       and (scanned.reads_rowid and "inserts" or scanned.reads_changes and "counts"),
+    reads_rowid = scanned.reads_rowid and not scanned.explain, -- see dqlite.client.own_rowid
     writes = may_write(scanned), -- may write, so a lost response leaves the outcome unknown
     control = CONTROL[effect] or false,
     begins = BEGINS[effect] or false,

@@ -9,6 +9,7 @@ local request = require "dqlite.client.request"
 
 local MEMBER, CHECKED = extensions.LIST_MEMBER, extensions.LIST_CHECKED
 local CONTINUES, HAS_MORE = extensions.LIST_CONTINUES, extensions.LIST_HAS_MORE
+local REQUIRED = extensions.LIST_REQUIRED
 local enqueue, next_result = request.enqueue, request.next_result
 
 --- A plan for dqlite.client.atomic. Its lists are by statement.
@@ -16,6 +17,7 @@ local enqueue, next_result = request.enqueue, request.next_result
 ---@field infos table[] from dqlite.client.statement_info
 ---@field params any[] a table, or the only value
 ---@field expected string[] what the body of the response must be, if the function has seen it
+---@field required table<integer, true>|false the INSERTs that must add a row (own_rowid.lua)
 ---@field answers any[] from the latest responses
 ---@field bodies string[] likewise
 ---@field flags integer those of a trial, or 0 for the commit
@@ -37,11 +39,11 @@ trial.DONE, trial.CONFLICT, trial.REFUSED = "done", "conflict", "refused"
 function trial.enqueue(conn, plan)
   local session, infos, expected, base = conn.core, plan.infos, plan.expected, MEMBER + plan.flags
   if not session:runs_trials() then return nil, trial.REFUSED end
-  local last = #infos
+  local last, required = #infos, plan.required
   for i = 1, last do
     local info, body = infos[i], expected[i]
     session:set_list_flags(base + (body and CHECKED or 0) + (i > 1 and CONTINUES or 0)
-      + (i < last and HAS_MORE or 0), body)
+      + (i < last and HAS_MORE or 0) + (required and required[i] and REQUIRED or 0), body)
     local method = info.yields_rows and not body and plan.method or "execute"
     local _, err
     if info.params == 0 then

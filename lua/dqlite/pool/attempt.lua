@@ -10,6 +10,7 @@ local examined = require "dqlite.client.statement_info".examined
 local lazy = require "dqlite.pool.lazy_result"
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.options"
+local own_rowid = require "dqlite.client.own_rowid"
 local strict = require "dqlite.client.strict"
 local trial = require "dqlite.client.trial"
 
@@ -231,12 +232,23 @@ local function read_arguments(self, info, ...)
   return (...)
 end
 
+-- Has the node check the next statement's use of last_insert_rowid().
+local function add_rowid_check(self)
+  self.required = self.required or {}
+  local position = #self.infos + 1
+  local is_possible, test = own_rowid.require_rows(self.infos, position, self.required)
+  if not is_possible then self:stop() end
+  self.infos[position] = test
+end
+
 for _, name in ipairs(calls.NAMES) do
   local has_counts = name == "execute" or name == "query"
   methods[name] = function(tx, text, ...)
     local self = enter(tx)
     self.verdict = LOCK -- in case this call raises
-    local info, i = examined[text], #self.infos + 1
+    local info = examined[text]
+    if info.reads_rowid then add_rowid_check(self) end
+    local i = #self.infos + 1
     if info.problem or not info.can_group or i > extensions.LIST_MAX_STATEMENTS
       or info.returning and has_counts or info.no_rows and name ~= "execute" then
       self:stop()
@@ -301,6 +313,7 @@ end
 function Attempt:run(fn)
   local tx = setmetatable({ [ATTEMPT] = self }, Tx)
   self.confirmed, self.trials, self.method_settings = 0, 0, false
+  self.required = false
   self.verdict, self.writes, self.is_sending, self.uses_pool = false, false, false, false
   self.kind, self.outer = false, self.manager:enter(self, tx)
   return call_function(self, fn, tx)

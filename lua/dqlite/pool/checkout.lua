@@ -13,6 +13,7 @@ local eviction = require "dqlite.pool.eviction"
 local failures = require "dqlite.client.failure"
 local fork = require "dqlite.util.fork"
 local loops = require "dqlite.loop"
+local own_rowid = require "dqlite.client.own_rowid"
 local pool_slots = require "dqlite.pool.slots"
 local queue_errors = require "dqlite.pool.queue_errors"
 local records = require "dqlite.pool.call_record"
@@ -49,12 +50,14 @@ local function is_obsolete(pool, slot, now)
   return now > slot.expires_at or eviction.is_stale(pool, slot)
 end
 
--- The fast path sets no limit of its own, so an idle connection must not keep one.
+-- The fast path sets no limit of its own, so an idle connection must not keep one. It also refuses
+-- last_insert_rowid(), and so need not track it.
 local function put(pool, slot, conn)
   local slots, now = pool.slots, pool.loop.now()
   if slots.closed or is_obsolete(pool, slot, now) then return slots:drop(slot) end
   conn = conn or slot.conn
   if conn.limit then conn:set_limit(false) end
+  conn.core:set_own_rowid()
   slots:put(slot, now, conn)
 end
 
@@ -147,6 +150,7 @@ end
 local function set_up(pool, conn, deadline, limit)
   local ok, done, err = pcall(run_hook, pool, "setup", conn, deadline)
   conn:set_limit(limit)
+  own_rowid.reset(conn)
   if ok and done then return conn end
   pcall(checkout.give, pool, conn, false)
   if not ok then error(done, 0) end
@@ -178,6 +182,7 @@ function checkout.lease(pool, slot, call)
   local limit = call.deadline < math.huge and call.deadline
   slot.conn:set_limit(limit)
   local conn = pool.slots:use(slot, is_internal)
+  own_rowid.reset(conn)
   if pool.options.setup then return set_up(pool, conn, call.acquire_by, limit) end
   return conn
 end

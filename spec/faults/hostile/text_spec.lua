@@ -59,7 +59,7 @@ local CALLS = {
     return nil, err
   end },
   { name = "pipeline", call = function(conn)
-    return conn:pipeline { { "DELETE FROM t" } }
+    return nil, conn:pipeline({ { "DELETE FROM t" } })[1].error
   end },
 }
 

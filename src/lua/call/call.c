@@ -66,6 +66,8 @@ static int finish(lua_State *L, struct dql_session *s, int refs)
   }
   if (s->result.id_in_doubt) {
     lua_pushinteger(L, DQL_WANT_INSERT_ID);
+  } else if (s->result.lacks_rowid) {
+    lua_pushinteger(L, DQL_WANT_NO_ROWID);
   } else {
     lua_pushnil(L);
   }
@@ -125,7 +127,7 @@ static int call_completed_result(lua_State *L)
   lua_settop(L, 1);
   dql_getuservalue(L, 1);
   lua_rawgeti(L, 2, DQL_RESULT);
-  s->result.id_in_doubt = false;
+  s->result.id_in_doubt = s->result.lacks_rowid = false;
   finish(L, s, 2);
   lua_pushboolean(L, 1);
   lua_replace(L, -3);
@@ -182,6 +184,7 @@ static void reset_result(struct dql_session *s, enum dql_call_kind call_kind)
   s->result.kind = (uint8_t)call_kind;
   s->result.progress = DQL_REPLY_NONE;
   s->result.failed = s->result.id_in_doubt = false;
+  s->result.has_inserted = s->result.lacks_rowid = false;
   s->result.rejection = 0;
   s->result.bytes = s->result.rows = 0;
   s->transport.has_read = false;

@@ -62,6 +62,23 @@ static void set_returned_counts(lua_State *L, struct dql_session *s)
   lua_setfield(L, -2, "last_insert_id");
 }
 
+/* Notes whether an INSERT has given last_insert_rowid() a new value. */
+static void track_own_rowid(struct dql_session *s)
+{
+  const struct dqc_message *m = &s->reply.message;
+  bool has_counts = m->layout->number == DQC_RESPONSE_RESULT;
+  s->result.has_inserted |=
+      has_counts ? m->fields[1].word > 0 : m->fields[0].rows.rows.len > 0;
+  if (!s->reply.last) return;
+  int flag = dqc_session_rowid_flag(&s->core);
+  bool has_changed = has_counts && s->effects.is_id_current &&
+                     s->effects.last_insert_id != (int64_t)m->fields[0].word;
+  if (flag ? flag == DQC_NEW_ROWID : has_changed)
+    s->effects.own_rowid = DQL_ROWID_VALID;
+  else
+    s->result.lacks_rowid = !flag || s->effects.own_rowid != DQL_ROWID_NONE;
+}
+
 static int decode_counts(lua_State *L, struct dql_session *s,
                          enum dql_call_kind call_kind, uint32_t flags)
 {
@@ -288,6 +305,7 @@ static int decode_success(lua_State *L, struct dql_session *s, int refs,
   }
   if (s->result.rejection) return DQC_DONE;
   if (call_kind == DQL_PREPARE) return decode_prepared(L, s);
+  if (flags & DQL_INSERTS && s->effects.own_rowid) track_own_rowid(s);
   if (s->reply.message.layout->number == DQC_RESPONSE_RESULT) {
     return decode_counts(L, s, call_kind, flags);
   }

@@ -131,6 +131,28 @@ static int session_take_write_flag(lua_State *L)
   return push_bool(L, has_written);
 }
 
+/* set_own_rowid(state): sets an enum dql_own_rowid; nil ends the tracking. */
+static int session_set_own_rowid(lua_State *L)
+{
+  dql_session_of(L)->effects.own_rowid = (uint8_t)lua_tointeger(L, 2);
+  return 0;
+}
+
+/* own_rowid() -> that state, whether the latest INSERT has changed or returned
+ * a row, and whether the node reports new rowids | nil if it is untracked */
+static int session_own_rowid(lua_State *L)
+{
+  const struct dql_session *s = dql_session_of(L);
+  if (!s->effects.own_rowid) {
+    lua_pushnil(L);
+    return 1;
+  }
+  lua_pushinteger(L, s->effects.own_rowid);
+  lua_pushboolean(L, s->result.has_inserted);
+  lua_pushboolean(L, dqc_session_rowid_flag(&s->core));
+  return 3;
+}
+
 /* is_altered() -> true if a PRAGMA or a temporary table has changed the
  * connection */
 static int session_is_altered(lua_State *L)
@@ -463,6 +485,8 @@ const luaL_Reg dql_state_methods[] = {
     {"is_busy", session_is_busy},
     {"is_idle", session_is_idle},
     {"take_write_flag", session_take_write_flag},
+    {"set_own_rowid", session_set_own_rowid},
+    {"own_rowid", session_own_rowid},
     {"is_altered", session_is_altered},
     {"clear_altered", session_clear_altered},
     {"waiting_coroutine", session_waiting_coroutine},

@@ -97,8 +97,8 @@ int dql_refuse_result(lua_State *L, const struct dql_session *s, int refs)
 void dql_register_wants(lua_State *L)
 {
   static const char *const wants[] = {
-      "READ",      "WRITE",     "BEGIN",   "TEXT",    "OPTIONS",
-      "PREFLIGHT", "INSERT_ID", "FAILURE", "REFUSAL", "LOST"};
+      "READ",      "WRITE",    "BEGIN",   "TEXT",    "OPTIONS", "PREFLIGHT",
+      "INSERT_ID", "NO_ROWID", "FAILURE", "REFUSAL", "LOST"};
   lua_newtable(L);
   for (int i = 0; i < (int)(sizeof wants / sizeof *wants); i++) {
     lua_pushinteger(L, i + 1);

@@ -1,0 +1,112 @@
+--- Keeps SQL's last_insert_rowid() on a pool's connection from returning the ID of another row than
+-- the one that its caller has just added. It is valid from an INSERT that adds a rowid, until an
+-- INSERT into a rowid table adds none. src/lua/call/result.c notices the former. For the latter,
+-- the kind of table is looked up only if a statement uses the function.
+-- @module dqlite.client.own_rowid
+
+local core = require "dqlite.core"
+local errors = require "dqlite.error"
+local examined = require "dqlite.client.statement_info".examined
+local last_insert_id = require "dqlite.client.last_insert_id"
+
+local table, next = table, next
+
+---@class dqlite.client.own_rowid
+local own_rowid = {}
+
+-- The values of enum dql_own_rowid
+local NONE, VALID, IN_DOUBT = 1, 2, 3
+
+local NOT_OWN = "last_insert_rowid() would be the ID of another row, since no INSERT of this caller"
+  .. " has added one, or the latest has not: after an upsert or INSERT OR IGNORE, get the ID with"
+  .. " RETURNING or a SELECT"
+
+--- Starts the checks for a new caller.
+function own_rowid.reset(conn)
+  conn.core:set_own_rowid(NONE)
+end
+
+--- Records an INSERT for which the server has reported no new rowid, or which has failed.
+---@param text string?
+---@param has_failed? boolean
+function own_rowid.note_insert(conn, text, has_failed)
+  local state, has_inserted, is_reported = conn.core:own_rowid()
+  local insert = state and text and core.scan_insert(text)
+  if not (insert and insert.table) then return end
+  insert.has_added = has_inserted and not (has_failed or insert.updates)
+  if insert.has_added and is_reported then return end -- so its table has no rowids
+  if state ~= IN_DOUBT then conn:set_doubtful_inserts { was_valid = state == VALID } end
+  conn.core:set_own_rowid(IN_DOUBT)
+  local inserts = conn.doubtful_inserts
+  for i = #inserts, 1, -1 do -- only the latest for each table matters
+    local is_same = inserts[i].table == insert.table and inserts[i].schema == insert.schema
+    if is_same then table.remove(inserts, i) end
+  end
+  inserts[#inserts + 1] = insert
+end
+
+-- Returns true if the latest INSERT into a rowid table has added a row, or nil and an error.
+local function resolve_doubt(conn, request)
+  local inserts = conn.doubtful_inserts
+  for i = #inserts, 1, -1 do
+    local has_rowid = last_insert_id.has_rowid(conn, request, inserts[i])
+    if not conn.channel.stream then return nil, conn.channel:closed_error() end
+    if has_rowid ~= false then return inserts[i].has_added end
+  end
+  return inserts.was_valid
+end
+
+--- Rejects a statement that would get a wrong ID. All earlier statements must have finished.
+---@param request table the module dqlite.client.request
+---@param info table from dqlite.client.statement_info
+---@return boolean?
+---@return dqlite.Error?
+function own_rowid.check(conn, request, info)
+  local state = info.reads_rowid and conn.core:own_rowid()
+  if state == IN_DOUBT then
+    local is_valid, err = resolve_doubt(conn, request)
+    if err then return nil, err end
+    state = is_valid and VALID or NONE
+    conn.core:set_own_rowid(state)
+  end
+  if state ~= NONE then return true end
+  return nil, errors.new { kind = "value", message = NOT_OWN, sql = info.text }
+end
+
+-- ---- lists that are sent before any of their results is known ----
+
+-- Returns a query that can be prepared only if the INSERT's table has rowids, or false if the
+-- INSERT could satisfy `required` without adding a row.
+local function rowid_test_of(info)
+  if info.rowid_test == nil then
+    local insert = core.scan_insert(info.text)
+    local function quote(name) return '"' .. name:gsub('"', '""') .. '"' end
+    info.rowid_test = not (insert.updates or info.returning) and insert.table ~= nil
+      and examined[("SELECT _rowid_ FROM %s%s LIMIT 0")
+        :format(insert.schema and quote(insert.schema) .. "." or "", quote(insert.table))]
+  end
+  return info.rowid_test
+end
+
+--- Has the node undo a list unless last_insert_rowid() is valid in one of its statements. The list
+-- then runs again, one statement at a time.
+---@param infos table[] the statements of the list
+---@param position integer that of the statement
+---@param required table<integer, true> gets the positions of the INSERTs that must add a row
+---@return boolean is_possible
+---@return table? test the info of a query to add to the list
+function own_rowid.require_rows(infos, position, required)
+  local is_first_use = next(required) == nil
+  for i = position - 1, 1, -1 do
+    if required[i] then return true end
+    if infos[i].inserts then
+      local test = rowid_test_of(infos[i])
+      if not test then return false end
+      required[i] = true
+      if is_first_use then return true, test end
+    end
+  end
+  return false
+end
+
+return own_rowid

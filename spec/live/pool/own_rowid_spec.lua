@@ -1,0 +1,157 @@
+-- Through a pool, last_insert_rowid() is the row that the caller has just added, or an error.
+local dqlite = require "dqlite"
+local live = require "spec.support.live"
+
+local USE = "INSERT INTO links VALUES (random(), last_insert_rowid())"
+local NEW, OTHERS = "INSERT INTO users (name) VALUES ('new')", "INSERT INTO users VALUES (7, 'old')"
+local UPSERT = "INSERT INTO users (name) VALUES ('%s') ON CONFLICT DO UPDATE SET name = name"
+local IGNORE = "INSERT OR IGNORE INTO users (name) VALUES ('%s')"
+local TAG = "INSERT OR IGNORE INTO tags VALUES ('a')"
+
+-- Each list ends with the use. `id` is what that must get; without it, the use must fail.
+local LISTS = {
+  ["an INSERT"] = { NEW, USE, id = 8 },
+  ["two uses"] = { NEW, USE, USE, id = 8 },
+  ["an upsert that adds a row"] = { UPSERT:format "new", USE, id = 8 },
+  ["OR IGNORE that adds a row"] = { IGNORE:format "new", USE, id = 8 },
+  ["RETURNING"] = { NEW .. " RETURNING name", USE, id = 8, needs_returning = true },
+  ["an UPDATE in between"] = { NEW, "UPDATE users SET name = name", USE, id = 8 },
+  ["a table without rowids in between"] = { NEW, TAG, TAG, USE, id = 8 },
+  ["a view in between"] = { NEW, "INSERT INTO inbox VALUES ('a')", USE, id = 8 },
+  ["a row after an ignored one"] = { IGNORE:format "old", NEW, USE, id = 8 },
+  ["an upsert that updates"] = { UPSERT:format "old", USE },
+  ["OR IGNORE that adds none"] = { IGNORE:format "old", USE },
+  ["an INSERT, and an upsert that updates"] = { NEW, UPSERT:format "old", USE },
+  ["an INSERT, an ignored one, and a table without rowids"] =
+    { NEW, IGNORE:format "old", TAG, USE },
+  ["a use, and an ignored INSERT"] = { NEW, USE, IGNORE:format "old", USE, id_before = 8 },
+  ["an INSERT of no rows"] = { NEW, "INSERT INTO users (name) SELECT 'x' WHERE 0", USE },
+  ["an INSERT that a trigger ignores"] = { "INSERT INTO users (name) VALUES ('banned')", USE },
+  ["a table without rowids"] = { TAG, USE },
+  ["a view"] = { "INSERT INTO inbox VALUES ('a')", USE },
+  ["an ignored INSERT, with changes()"] =
+    { IGNORE:format "old", "INSERT INTO links VALUES (changes(), last_insert_rowid())" },
+}
+
+local function entries_of(texts)
+  local list = {}
+  for i, text in ipairs(texts) do list[i] = { text } end
+  return list
+end
+
+local function one_by_one(texts)
+  return function(conn)
+    for _, text in ipairs(texts) do
+      local _, err = conn[text:find "RETURNING" and "fetchval" or "execute"](conn, text)
+      if err then return nil, err end
+    end
+    return true
+  end
+end
+
+local ROUTES = {
+  with = function(pool, texts) return pool:with(one_by_one(texts)) end,
+  transaction = function(pool, texts) return pool:transaction(one_by_one(texts)) end,
+  optimistic = function(pool, texts)
+    return pool:transaction(one_by_one(texts), { mode = "optimistic" })
+  end,
+  atomic = function(pool, texts) return pool:atomic(entries_of(texts)) end,
+  once = function(pool, texts) return pool:once(tostring(texts), entries_of(texts)) end,
+  pipeline = function(pool, texts) return pool:pipeline(entries_of(texts)) end,
+  script = function(pool, texts) return pool:script(table.concat(texts, ";")) end,
+  ["a list on a borrowed connection"] = function(pool, texts)
+    return pool:with(function(conn) return conn:atomic(entries_of(texts)) end)
+  end,
+}
+
+live.each("last_insert_rowid() through a pool", function(server)
+  local pool
+
+  before_each(function()
+    pool = assert(dqlite.create_pool(server.address, server:options { max_size = 1 }))
+    assert(pool:script [[
+      CREATE TABLE users (id INTEGER PRIMARY KEY, name UNIQUE);
+      CREATE TRIGGER bans BEFORE INSERT ON users WHEN new.name = 'banned'
+        BEGIN SELECT RAISE(IGNORE); END;
+      CREATE TABLE tags (name PRIMARY KEY) WITHOUT ROWID;
+      CREATE TABLE links (key PRIMARY KEY, id) WITHOUT ROWID;
+      CREATE VIEW inbox AS SELECT name FROM tags;
+      CREATE TRIGGER delivers INSTEAD OF INSERT ON inbox BEGIN SELECT 1; END]])
+  end)
+  after_each(function() pool:close() end)
+
+  local function reset()
+    assert(pool:script("DELETE FROM users; DELETE FROM tags; DELETE FROM links;" .. OTHERS))
+  end
+
+  local function assert_refused(...)
+    assert.matches("would be the ID of another row", live.fails("value", ...).message)
+  end
+
+  for route, run in pairs(ROUTES) do
+    it("is the caller's new row, or an error, in " .. route, function()
+      local has_returning = pool:pipeline { { "DELETE FROM tags RETURNING name" } } ~= nil
+      for name, list in pairs(LISTS) do
+        if has_returning or not list.needs_returning then
+          reset()
+          local done, err = run(pool, list)
+          assert.equal(list.id ~= nil, done ~= nil, name .. ": " .. tostring(err))
+          if not done then assert_refused(done, err) end
+          for _, id in ipairs(assert(pool:fetchcol "SELECT id FROM links")) do
+            assert.equal(list.id or list.id_before, id, name)
+          end
+        end
+      end
+    end)
+  end
+
+  it("is an error at the start of a function, and after a failed INSERT", function()
+    reset()
+    assert_refused(pool:transaction(one_by_one { USE }, { mode = "optimistic" }))
+    assert_refused(pool:with(function(conn) return conn:prepare(USE):execute() end))
+    assert_refused(pool:with(function(conn) return conn:executemany(USE, { {} }) end))
+    for _, fail in ipairs {
+      function(conn) return conn:execute(OTHERS) end,
+      function(conn) return conn:execute "INSERT INTO users (name) VALUES (?)" end,
+      function(conn) return conn:execute "INSERT OR FAIL INTO users (name) VALUES (?)" end,
+      function(conn)
+        return conn:atomic { { IGNORE:format "undone" }, { "UPDATE users SET id = 1" } }
+      end,
+    } do
+      reset()
+      assert_refused(pool:with(function(conn)
+        assert(conn:execute(NEW))
+        assert.is_nil((fail(conn)))
+        return conn:execute(USE)
+      end))
+    end
+  end)
+
+  it("does not count a row that `setup` has added", function()
+    pool:close()
+    local function setup(conn) return conn:execute "INSERT INTO users DEFAULT VALUES" end
+    pool = assert(dqlite.create_pool(server.address, server:options { setup = setup }))
+    assert_refused(pool:with(one_by_one { USE }))
+  end)
+
+  it("leaves a list its shared commit, and its results", function()
+    reset()
+    local before = pool:stats()
+    local results = assert(pool:atomic(entries_of { NEW, USE, USE }))
+    assert.same({ { rows_affected = 1, last_insert_id = 8 }, { rows_affected = 1 },
+      { rows_affected = 1 } }, results)
+    reset()
+    assert(ROUTES.optimistic(pool, { NEW, USE, USE }))
+    if not pool.slots.runs_trials then return end
+    assert.equal(before.atomic_fallbacks, assert(pool:stats().atomic_fallbacks))
+    assert.equal(before.optimistic_fallbacks, assert(pool:stats().optimistic_fallbacks))
+  end)
+
+  it("is not checked on a connection without a pool", function()
+    reset()
+    local conn = server:connect()
+    assert(one_by_one { NEW, IGNORE:format "old", USE }(conn))
+    assert(conn:atomic(entries_of { IGNORE:format "old", USE }))
+    assert.same({ 8, 8 }, conn:fetchcol "SELECT id FROM links")
+  end)
+end)
