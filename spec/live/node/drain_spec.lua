@@ -5,6 +5,7 @@ local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
+local outcomes = require "spec.support.outcomes"
 local patient = require "spec.support.patient"
 local scratch = require "spec.support.scratch"
 local uv = require "luv"
@@ -130,7 +131,8 @@ describe("a handover", function()
       assert.equal("RESULT", holder:receive().name)
       local began, transfer = core.now(), begin_transfer()
       -- A coroutine in which another spec has left a transaction open would not wait for the lock.
-      local writes, err = coroutine.wrap(conn.pipeline)(conn, { large, { INSERT }, { INSERT } })
+      local writes, err =
+        outcomes(coroutine.wrap(conn.pipeline)(conn, { large, { INSERT }, { INSERT } }))
       assert_within(MAX_DRAIN_SECONDS, began)
       assert(holder:send("EXEC_SQL", { sql = "COMMIT" }))
       local commit = response_of(holder)

@@ -11,6 +11,7 @@ local in_loop = require "spec.support.in_loop"
 local luv_loop = require "dqlite.loop.backend.luv"
 local models = require "spec.live.node.serial.model"
 local outcome = require "spec.live.node.serial.outcome"
+local outcomes = require "spec.support.outcomes"
 local patient = require "spec.support.patient"
 local random = require "spec.support.random"
 local scale = require "spec.support.scale"
@@ -66,7 +67,7 @@ end
 
 -- Each statement of a pipeline is a step, except one that meets the lock: that is not retried.
 local function run_pipeline(client, entries)
-  local steps, results, err = {}, client.conn:pipeline(entries, { arrays = true })
+  local steps, results, err = {}, outcomes(client.conn:pipeline(entries, { arrays = true }))
   if not results then assert.equal("unsupported", err.kind, tostring(err)) end -- RETURNING
   for i, result in ipairs(results or {}) do
     local step, entry, failure = empty_step(client, steps), entries[i], result.error

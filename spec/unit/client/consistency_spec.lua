@@ -1,11 +1,14 @@
 -- The option `consistency`, as each kind of node sees it, on every route that a read can take.
 -- Tags: #waits
+local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local network = require "spec.support.fake.network"
+local sqlite_rules = require "spec.support.sqlite_rules"
 local virtual_loop = require "spec.support.virtual_loop"
 
 local READ, WRITE = "SELECT a FROM t", "DELETE FROM t"
+local FIRST_READ = "SELECT 0"
 local ROLLS_BACK = "UPDATE OR ROLLBACK t SET a = 1"
 local BARRIER = "PRAGMA user_version = 1"
 local LINEARIZABLE = dqlite.options { consistency = "linearizable" }
@@ -21,7 +24,9 @@ local world, seen
 
 local function count(request, is_flagged, peer)
   if request.text == BARRIER then seen.barriers = seen.barriers + 1 end
-  if request.name:find "^QUERY" and is_flagged then seen.flagged = seen.flagged + 1 end
+  local is_counted = request.name:find "^QUERY" and request.text ~= FIRST_READ
+    and request.text ~= "PRAGMA data_version" -- the cache's connection runs no `init`
+  if is_counted and is_flagged then seen.flagged = seen.flagged + 1 end
   peer.reads = peer.reads + (request.text == READ and 1 or 0)
 end
 
@@ -57,6 +62,14 @@ local function new_node(kind, peer)
   return node
 end
 
+-- After this read, a connection relies on the lease for longer than any test lasts.
+local function trust_lease(conn)
+  core.set_clock_offset(1e6)
+  local _, err = conn:fetch(FIRST_READ, LEADER)
+  core.set_clock_offset(0)
+  assert.is_nil(err)
+end
+
 local function run(kind, consistency, fn, opts)
   world, seen = virtual_loop.new(1), { flagged = 0, barriers = 0, pipelined = 0 }
   local net = network.new(world)
@@ -64,7 +77,7 @@ local function run(kind, consistency, fn, opts)
   function net.any(peer) return new_node(kind, peer) end
   world:complete(function()
     local pool = assert(dqlite.create_pool(fake.ADDRESS,
-      { loop = world.loop, consistency = consistency, max_size = 2 }))
+      { loop = world.loop, consistency = consistency, max_size = 2, init = trust_lease }))
     fn(pool, opts)
     pool:close(0)
   end)
@@ -153,7 +166,7 @@ for name, kind in pairs(NODES) do
 
     it("applies after a failure has ended the transaction", function()
       expect(kind.confirms and 1 or 2, "linearizable", on_connection(function(conn)
-        assert(conn:execute "BEGIN")
+        assert(sqlite_rules(conn):execute "BEGIN")
         assert.is_nil(conn:execute(ROLLS_BACK))
         read(conn)
       end))

@@ -6,6 +6,7 @@
 
 #include "core/extensions.h"
 #include "core/status.h"
+#include "lua/call/confirmation.h"
 #include "lua/call/enqueue.h"
 #include "lua/call/statement_cache.h"
 #include "lua/value/bytes.h"
@@ -386,7 +387,10 @@ int dql_decode_reply(lua_State *L, struct dql_session *s, int refs)
     s->result.kind = (uint8_t)DQL_KIND_OF(tag);
     s->call.in_doubt = (flags & DQL_WRITES) != 0;
   }
-  if (s->reply.message.layout->number == DQC_RESPONSE_FAILURE) {
+  bool has_failed = s->reply.message.layout->number == DQC_RESPONSE_FAILURE;
+  if (flags & DQL_RENEWS_TRUST && s->reply.last)
+    dql_note_confirmation(s, !has_failed);
+  if (has_failed) {
     /* A helper request sent ahead of a write has failed. The server still runs
      * the write, which may succeed, so only the write's own response
      * counts. */

@@ -13,7 +13,6 @@
 
 /* A failover waits for the lease, so that is short. A slow answer adds its round
  * trip, which then fades by 1 ms in every FADE_MS. */
-#define MIN_LEASE_MS 100
 #define FADE_MS 64
 
 /* The lease is renewed at this interval, until it has long been unused. */
@@ -105,7 +104,7 @@ static void note_round_trip(struct dqn_lease *lease, int64_t ping)
 {
   int64_t now = dqn_boot_time_us();
   int64_t extra_us =
-      MIN(now - ping, (DQC_MAX_LEASE_MS - MIN_LEASE_MS) * US_PER_MS);
+      MIN(now - ping, (DQC_MAX_LEASE_MS - DQC_MIN_LEASE_MS) * US_PER_MS);
   lease->slow_until_us = MAX(lease->slow_until_us, now + extra_us * FADE_MS);
 }
 
@@ -113,7 +112,7 @@ static int wanted_lease_ms(const struct dqn_lease *lease, int64_t now)
 {
   if (is_transferring(lease)) return 0;
   int64_t extra_us = MAX(lease->slow_until_us - now, 0) / FADE_MS;
-  return MIN_LEASE_MS + (int)(extra_us / US_PER_MS);
+  return DQC_MIN_LEASE_MS + (int)(extra_us / US_PER_MS);
 }
 
 static void write_ping(struct dqn_link *link)
