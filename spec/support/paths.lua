@@ -35,7 +35,6 @@ end
 
 local function first_result(results, err)
   if not results then return nil, err end
-  if results[1].error then return nil, results[1].error end
   return results[1]
 end
 

@@ -69,7 +69,6 @@ local READERS = {
   pipeline = function(conn)
     local results, err = conn:pipeline { { "SELECT a FROM t" } }
     if not results then return nil, err end
-    if results[1].error then return nil, results[1].error end
     return results[1]
   end,
 }

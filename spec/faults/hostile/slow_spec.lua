@@ -4,6 +4,7 @@ local attempts = require "spec.support.attempts"
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local hostile = require "spec.faults.hostile.hostile"
+local outcomes = require "spec.support.outcomes"
 
 local LARGE = ("x"):rep(4 * 1024 * 1024) -- more than the buffers of two sockets hold
 local HALF_MIB = LARGE:sub(1, 512 * 1024)
@@ -170,7 +171,7 @@ hostile.describe("servers that read nothing", function()
       for i = 1, 40 do
         entries[i] = { i % 2 == 0 and "SELECT ?" or "INSERT INTO t VALUES (?)", HALF_MIB }
       end
-      local results = hostile.lasts(timeout, function() return assert(conn:pipeline(entries)) end)
+      local results = hostile.lasts(timeout, function() return outcomes(conn:pipeline(entries)) end)
       attempts.without_retry(function()
         assert.equal(#entries, #results)
         for i, result in ipairs(results) do

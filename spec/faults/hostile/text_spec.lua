@@ -59,7 +59,7 @@ local CALLS = {
     return nil, err
   end },
   { name = "pipeline", call = function(conn)
-    return nil, conn:pipeline({ { "DELETE FROM t" } })[1].error
+    return conn:pipeline { { "DELETE FROM t" } }
   end },
 }
 

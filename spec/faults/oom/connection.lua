@@ -3,6 +3,7 @@ local calls = require "spec.faults.oom.calls"
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local guarded = require "spec.support.fake.guarded"
+local outcomes = require "spec.support.outcomes"
 local quiet = require "spec.faults.oom.quiet"
 
 local scenario, fails = calls.scenario, calls.fails
@@ -101,7 +102,8 @@ return {
     return conn:pipeline { { "SELECT 1" }, { "COMMIT" } }
   end, fails("value", { index = 2 })),
   scenario("pipeline: cut off", failing "close", function(conn)
-    local results, err = conn:pipeline { { "SELECT 1" }, { "DELETE FROM t" }, { "SELECT 1" } }
+    local results, err =
+      outcomes(conn:pipeline { { "SELECT 1" }, { "DELETE FROM t" }, { "SELECT 1" } })
     if not results then return nil, err end
     return results[1], results[2].error.kind, results[3].error.kind
   end, { { { a = 1 } }, "closed", "closed" }),

@@ -90,7 +90,7 @@ live.each("events", function(server)
   it("report each statement of a pipeline, with its own error", function()
     local conn = server:connect { on_event = note, slow_query = 1e-9 }
     seen = {}
-    assert(conn:pipeline { { "SELECT 2" }, { "SELECT missing" } })
+    live.fails("sql", conn:pipeline { { "SELECT 2" }, { "SELECT missing" } })
     assert.equal("query_start query_start query_end slow_query query_end", names())
     assert.same({ "SELECT 2" }, { seen[3].sql, seen[3].error })
     assert.same({ "SELECT missing", "sql" }, { seen[5].sql, seen[5].error.kind })

@@ -11,6 +11,7 @@ local eventually = require "spec.support.eventually"
 local handles = require "spec.support.handles"
 local in_loop = require "spec.support.in_loop"
 local live = require "spec.support.live"
+local outcomes = require "spec.support.outcomes"
 local patient = require "spec.support.patient"
 local proxy = require "spec.support.proxy"
 local state_of = require "dqlite.util.class".state_of
@@ -226,7 +227,7 @@ describe("a call", function()
     it_undisturbed("ends each statement of a pipeline", function()
       local conn = connect(dqlite.cluster(leader.address)) -- the others are learned
       local successor, call = while_frozen(function()
-        return run(function() return conn:pipeline { { INSERT }, { SELECT } } end)
+        return run(function() return outcomes(conn:pipeline { { INSERT }, { SELECT } }) end)
       end)
       assert.equal(2, #call.result)
       is_overtaken("its write", call.result[1].error, successor, "ambiguous")
@@ -344,7 +345,7 @@ describe("a call", function()
       assert(holder:request("EXEC_SQL", { sql = "BEGIN IMMEDIATE" }))
       local list = { { INSERT } }
       for i = 2, 600 do list[i] = { SELECT } end
-      assert(conn:pipeline(list, { busy_timeout = 0.6 }))
+      outcomes(conn:pipeline(list, { busy_timeout = 0.6 }))
       assert.same({ 1, 1 }, { followers[1].proxy:count(), followers[2].proxy:count() })
     end)
 

@@ -66,9 +66,7 @@ add("atomic", function(pool, key, opts) return pool:atomic(list_of(key), opts) e
 add("a long pipeline", function(pool, key, opts)
   local list = list_of(key)
   for _ = 1, 20 do table.insert(list, 2, list[2]) end -- more than is sent at once
-  local results, err = pool:pipeline(list, opts)
-  for _, result in ipairs(results or {}) do err = result.error or err end
-  return not err or nil, err
+  return pool:pipeline(list, opts)
 end, { writes = 2, in_parts = true })
 add("script", function(pool, key, opts)
   local write = WRITE:gsub("%?", "'" .. key .. "'")

@@ -40,7 +40,7 @@ live.each("a row above max_message_size", function(server)
       return pool:fetch(READ, {}, dqlite.options { idempotent = true })
     end,
     ["a cached read"] = function() return pool:fetch(READ, {}, dqlite.options { max_age = 1 }) end,
-    ["a pipeline"] = function() return nil, assert(pool:pipeline { { READ } })[1].error end,
+    ["a pipeline"] = function() return pool:pipeline { { READ } } end,
     ["an atomic list"] = function() return pool:atomic { { READ } } end,
     ["a transaction"] = function() return pool:transaction(read) end,
     ["once"] = function() return pool:once("request", read) end,

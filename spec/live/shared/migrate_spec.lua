@@ -401,7 +401,6 @@ describe("dqlite.migrate", function()
       assert.equal(2, err.index)
       assert.is_false((pcall(dqlite.migrate, pool:strict(), { first, named(ignore_failure) })))
       assert.same({ 1 }, pool:fetchcol "SELECT n FROM a")
-      assert.is_true(pool:transaction(ignore_failure)) -- not a migration
     end)
 
     it("rolls back only the nested transaction in which `atomic` failed on " .. cause, function()
