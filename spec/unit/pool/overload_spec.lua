@@ -273,6 +273,31 @@ describe("a pool", function()
     end)
   end
 
+  it("serves writes beside transactions that hold the write lock in turn", function()
+    with_pool(function()
+      local free_at, rate = 0, 40
+      local function slow()
+        return pool:with(function()
+          free_at = math.max(free_at, world.time) + 2 / rate
+          world.loop.sleep(free_at - world.time)
+          return true
+        end)
+      end
+      assert(write())
+      world:spawn(function() offer(slow, rate, 8 * TIMEOUT) end)
+      offer(write, rate, 3 * TIMEOUT)
+      local waited, count = 0, 0
+      assert_all_served(offer(function()
+        local began = world.time
+        local done, err = write()
+        waited, count = waited + world.time - began, count + 1
+        return done, err
+      end, rate, 2 * TIMEOUT))
+      local round_seconds = 10 * 2 / rate -- on the virtual clock
+      assert.is_true(waited / count < round_seconds / 3, waited / count)
+    end, 10)
+  end)
+
   describe("that is overloaded", function()
     local slow = transaction(0.04, "deferred")
 
