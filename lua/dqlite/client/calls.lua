@@ -2,6 +2,7 @@
 -- statements and pools, and validates a statement before it is sent.
 -- @module dqlite.client.calls
 
+local commit_hooks = require "dqlite.client.commit_hooks"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local levels = require "dqlite.client.level"
@@ -136,7 +137,7 @@ function calls.run(conn, name, info, ...)
   if wrap == nil then return nil, err end
   local may_undo = info.returning and calls.may_refuse_names(conn, name, info)
   if not (wrap or may_undo) then
-    local answer, failed = request.run(conn, name, ...)
+    local answer, failed = (info.commits and commit_hooks or request).run(conn, name, ...)
     if info.begins then write_lock.track(conn) end
     -- The server does not report whether a RELEASE has ended the transaction.
     local may_have_ended = answer and info.releases and (not conn.level or conn.level.opened_by)

@@ -4,6 +4,7 @@
 -- @module dqlite.client.savepoint
 
 local cleanup = require "dqlite.util.cleanup"
+local commit_hooks = require "dqlite.client.commit_hooks"
 local failures = require "dqlite.client.failure"
 local request = require "dqlite.client.request"
 local write_lock = require "dqlite.client.write_lock"
@@ -79,7 +80,7 @@ end
 -- @treturn table|nil
 -- @treturn table|nil the error; `ambiguous` if the response to COMMIT was lost
 function savepoints.keep(conn, opened)
-  if opened == TRANSACTION then return control(conn, "COMMIT") end
+  if opened == TRANSACTION then return commit_hooks.run(conn, "execute", "COMMIT") end
   return release(conn, opened)
 end
 

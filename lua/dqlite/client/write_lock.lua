@@ -23,6 +23,11 @@ local function is_in_cluster(channel, pool)
   return pool.cluster:may_lead(channel) or channel.observer == pool.observer
 end
 
+--- True if a connection goes to the pool's database.
+function write_lock.shares_database(conn, pool)
+  return conn.database == pool.settings.database and is_in_cluster(conn.channel, pool)
+end
+
 --- Returns who has a transaction that holds the write lock.
 -- @tparam table pool only connections with the same loop, cluster and database count
 -- @tparam[opt] string address if given, only connections to this node count

@@ -5,6 +5,7 @@
 -- all writers wait. The pool may then exceed `max_size` by one connection of each kind:
 --
 -- * "statement", for calls that wait for no other caller;
+-- * "urgent", for the renewal and release of locks, whatever fills the pool;
 -- * one for each level, for those that do, such as a read-only transaction. Whoever has it can
 --   wait only for a deeper level or a statement, which rules out a cycle. Statements borrow that of
 --   level 0 while a slow one has theirs.
@@ -35,6 +36,7 @@ end
 ---@param level integer
 ---@return dqlite.pool.ExtraKind|false
 function extras.kind_for(call, level)
+  if call.is_urgent then return "urgent" end
   if call.is_read or level < 0 then return call.is_internal and "statement" or level end
   return call.is_locking_read and level > 0 and level
 end
@@ -49,6 +51,17 @@ function extras.are_allowed(queue)
   if since == math.huge then return false end
   since = math.min(since, queue.rings.slot.next.began or since)
   return pool.slots.idle_count > 0 or pool.loop.now() - since >= LOCK_WAIT_SECONDS
+end
+
+--- True if a new call need not wait before it gets its extra connection. An urgent one is first in
+-- the queue, so it waits briefly for a released connection if another caller can release one.
+---@param queue table
+---@param kind dqlite.pool.ExtraKind
+---@param level integer
+---@return boolean?
+function extras.is_allowed_at_once(queue, kind, level)
+  if kind ~= "urgent" then return extras.are_allowed(queue) end
+  return level ~= 0 or queue.pool.loop.is_blocking
 end
 
 --- True if a statement may borrow the extra connection of level 0.

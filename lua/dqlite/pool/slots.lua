@@ -31,7 +31,7 @@ function slots.new(max_size, queue)
     max_size = max_size,
     queue = queue,
     size = 0, -- the number of slots
-    extra = { statement = false, [0] = false }, -- the slots taken beyond `max_size`, by kind
+    extra = { statement = false, urgent = false, [0] = false }, -- slots beyond `max_size`, by kind
     extra_count = 0,
     extra_until = 0, -- until when a busy pool keeps their connections
     all = {}, -- the set of all slots

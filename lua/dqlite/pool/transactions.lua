@@ -76,7 +76,7 @@ local function run_locked(pool, fn, plan, rest)
   local function should_retry(problem, is_rejected)
     return not is_rejected and (retry.is_undone(problem) or records.use_once_more(call, problem))
   end
-  local function apply(conn) return pool.renewals:transaction(conn, fn, conn_opts) end
+  local function apply(conn) return conn:transaction(fn, conn_opts) end
   return pool_transactions.transact(pool, apply, plan, should_retry, rest)
 end
 

@@ -2,12 +2,14 @@
 -- coroutine for that. Nothing runs beside a plain script, so there the pool's calls do it.
 --
 -- A renewal is a commit. It would wait for a transaction of the function that has written, and make
--- one fail that has only read so far. So it pauses, and `pool:transaction` renews before COMMIT.
+-- one fail that has only read so far. So it pauses, and becomes a part of that transaction's
+-- commit. A waiter would take the lock right after that, ahead of any later renewal.
 -- @module dqlite.shared.renewal
 
+local commit_hooks = require "dqlite.client.commit_hooks"
 local coroutines = require "dqlite.util.coroutine"
 local dict_table = require "dqlite.shared.dict_table"
-local errors = require "dqlite.error"
+local fork = require "dqlite.util.fork"
 local limits = require "dqlite.shared.limits"
 local loops = require "dqlite.loop"
 local write_lock = require "dqlite.client.write_lock"
@@ -17,7 +19,9 @@ local math, next, pairs, setmetatable = math, next, pairs, setmetatable
 local RENEWALS_PER_TTL, RETRIES_PER_INTERVAL = 3, 10
 local MIN_TRY_SECONDS = 1
 local CHECK_SECONDS = 1 -- how often the coroutine checks that the function is still there
-local WEAK = { __mode = "v" }
+local SCAN_AFTER_SECONDS = 0.05 -- without a commit, before one checks all of the pool's locks
+local MAX_OTHERS_PER_COMMIT = 100
+local WEAK, WEAK_KEYS = { __mode = "v" }, { __mode = "k" }
 
 local RENEW = dict_table.sql [[UPDATE dqlite_dict SET expires = NOW + ?4
   WHERE dict = 'dqlite.locks' AND key = ?1 AND mark = ?2 AND value = ?3]]
@@ -31,22 +35,26 @@ local renewals = { RENEW = RENEW, RENEW_WITH_RESERVE = limits.with_reserve(RENEW
 ---@field weak { owner: thread? } the function's coroutine, until it is collected
 ---@field interval number seconds between renewals
 ---@field due_at number
+---@field confirmed_at number when the latest write that has extended the lock was sent
 ---@field stopped table|false wakes its coroutine; false if it has none
 ---@field paused_for table? the transaction that was open when it became due
 ---@field is_lost boolean?
 
 --- The renewals of one pool.
----@class dqlite.Renewals
+---@class dqlite.Renewals: dqlite.client.CommitHook
 ---@field pool table
+---@field running table<dqlite.Renewal, true>
 ---@field pending table<dqlite.Renewal, true> those that are paused, or have no coroutine
 ---@field has_pending boolean spares the pool's calls a look at that set
+---@field committed_at number when a transaction last came to its commit
 local Renewals = {}
 Renewals.__index = Renewals
 
 ---@param pool table
 ---@return dqlite.Renewals
 function renewals.new(pool)
-  return setmetatable({ pool = pool, pending = {}, has_pending = false }, Renewals)
+  return setmetatable({ pool = pool, running = setmetatable({}, WEAK_KEYS), pending = {},
+    has_pending = false, committed_at = 0 }, Renewals)
 end
 
 --- Takes the results of RENEW. A restore may have removed the whole table.
@@ -70,6 +78,12 @@ local function is_needed(self, renewal)
     and not renewal.lock.is_orphaned and not self.pool.slots.closed
 end
 
+-- The time is that of sending the renewal, so the lock lasts for at least `ttl` from then.
+local function confirm(renewal, sent_at)
+  renewal.confirmed_at = math.max(renewal.confirmed_at, sent_at)
+  renewal.due_at, renewal.paused_for = sent_at + renewal.interval, nil
+end
+
 -- Sends a renewal unless it has to pause, and schedules the next. A coroutine pauses for only one
 -- transaction, since it might never see the gaps in a series of them.
 local function renew(self, renewal)
@@ -85,8 +99,8 @@ local function renew(self, renewal)
   local is_held, err = renewals.check(dict_table.call_with_room(pool, "execute_urgent", seconds,
     renewals.RENEW_WITH_RESERVE, renewal.params, true))
   renewal.is_lost = err == "lost" and renewal.lock.state == "held"
-  renewal.due_at = is_held and began + renewal.interval
-    or now() + renewal.interval / RETRIES_PER_INTERVAL
+  if is_held then return confirm(renewal, began) end
+  renewal.due_at = now() + renewal.interval / RETRIES_PER_INTERVAL
 end
 
 local function keep_renewing(self, renewal)
@@ -105,13 +119,16 @@ end
 --- Starts to renew a lock that the running coroutine has just taken, until that is released.
 ---@param lock table
 ---@param params table those of RENEW
+---@param taken_at number when the statement that took it was sent
 ---@return dqlite.Renewal
-function Renewals:start(lock, params)
+function Renewals:start(lock, params, taken_at)
   local loop, interval = lock.loop, lock.ttl / RENEWALS_PER_TTL
   local has_coroutine = loops.can_spawn(loop) and not loop.is_blocking
   local renewal = { lock = lock, params = params, interval = interval,
-    weak = setmetatable({ owner = loops.running() }, WEAK), due_at = loop.now() + interval,
-    stopped = has_coroutine and loops.cond(loop) or false }
+    weak = setmetatable({ owner = loops.running() }, WEAK), due_at = taken_at + interval,
+    confirmed_at = taken_at, stopped = has_coroutine and loops.cond(loop) or false }
+  self.running[renewal] = true
+  commit_hooks.set(self, true)
   set_pending(self, renewal, not has_coroutine)
   if has_coroutine then loop.start(coroutines.bind(keep_renewing, self, renewal), true) end
   return renewal
@@ -121,6 +138,8 @@ end
 ---@param renewal dqlite.Renewal
 function Renewals:stop(renewal)
   set_pending(self, renewal, false)
+  self.running[renewal] = nil
+  commit_hooks.set(self, next(self.running) ~= nil)
   if renewal.stopped then renewal.stopped:signal() end
 end
 
@@ -148,35 +167,24 @@ function Renewals:send_due()
   return next_at
 end
 
--- Passes on the results of a transaction's function. Nobody can take a lock while the transaction
--- has the write lock, but a waiter would do so right after it, ahead of any later renewal.
-local function renew_inside(self, conn, sent, ...)
-  if errors.is_failure(...) or not conn.core:has_write_lock() then return ... end
-  local me, now = loops.running(), self.pool.loop.now()
-  for renewal in pairs(self.pending) do
-    if renewal.weak.owner == me and now >= renewal.due_at then sent[renewal] = now end
-  end
-  for renewal in pairs(sent) do conn:execute(RENEW, renewal.params) end
-  return ...
-end
-
-local function note_commit(sent, ...)
-  if errors.is_failure(...) then return ... end
-  for renewal, at in pairs(sent) do
-    renewal.due_at, renewal.paused_for = at + renewal.interval, nil
-  end
-  return ...
-end
-
---- Like `conn:transaction`, and renews the caller's locks in it if they become due meanwhile.
+--- Adds the caller's due renewals to a commit, and those of other coroutines that are overdue.
 ---@param conn table
----@param fn function
----@param opts table?
-function Renewals:transaction(conn, fn, opts)
-  if self.pool.lock_holders:is_empty() then return conn:transaction(fn, opts) end
-  local sent = {}
-  local function run(public) return renew_inside(self, conn, sent, fn(public)) end
-  return note_commit(sent, conn:transaction(run, opts))
+---@param writes dqlite.client.AddedWrite[]
+function Renewals:add_writes(conn, writes)
+  local pool = self.pool
+  if not write_lock.shares_database(conn, pool) or fork.is_inherited(pool.process) then return end
+  local me, now = loops.running(), pool.loop.now()
+  local may_be_long = now - self.committed_at >= SCAN_AFTER_SECONDS
+  self.committed_at = now
+  for renewal in pairs(may_be_long and self.running or self.pending) do
+    local intervals = (now - renewal.confirmed_at) / renewal.interval
+    local is_own_and_due = intervals >= 1 and renewal.weak.owner == me
+    local is_overdue = intervals >= RENEWALS_PER_TTL - 1 and #writes < MAX_OTHERS_PER_COMMIT
+    if (is_own_and_due or is_overdue) and is_needed(self, renewal) then
+      writes[#writes + 1] = { text = RENEW, params = renewal.params,
+        on_commit = function() confirm(renewal, now) end }
+    end
+  end
 end
 
 return renewals

@@ -58,7 +58,33 @@ live.each("the function of a lock", function(server)
 
   it("succeeds if the lock has merely expired, or if it has unlocked it itself", function()
     assert.is_true(pool:lock("a", expire))
-    assert.is_true(pool:lock("a", function(lock) return take_over() and lock:unlock() end))
+    assert.is_true(pool:lock("a", function(lock)
+      assert(lock:unlock())
+      live.advance_clock(31)
+      return other:lock("a", NOW) and true
+    end))
+  end)
+
+  it("is reported to have run without the lock although it has unlocked it itself", function()
+    live.fails("lost", pool:lock("a", function(lock) return take_over() and lock:unlock() end))
+  end)
+
+  it("is reported to have run without the lock if that may have expired unnoticed", function()
+    live.fails("lost", pool:lock("a", function()
+      pool:close(0)
+      live.advance_clock(301)
+    end, { ttl = 300 }))
+  end)
+
+  it("succeeds beyond its ttl if it was renewed, although the unlock fails", function()
+    assert.is_true(pool:lock("a", function(lock)
+      local taken_at = lock.renewal.confirmed_at
+      live.advance_clock(301)
+      eventually("it is renewed", function()
+        return pool:ping() and lock.renewal.confirmed_at > taken_at
+      end)
+      return pool:close(0)
+    end, { ttl = 300 }))
   end)
 
   it("succeeds if the unlock fails", function()
@@ -125,21 +151,24 @@ live.each("the function of a lock", function(server)
     return tasks
   end
 
-  local function release_waits() return pool:stats().waiting == 3 end
+  local function is_released()
+    return other:fetchval "SELECT count(*) FROM dqlite_dict WHERE key = 'a'" == 0
+  end
 
   it("has its lock released ahead of a full backlog", function()
     reopen { backlog = 2 }
-    local tasks = assert(pool:lock("a", function() return overload(release_waits) end, LONG))
+    local tasks = assert(pool:lock("a", function() return overload(is_released) end, LONG))
     assert.same({ true, true }, { tasks[2]:wait(), tasks[3]:wait() })
   end)
 
   it("is reported to have lost its lock although the backlog is full", function()
     reopen { backlog = 2 }
-    local tasks
+    local tasks, is_over
     live.fails("lost", pool:lock("a", function()
       take_over()
-      tasks = overload(release_waits)
+      tasks = overload(function() return is_over end)
     end, LONG))
+    is_over = true
     tasks[3]:wait()
   end)
 

@@ -71,7 +71,6 @@ live.each("the renewal of a lock", function(server)
         end
       end, LONG)
     end, LONG))
-    assert.equal(1, pool:stats().connects)
   end)
 
   for name, call in pairs {
@@ -185,6 +184,99 @@ live.each("the renewal of a lock", function(server)
     end, LONG))
   end)
 
+  local INSERT = "INSERT INTO t VALUES (1)"
+
+  local function write_slowly(conn)
+    assert(conn:execute(INSERT))
+    make_due()
+    return true
+  end
+
+  local ROUTES = {
+    ["conn:transaction"] = function(conn) return conn:transaction(write_slowly) end,
+    ["a strict connection"] = function(conn) return conn:strict():transaction(write_slowly) end,
+    ["a handle"] = function(conn)
+      local handle = assert(conn:begin())
+      return write_slowly(conn) and handle:commit()
+    end,
+    ["a COMMIT statement"] = function(conn)
+      return conn:execute "BEGIN" and write_slowly(conn) and conn:execute "COMMIT"
+    end,
+    ["the outermost savepoint"] = function(conn)
+      assert(conn:script "SAVEPOINT a; SAVEPOINT b" and write_slowly(conn))
+      assert(conn:execute "RELEASE b")
+      assert.equal(0, count("a", conn))
+      return conn:execute "RELEASE a"
+    end,
+    ["a script"] = function(conn)
+      return conn:execute "BEGIN" and write_slowly(conn) and conn:script(INSERT .. "; COMMIT")
+    end,
+    executemany = function(conn)
+      local left = 2
+      return conn:executemany("INSERT INTO t VALUES (?)", function()
+        left = left - 1
+        if left >= 0 then return { left } end
+        make_due()
+      end, PATIENT)
+    end,
+  }
+
+  for name, route in pairs(ROUTES) do
+    it("is a part of the commit of " .. name .. ", on any connection", function()
+      assert(pool:lock("a", function()
+        for i, conn in ipairs { assert(pool:acquire()), server:connect() } do
+          assert(other:execute "DELETE FROM renewed")
+          assert(route(conn))
+          assert.equal(1, count("a", conn), i)
+          assert(conn:transaction(function() return conn:execute(INSERT) end))
+          assert.equal(1, count("a", conn), i)
+          conn:close()
+        end
+      end, LONG))
+    end)
+  end
+
+  it("does not fail a commit, unless its own failure has rolled that back", function()
+    local function refuse(how)
+      assert(other:script(([[DROP TRIGGER IF EXISTS refuse; CREATE TRIGGER refuse BEFORE UPDATE
+        ON dqlite_dict BEGIN SELECT RAISE(%s, 'refused'); END]]):format(how)))
+    end
+    local conn = server:connect()
+    assert(pool:lock("a", function()
+      refuse "ABORT"
+      assert(conn:transaction(write_slowly))
+      refuse "ROLLBACK"
+      assert.equal("refused", live.fails("constraint", conn:transaction(write_slowly)).message)
+    end, LONG))
+    assert.equal(1, other:fetchval "SELECT count(*) FROM t")
+  end)
+
+  it("does not count if its commit is rejected", function()
+    local conn = server:connect()
+    assert(conn:script [[PRAGMA foreign_keys = ON;
+      CREATE TABLE node (id PRIMARY KEY, parent REFERENCES node DEFERRABLE INITIALLY DEFERRED)]])
+    live.fails("lost", pool:lock("a", function()
+      assert(conn:script "BEGIN; INSERT INTO node VALUES (1, 2)")
+      live.advance_clock(301)
+      live.fails("constraint", conn:execute "COMMIT")
+      pool:close(0)
+      return conn:execute "ROLLBACK"
+    end, LONG))
+  end)
+
+  it("gets one more connection if the pool is full", function()
+    open { max_size = 1 }
+    assert(pool:lock("a", function()
+      local conn = assert(pool:acquire())
+      make_due()
+      eventually("it is renewed", function()
+        if not live.is_concurrent then pool:acquire { timeout = 0.001 } end
+        return count() >= 1
+      end)
+      return conn:release()
+    end, LONG))
+  end)
+
   it("follows a transaction that was rolled back, or that has not written", function()
     assert(pool:lock("a", function()
       assert.same({ nil, "mine" }, { pool:transaction(function()
@@ -256,16 +348,26 @@ live.each("the renewal of a lock", function(server)
     end)
   end
 
-  it("goes ahead of a full backlog", function()
+  it("is a part of another coroutine's commit if it is overdue", function()
+    local conn = server:connect()
+    assert(pool:lock("a", function()
+      return dqlite.spawn(conn.transaction, conn, function()
+        live.advance_clock(201)
+        return conn:execute "INSERT INTO t VALUES (1)"
+      end):wait() and assert.is_true(conn:fetchval "SELECT total_changes()" > 1)
+    end, LONG))
+  end)
+
+  it("goes on beside a full backlog", function()
     open { max_size = 1, backlog = 1 }
     assert(pool:lock("a", function()
       local conn = assert(pool:acquire())
-      local task = dqlite.spawn(pool.with, pool, function(own) return count("a", own) end, PATIENT)
+      local task = dqlite.spawn(pool.with, pool, function() return true end, PATIENT)
       eventually("a call waits", function() return pool:stats().waiting == 1 end)
       make_due()
-      eventually("the renewal waits too", function() return pool:stats().waiting == 2 end)
+      await_renewals(1)
       conn:release()
-      assert.equal(1, (task:wait()))
+      return task:wait()
     end, LONG))
   end)
 end)
