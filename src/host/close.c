@@ -80,6 +80,22 @@ static int close_handles(lua_State *L, const struct dql_uv_loop *loop)
   return pending;
 }
 
+/* Returns true while the locks of running functions are being released. */
+static bool release_locks(lua_State *L, bool may_block)
+{
+  int top = lua_gettop(L);
+  bool is_pending = false;
+  lua_getfield(L, LUA_REGISTRYINDEX, "_LOADED");
+  if (lua_istable(L, -1)) lua_getfield(L, -1, "dqlite.shared.lock_shutdown");
+  if (lua_istable(L, -1)) {
+    lua_getfield(L, -1, "step");
+    lua_pushboolean(L, may_block);
+    is_pending = lua_pcall(L, 1, 1, 0) == 0 && lua_toboolean(L, -1);
+  }
+  lua_settop(L, top);
+  return is_pending;
+}
+
 static void close_now(lua_State *L, void (*on_closed)(void *), void *data)
 {
   lua_close(L);
@@ -111,15 +127,18 @@ static void on_timer(struct dql_uv_handle *timer)
   lua_sethook(L, NULL, 0, 0);
   lua_gc(L, LUA_GCSTOP, 0); /* a finalizer could add to the registry */
   lua_settop(L, 0);
-  if (close_handles(L, timer->loop) == 0) uv_close(timer, on_timer_closed);
+  bool is_releasing = release_locks(L, false);
+  if (close_handles(L, timer->loop) == 0 && !is_releasing)
+    uv_close(timer, on_timer_closed);
 }
 
 DQL_EXPORT int luadqlite_close(lua_State *L, void (*on_closed)(void *),
                                void *data)
 {
-  if (!lua_checkstack(L, 3)) return -ENOMEM;
+  if (!lua_checkstack(L, 4)) return -ENOMEM;
   struct dql_luv_context *luv;
   if (!dql_external_luv(L, &luv)) {
+    while (release_locks(L, true)) continue;
     close_now(L, on_closed, data);
     return 0;
   }

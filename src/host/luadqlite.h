@@ -103,7 +103,8 @@ int luadqlite_preload_tls(struct lua_State *L);
  * other coroutine may be in uv.run.
  *
  * Waiting coroutines are never resumed. Open transactions are rolled back; a
- * write or COMMIT that was already sent may or may not be applied.
+ * write or COMMIT that was already sent may or may not be applied. The locks of
+ * running pool:lock functions are released first, for at most 2 seconds.
  *
  * Without luv_set_loop, it calls lua_close and `on_closed` before it returns, so
  * the state must not be running Lua code. Such a program does not need libuv.

@@ -28,6 +28,7 @@ for name, method in pairs(ownership) do Channel[name] = method end
 local channels = { PING_AFTER_SECONDS = core.IDLE_PING_SECONDS }
 
 local current_process = fork.current
+local all_channels = setmetatable({}, { __mode = "k" })
 
 --- Selects the event loop for a standalone channel, one not opened through a cluster object. Raises
 -- if the caller cannot wait on that loop.
@@ -52,7 +53,7 @@ function channels.new(loop, address, settings, name)
   local tls_options, message, cause = false, nil, nil
   if settings.tls then tls_options, message, cause = tls.for_address(settings, address, name) end
   if message then return nil, errors.new { kind = "value", message = message, cause = cause } end
-  return setmetatable({
+  local channel = setmetatable({
     address = address,
     name = name,
     loop = loop,
@@ -87,6 +88,8 @@ function channels.new(loop, address, settings, name)
     unsent = false, -- true if the channel failed before any byte of the call was sent
     drain_error = nil, -- the error of a FAILURE response that the last drain discarded
   }, Channel)
+  all_channels[channel] = true
+  return channel
 end
 
 -- Returns a stream, or nil with the kind of the error and its reason.
@@ -137,6 +140,14 @@ end
 local function close_stream(self, stream)
   if not is_inherited(self) then return stream:close() end
   if stream.close_inherited then stream:close_inherited() end
+end
+
+--- Closes the socket of every channel, without reporting it, for a Lua state that is being closed.
+function channels.abort_all()
+  for channel in pairs(all_channels) do
+    local stream = channel.stream or channel.abandoned
+    if stream then close_stream(channel, stream) end
+  end
 end
 
 local STALL_SECONDS = 1

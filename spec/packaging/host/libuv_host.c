@@ -41,7 +41,8 @@ static int count_open_states(lua_State *L)
   return 1;
 }
 
-/* If the code returns true, its state is closed with plain lua_close. */
+/* If the code returns true, its state is closed with plain lua_close, and if
+ * it returns a string, with luadqlite_close. */
 static void run(int i, const char *code)
 {
   lua_State *L = states[i];
@@ -50,6 +51,9 @@ static void run(int i, const char *code)
     lua_setglobal(L, "failure");
     if (!luaL_dostring(L, "print(failure)")) exit(1);
     puts("interrupted");
+  } else if (lua_type(L, 1) == LUA_TSTRING) {
+    states[i] = NULL;
+    luadqlite_close(L, on_closed, &open_states);
   } else if (lua_toboolean(L, 1)) {
     lua_close(L);
     states[i] = NULL;

@@ -18,7 +18,8 @@ local PRELUDE = [[
   local function connect(to) return assert(require "dqlite".connect(to or ADDRESS, OPTIONS)) end
   local function create_pool()
     return assert(require "dqlite".create_pool(ADDRESS,
-      { tls = OPTIONS.tls, timeout = 600, connect_timeout = 600, max_size = 2 }))
+      { tls = OPTIONS.tls, timeout = 600, connect_timeout = 600, max_size = 2,
+        database = OPTIONS.database }))
   end
 ]]
 
@@ -160,6 +161,56 @@ describe("a C program with its own libuv loop", function()
         host(SURVIVOR, FINISHES[1] .. script, FINISHES[2] .. script, FINISHES[3] .. script))
     end)
   end
+
+  -- One transaction has the write lock, and another one is about to get it.
+  local LOCKED = [[go(function()
+    create_pool():lock(NAME, function()
+      local first, second = connect(), connect()
+      assert(first:begin())
+      go(function() second:begin() print "resumed" end)
+      finish()
+      require "dqlite".sleep(0.001)
+      while true do first:fetchval "SELECT 1" end
+    end, { ttl = 600, timeout = 600 })
+  end)]]
+
+  for i, how in ipairs { "script", "host" } do
+    it("releases the lock of a running function if the " .. how .. " closes its state", function()
+      local script = "OPTIONS.database = 'locks' " .. FINISHES[i]
+      assert.equal("0", host(script .. LOCKED))
+      assert.equal("true\n0", host(script ..
+        "print(create_pool():lock(NAME, function() end, { timeout = 0 })) shutdown()"))
+    end)
+  end
+
+  it("releases the lock of a function on a loop that is not the program's", function()
+    assert.equal("0", host [[OPTIONS.database = "locks"
+      local loop, is_held = require "dqlite.host".new(), false
+      debug.getregistry()["uv_loop.meta"] = true -- as without luv_set_loop
+      loop:spawn(function()
+        create_pool():lock("own loop", function()
+          is_held = true
+          require "dqlite".sleep(600)
+        end, { ttl = 600 })
+      end)
+      repeat loop:step(loop:wait()) until is_held
+      return "luadqlite_close"]])
+    assert.equal("true\n0", host [[OPTIONS.database = "locks"
+      print(create_pool():lock("own loop", function() end, { timeout = 0 })) shutdown()]])
+  end)
+
+  it("closes a state whose lock cannot be released", function()
+    assert.equal("0", host [[
+      node = assert(require "dqlite.node".new { dir = DIR .. "/stopped", address = "127.0.0.1:0" })
+      assert(node:start())
+      go(function()
+        assert(require "dqlite".create_pool(node.address)):lock("a", function()
+          node:stop()
+          shutdown()
+          require "dqlite".sleep(600)
+        end)
+      end)]])
+  end)
 
   it("survives pool:close, lua_close and uv_run", function()
     assert.equal("0", host [[require "dqlite".run(create_pool):close() return true]])
