@@ -6,6 +6,7 @@ local check = require "dqlite.util.check"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local examined = require "dqlite.client.statement_info".examined
+local quoting = require "dqlite.nginx.quoting"
 
 local getmetatable, ipairs, pairs, tostring, type = getmetatable, ipairs, pairs, tostring, type
 local copy, unpack = core.copy, table.unpack or unpack
@@ -38,6 +39,7 @@ entries.params_of = params_of
 -- Returns the kind and the reason of the error if the statement cannot be in a list.
 local function refusal(info, what, conn)
   if info.problem then return info.problem, info.reason end
+  if info.escapes_quote and not quoting.is_exempt(conn) then return "value", quoting.REFUSAL end
   if info.control then
     return "value", ("%s cannot run in %s: %s"):format(info.verb, what, what == "a pipeline"
       and "later statements are sent even if it fails" or "the list is already a transaction")

@@ -5,6 +5,7 @@
 
 local errors = require "dqlite.error"
 local own_rowid = require "dqlite.client.own_rowid"
+local quoting = require "dqlite.nginx.quoting"
 local request = require "dqlite.client.request"
 local savepoints = require "dqlite.client.savepoint"
 local server_features = require "dqlite.client.server_features"
@@ -224,6 +225,9 @@ end
 -- @treturn table|nil the error
 function preflight.check_ahead(conn, info, ...)
   conn.core:skip_preflight()
+  if info.escapes_quote and not quoting.is_exempt(conn) then
+    return nil, errors.new { kind = "value", message = quoting.REFUSAL, sql = info.text }
+  end
   if info.limits_pages then conn.detected.limits_pages = true end -- for window.is_safe
   local ready, err = true, nil
   local _, surely_open = conn.core:transaction()

@@ -10,6 +10,7 @@ local levels = require "dqlite.client.level"
 local lifecycle = require "dqlite.client.lifecycle"
 local options = require "dqlite.config.options"
 local preflight = require "dqlite.client.preflight"
+local quoting = require "dqlite.nginx.quoting"
 local retry = require "dqlite.client.retry"
 local savepoints = require "dqlite.client.savepoint"
 local sql_text = require "dqlite.client.sql_text"
@@ -37,6 +38,8 @@ end
 -- Checks all statements before the first one runs.
 local function check(conn, text, outline)
   local position, fault = sql_text.find_fault(text, true)
+  local quote = not quoting.is_exempt(conn) and quoting.find_escaped_quote(text)
+  if quote then position, fault = quote, quoting.REFUSAL end
   local is_nul = position and text:byte(position) == 0 -- if it is in a statement, that has an index
   for i, info in ipairs((is_nul or not fault) and outline or {}) do
     local wrong = calls.check_control(conn, info) or problem(conn, info)

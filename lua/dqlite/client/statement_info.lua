@@ -5,6 +5,7 @@
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local quoting = require "dqlite.nginx.quoting"
 
 local table, pairs, rawset, tonumber, type = table, pairs, rawset, tonumber, type
 
@@ -135,7 +136,7 @@ local ENDS = { commit = true, rollback = true }
 local function is_plain(info)
   return not (info.returning or info.fails or info.needs_guard or info.temporary or info.releases
     or info.disables_foreign_keys or info.suspected or info.control or info.reads_rowid
-    or info.limits_pages or info.params > statement_info.MAX_PORTABLE_PARAMS)
+    or info.escapes_quote or info.limits_pages or info.params > statement_info.MAX_PORTABLE_PARAMS)
 end
 
 local function classify(info)
@@ -144,9 +145,9 @@ local function classify(info)
   info.is_stateful = info.control or info.alters and not info.problem
   info.can_multiplex = info.plain and info.kind == "read" and not info.problem
   info.can_group = info.preparable and info.params <= statement_info.MAX_PORTABLE_PARAMS
-    and not (info.fails or info.suspected)
+    and not (info.fails or info.suspected or info.escapes_quote)
   info.can_batch = info.counts and info.params <= statement_info.MAX_PORTABLE_PARAMS
-    and not (info.problem or info.fails or info.returns_star)
+    and not (info.problem or info.fails or info.returns_star or info.escapes_quote)
 end
 
 local NAMES_SAVEPOINT = { savepoint = true, release = true, rollback_to = true }
@@ -217,6 +218,8 @@ local function examine(text, scanned)
     lasts_for_transaction = scanned.pragma == "defer_foreign_keys", -- and no longer
     limits_pages = scanned.pragma == "max_page_count" and scanned.setter,
     drops_table = effect == "define" and scanned.drops == "table", -- may cascade to other tables
+    -- Not a `problem`, because it depends on the connection whether that is refused.
+    escapes_quote = quoting.find_escaped_quote(text),
     is_read = false, -- yields rows and writes nothing, so the option `consistency` applies
     is_stateful = false, -- affects only later statements on its connection, so a pool refuses it
     can_multiplex = false, -- a read that may share a connection (dqlite.pool.multiplex)

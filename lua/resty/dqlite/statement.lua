@@ -2,6 +2,7 @@
 -- row estimate argument, and last_insert_rowid() or changes() on a shared connection.
 -- @module resty.dqlite.statement
 
+local quoting = require "dqlite.nginx.quoting"
 local resty_options = require "resty.dqlite.options"
 local statement_info = require "dqlite.client.statement_info"
 
@@ -9,17 +10,13 @@ local type = type
 
 local statement = {}
 
--- ngx.quote_sql_str escapes a quote as \'. In SQLite that ends the string, so the rest of the value
--- would run as SQL. Other escapes would be stored literally.
-local QUOTED_FOR_MYSQL = "the text has a backslash, which escapes nothing in SQLite:"
-  .. " ngx.quote_sql_str is for MySQL. Pass the values as parameters"
-
 --- Returns the info of a statement (dqlite.client.statement_info), or nil and an error message.
 function statement.examine(text)
   if type(text) ~= "string" then
     return nil, "the statement must be a string, not a " .. type(text)
   end
-  if text:find("\\", 1, true) then return nil, QUOTED_FOR_MYSQL end
+  -- This SQL was written for MySQL, so any escape in it would be stored literally.
+  if text:find("\\", 1, true) then return nil, quoting.REFUSAL end
   local info = statement_info.examine(text)
   local replacement = info.control and statement_info.locking_begin(info)
   return replacement and statement_info.examine(replacement) or info
