@@ -28,6 +28,38 @@ ErrorLog server.err
 Include notes.conf
 ]]
 
+-- Adds a service to HAProxy's files that runs long enough for many forced yields.
+local LONG_SERVICE = {
+  ["haproxy.cfg"] = { "  http%-req", "  http-request use-service lua.long if { query long }\n%0" },
+  ["haproxy.lua"] = { "$", [[
+local running = 0
+local function work(conn)
+  running = running + 1
+  conn:execute "INSERT INTO notes VALUES ('long')"
+  for _ = 1, 1e5 do assert(running == 1) end
+  running = running - 1
+end
+local ways = { ["function"] = function() db:transaction(work) end }
+function ways.handle()
+  local conn = db:acquire()
+  conn:begin()
+  work(conn)
+  conn:commit()
+  conn:release()
+end
+function ways.connect()
+  local conn = assert(require "dqlite".connect { "10.0.0.1:9001", "10.0.0.2:9001" })
+  assert(not debug.gethook())
+  conn:close()
+  work(db)
+end
+core.register_service("long", "http", function(applet)
+  ways[applet:receive()]()
+  applet:set_status(201)
+  applet:start_response()
+end)]] },
+}
+
 local SERVERS = {
   { name = "Apache", binary = "/usr/lib/apache2/modules/mod_lua.so",
     command = "/usr/sbin/apache2 -DFOREGROUND -d /srv/notes -f apache2.conf" },
@@ -68,6 +100,10 @@ for _, server in ipairs(SERVERS) do
       for name, text in PAGE:gmatch "```%l+\n[-#]+ (%l+%.%l+)(\n.-)```" do
         scratch.write(place.path .. "/" .. name, localize(text))
       end
+      for name, text in pairs(LONG_SERVICE) do
+        local path = place.path .. "/" .. name
+        scratch.write(path, (scratch.read(path):gsub(text[1], localize(text[2]))))
+      end
       install_client(server.binary, place.path)
       db = assert(dqlite.create_pool(three.addresses, patient { database = "notes" })):strict()
       db:execute(PAGE:match '"(CREATE TABLE .-)"')
@@ -88,6 +124,28 @@ for _, server in ipairs(SERVERS) do
         return log():find "%.lua:%d+: constraint: CHECK constraint failed", log()
       end)
     end)
+
+    if server.name == "HAProxy" then
+      -- Checks a configuration, which loads the script.
+      it("refuses lua-load", function()
+        local path = place.path .. "/haproxy.cfg"
+        scratch.write(path .. "2", (scratch.read(path):gsub("%-per%-thread", "")))
+        assert.matches("use lua%-load%-per%-thread.*status 1", subprocess.output_of(
+          localize(ENVIRONMENT) .. ("%s -c -f %s2 2>&1; echo status $?")
+          :format(server.binary, path)))
+      end)
+
+      it("does not switch to another request during a transaction", function()
+        for _, way in ipairs { "function", "handle", "connect" } do
+          local conns = {}
+          for i = 1, CLIENTS do
+            conns[i] = assert(http.send(address, { path = "/notes?long", body = way }))
+          end
+          for _, conn in ipairs(conns) do assert.equal(201, assert(conn:read()).status, log()) end
+        end
+        assert.equal(3 * CLIENTS, db:execute "DELETE FROM notes".rows_affected)
+      end)
+    end
 
     it("stores each confirmed write once, through a failover", function()
       local sent, confirmed, failed = 0, {}, {}

@@ -5,6 +5,7 @@ local core = require "dqlite.core"
 local coroutines = require "dqlite.util.coroutine"
 local detect = require "dqlite.loop.detect"
 local errors = require "dqlite.error"
+local haproxy = require "dqlite.util.haproxy"
 local phases = require "dqlite.nginx.phases"
 local with_defaults = require "dqlite.loop.defaults"
 
@@ -140,6 +141,9 @@ function loops.select(name)
   if not has_defaults[loop] then has_defaults[with_defaults(loop)] = true end
   return loop
 end
+
+-- Calls that are not methods, such as dqlite.connect, all begin here.
+loops.select = haproxy.uninterrupted(loops.select)
 
 --- Returns a loop that can run functions concurrently: the running loop, or else luv's.
 -- @treturn table

@@ -3,6 +3,7 @@
 
 local core = require "dqlite.util.native".load "dqlite.core"
 local errors = require "dqlite.error"
+local haproxy = require "dqlite.util.haproxy"
 
 local getmetatable, pairs, setmetatable = getmetatable, pairs, setmetatable
 
@@ -16,7 +17,7 @@ local classes = { states = setmetatable({}, { __mode = "kv" }) }
 -- @tparam table class the metatable, which also holds the methods
 function classes.lock(class)
   local methods = {}
-  for name, value in pairs(class) do methods[name] = value end
+  for name, value in pairs(class) do methods[name] = haproxy.uninterrupted(value) end
   methods.__index, methods.__metatable = nil, nil
   class.__index = setmetatable(methods, getmetatable(class))
   class.__metatable = class.__metatable or class.__name or "dqlite"
