@@ -19,11 +19,12 @@ local WAYS = {
     db:connect { cluster = where } db:query "BEGIN" work(db) db:query "COMMIT"]],
 }
 
--- What `work` does after its write, and how the request runs the transaction.
+-- What `work` does after its write, and how the request runs the transaction. The library cannot
+-- refuse the functions in `saved`.
 local ENDS = {
-  ["ngx.redirect"] = { "ngx.redirect '/'", "run()" },
-  ["ngx.exit"] = { "ngx.exit(204)", "run()" },
-  ["ngx.exec"] = { "ngx.exec '/endless'", "run()" },
+  ["ngx.redirect"] = { "saved.redirect '/'", "run()" },
+  ["ngx.exit"] = { "ngx.exit(409)", "run()" },
+  ["ngx.exec"] = { "saved.exec '/endless'", "run()" },
   ["ngx.thread.kill"] = { "has_written = true ngx.sleep(HOUR)", [[
     local thread = ngx.thread.spawn(run)
     await(function() return has_written end)
@@ -34,6 +35,7 @@ local ENDS = {
 
 local function chunk(way, how)
   return ([[
+    local saved = require "spec_saved"
     local function work(conn) assert(conn:query "INSERT INTO t VALUES (1)") %s end
     local function run() %s end
     %s]]):format(how[1], way, how[2])
@@ -65,6 +67,9 @@ local PHASES = [[
     content_by_lua_block { ngx.sleep(0.3) ngx.print(ngx.ctx.conn:commit()) }
   }]]
 
+-- Runs before a chunk loads the library, also in the new Lua VM of each request.
+local SAVE = [[ rewrite_by_lua_block { require "spec_saved" }]]
+
 describe("a transaction in nginx", function()
   local one, db, server, inside
 
@@ -85,9 +90,10 @@ describe("a transaction in nginx", function()
 
   local function start(http)
     server = nginx_cluster.start_inside(one, {
-      workers = 1, error_log_level = "error", server = PHASES,
+      workers = 1, error_log_level = "error", server = PHASES .. SAVE,
       http = "lua_check_client_abort on;" .. (http or ""),
       locations = { ["/endless"] = "ngx.sleep(3600)" },
+      lua = { spec_saved = "return { exec = ngx.exec, redirect = ngx.redirect }" },
     })
     inside = nginx_cluster.inside(server)
   end
@@ -303,10 +309,10 @@ describe("a transaction in nginx", function()
             return recv(stream, session, ...)
           end
           class.recv = recv
-          ngx.exit(204)
+          ngx.exit(409)
         end
         run()]] }))
-      assert.equal(204, sent.request:read().status)
+      assert.equal(409, sent.request:read().status)
       eventually("it is logged", function() return #server:errors() == i end)
     end
     for _, line in ipairs(final_errors()) do assert.matches("may or may not have been", line) end

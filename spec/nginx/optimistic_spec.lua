@@ -44,7 +44,7 @@ describe("an optimistic transaction in nginx", function()
 
   it("leaves nothing behind if its request ends", function()
     for _ = 1, 5 do
-      local code = PRELUDE .. "run(function() ngx.exit(204) end)"
+      local code = PRELUDE .. "run(function() ngx.exit(409) end)"
       nginx_cluster.send_inside(server, code).request:read()
       assert.equal(0, inside "return db:fetchval 'SELECT n FROM t'") -- reuses the coroutine
     end
@@ -55,7 +55,7 @@ describe("an optimistic transaction in nginx", function()
     inside [[run(function() end) pcall(run, error) collectgarbage()]]
     for _, sql in ipairs { "SELECT 1", "DELETE FROM t" } do
       nginx_cluster.send_inside(server, PRELUDE .. ([[
-        db:transaction(function(tx) tx:execute(%q) ngx.exit(204) end, { mode = "optimistic" })]])
+        db:transaction(function(tx) tx:execute(%q) ngx.exit(409) end, { mode = "optimistic" })]])
         :format(sql)).request:read()
     end
     eventually("it is logged", function()

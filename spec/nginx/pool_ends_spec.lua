@@ -358,7 +358,7 @@ describe("a pool in a worker of nginx", function()
     %s]]
 
   local ENDS = { -- what LEAVE does, and what the request does later
-    ["exits"] = { "ngx.exit(200)", "ngx.exit(200)" },
+    ["exits"] = { "ngx.exit(409)", "ngx.exit(200)" },
     ["kills its light thread"] = { "ngx.sleep(1)", "ngx.thread.kill(thread)" },
     ["loses its client"] = { "ngx.sleep(1)", "ngx.sleep(1)" },
   }

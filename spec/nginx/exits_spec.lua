@@ -1,0 +1,149 @@
+-- ngx.exit, ngx.redirect and ngx.exec inside a function whose writes they would roll back.
+local cluster = require "spec.support.cluster"
+local dqlite = require "dqlite"
+local nginx_cluster = require "spec.nginx.nginx_cluster"
+local patient = require "spec.support.patient"
+
+local REFUSED = "inside:%d+: ngx.%l+ inside a transaction would report success"
+
+-- Ways to run `work` in a function with a transaction.
+local LOCKED = "pool:transaction(work)"
+local OPTIMISTIC = "pool:transaction(work, { mode = 'optimistic' })"
+local WAYS = {
+  LOCKED,
+  OPTIMISTIC,
+  "pool:transaction(work, { mode = 'deferred' })",
+  "pool:once(ngx.var.request_id, work)",
+  "pool:lock('a', function(lock) lock:transaction(work) end)",
+  "pool:with(function(conn) conn:execute 'BEGIN' work(conn) end)",
+  "local conn = dqlite.connect(where) conn:begin() kept.conn = conn conn:transaction(work)",
+  "dqlite.connect(where):transaction(function(conn) conn:transaction(work) end)",
+  "assert(dqlite.migrate(pool, { { name = 'a', work } }, { baseline = 'none' }))",
+}
+
+describe("leaving a transaction's function in nginx", function()
+  local one, db, server
+
+  setup(function()
+    one = cluster.start { nodes = 1 }
+    db = assert(dqlite.connect(one:addresses(), patient {})):strict()
+    db:execute "CREATE TABLE t (a UNIQUE)"
+  end)
+  after_each(function()
+    server:stop()
+    db:execute "DELETE FROM t"
+  end)
+  teardown(function()
+    db:close()
+    nginx_cluster.stop_all()
+  end)
+
+  local function start(http)
+    server = nginx_cluster.start_inside(one, { workers = 1, http = http,
+      locations = { ["/empty"] = "ngx.exit(204)" } })
+  end
+
+  -- Runs `code` after a write, and returns the response.
+  local function run(way, code, after)
+    local sent = nginx_cluster.send_inside(server, ([[
+      local function work(conn) assert(conn:execute "INSERT INTO t VALUES (1)") %s end
+      local ok, err = pcall(function() %s end)
+      if kept.conn then kept.conn = kept.conn:close() and nil end
+      assert(ok, err) %s]]):format(code, way, after or ""))
+    return assert(sent.request:read())
+  end
+
+  local function assert_refused(way, code)
+    assert.matches(REFUSED, run(way, code).body, 1, false, way .. ": " .. code)
+    assert.equal(0, db:execute "DELETE FROM t".rows_affected)
+  end
+
+  for _, cache in ipairs { "on", "off" } do
+    it("raises in every kind of transaction, code cache " .. cache, function()
+      start(("lua_code_cache %s;"):format(cache))
+      for _, way in ipairs(WAYS) do assert_refused(way, "ngx.redirect '/'") end
+    end)
+  end
+
+  for _, way in ipairs { LOCKED, OPTIMISTIC } do
+    it("raises for every success in " .. way, function()
+      start()
+      for _, code in ipairs {
+        "ngx.exit(ngx.OK)", "ngx.exit(200)", "return ngx.exit(204)", "ngx.exec '/empty'",
+        "ngx.status = 409 ngx.exit(302)",
+        "error(select(2, pcall(function() ngx.exit(204) end)))",
+        "error(select(2, coroutine.resume(coroutine.create(function() ngx.exit(204) end))))",
+        "error(select(2, ngx.thread.wait(ngx.thread.spawn(function() ngx.exit(204) end))))",
+      } do
+        assert_refused(way, code)
+      end
+      assert_refused(("assert(ngx.thread.wait(ngx.thread.spawn(function() %s end)))"):format(way),
+        "error(select(2, coroutine.resume(coroutine.create(function() ngx.exit(204) end))))")
+    end)
+
+    it("may report an error in " .. way, function()
+      start()
+      for _, code in ipairs { "ngx.exit(409)", "ngx.status = 409 ngx.exit(200)",
+        "ngx.status = 409 ngx.exit(ngx.OK)", "ngx.status = 409 ngx.say() ngx.exit(200)" } do
+        assert.equal(409, run(way, code).status, code)
+        assert.equal(204, server:get "/empty".status) -- in the discarded function's coroutine
+      end
+      assert.error(function() run(way, "ngx.exit(ngx.ERROR)") end)
+      nginx_cluster.inside(server)(([[
+        local function work(conn)
+          conn:execute "INSERT INTO t VALUES (1)"
+          kept.has_left = true
+          ngx.exit(0)
+        end
+        ngx.timer.at(0, function() %s end)
+        await(function() return kept.has_left end)]]):format(way))
+      assert.equal(0, db:execute "DELETE FROM t".rows_affected)
+      assert.not_matches("would report success", server:log())
+    end)
+
+    it("does not concern the code outside of " .. way, function()
+      start()
+      local subrequest = "assert(ngx.location.capture '/empty'.status == 204)"
+      assert.equal(302, run(way, subrequest, "ngx.redirect '/'").status)
+      assert.equal(1, db:execute "DELETE FROM t".rows_affected)
+      assert.equal(204, run("work = function() ngx.exit(204) end " .. way, "").status)
+      assert.equal(204, run(([[ngx.thread.spawn(function() %s end)
+        await(function() return kept.waits end)
+        ngx.thread.spawn(ngx.exit, 204)]]):format(way), "kept.waits = 1 ngx.sleep(HOUR)").status)
+    end)
+  end
+
+  it("raises after the transaction was lost", function()
+    start()
+    assert_refused(LOCKED, [[conn:execute "INSERT OR ROLLBACK INTO t VALUES (1)"
+      conn:execute "SELECT 1"
+      require "dqlite.nginx.transactions".check()
+      ngx.print(select(2, pcall(function() ngx.exit(204) end)))]])
+  end)
+
+  it("does not concern a handle, which a later phase may commit", function()
+    start()
+    assert.equal(204, run("local conn = pool:acquire() conn:begin() work(conn)", "ngx.exit(204)")
+      .status)
+  end)
+
+  it("does not concern a filter, which returns to the function", function()
+    start "header_filter_by_lua_block { ngx.exit(ngx.OK) }"
+    assert.equal(200, run(LOCKED, "ngx.send_headers()").status)
+    assert.equal(1, db:execute "DELETE FROM t".rows_affected)
+  end)
+
+  it("wraps each function once, however often the library is loaded", function()
+    start()
+    assert.is_true(nginx_cluster.inside(server) [[
+      local exit = ngx.exit
+      for name in pairs(package.loaded) do
+        if name:find "^dqlite" and name ~= "dqlite.core" then package.loaded[name] = nil end
+      end
+      kept.other = require "dqlite".create_pool(where)
+      collectgarbage()
+      return exit == ngx.exit]])
+    assert_refused(LOCKED, "ngx.exit(204)")
+    assert_refused("kept.other:transaction(work)", "ngx.exit(204)")
+  end)
+end)
