@@ -48,7 +48,7 @@ function ways.handle()
   conn:release()
 end
 function ways.connect()
-  local conn = assert(require "dqlite".connect { "10.0.0.1:9001", "10.0.0.2:9001" })
+  local conn = assert(require "dqlite".session.connect "10.0.0.1:9001") -- calls no method
   assert(not debug.gethook())
   conn:close()
   work(db)
