@@ -9,7 +9,7 @@ local errors = require "dqlite.error"
 local examined = require "dqlite.client.statement_info".examined
 local last_insert_id = require "dqlite.client.last_insert_id"
 
-local table, next = table, next
+local table, next, setmetatable = table, next, setmetatable
 
 ---@class dqlite.client.own_rowid
 local own_rowid = {}
@@ -33,8 +33,8 @@ function own_rowid.note_insert(conn, text, has_failed)
   local state, has_inserted, is_reported = conn.core:own_rowid()
   local insert = state and text and core.scan_insert(text)
   if not (insert and insert.table) then return end
-  insert.has_added = has_inserted and not (has_failed or insert.updates)
-  if insert.has_added and is_reported then return end -- so its table has no rowids
+  local has_added = has_inserted and not (has_failed or insert.updates)
+  if has_added and is_reported then return end -- so its table has no rowids
   if state ~= IN_DOUBT then conn:set_doubtful_inserts { was_valid = state == VALID } end
   conn.core:set_own_rowid(IN_DOUBT)
   local inserts = conn.doubtful_inserts
@@ -42,7 +42,7 @@ function own_rowid.note_insert(conn, text, has_failed)
     local is_same = inserts[i].table == insert.table and inserts[i].schema == insert.schema
     if is_same then table.remove(inserts, i) end
   end
-  inserts[#inserts + 1] = insert
+  inserts[#inserts + 1] = { table = insert.table, schema = insert.schema, has_added = has_added }
 end
 
 -- Returns true if the latest INSERT into a rowid table has added a row, or nil and an error.
@@ -75,17 +75,19 @@ end
 
 -- ---- lists that are sent before any of their results is known ----
 
+local rowid_tests = setmetatable({}, { __mode = "k" }) -- by the info of an INSERT
+
 -- Returns a query that can be prepared only if the INSERT's table has rowids, or false if the
 -- INSERT could satisfy `required` without adding a row.
 local function rowid_test_of(info)
-  if info.rowid_test == nil then
+  if rowid_tests[info] == nil then
     local insert = core.scan_insert(info.text)
     local function quote(name) return '"' .. name:gsub('"', '""') .. '"' end
-    info.rowid_test = not (insert.updates or info.returning) and insert.table ~= nil
+    rowid_tests[info] = not (insert.updates or info.returning) and insert.table ~= nil
       and examined[("SELECT _rowid_ FROM %s%s LIMIT 0")
         :format(insert.schema and quote(insert.schema) .. "." or "", quote(insert.table))]
   end
-  return info.rowid_test
+  return rowid_tests[info]
 end
 
 --- Has the node undo a list unless last_insert_rowid() is valid in one of its statements. The list
