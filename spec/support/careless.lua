@@ -33,7 +33,7 @@ Run.__index = Run
 -- A function that runs again forgets its earlier run.
 function Run:begin()
   self.dice, self.marks, self.failures, self.lines = random(self.seed), {}, {}, {}
-  self.is_disturbed = self.has_cut
+  self.is_disturbed, self.is_ordinary = self.has_cut, false
 end
 
 function Run:say(...)
@@ -222,7 +222,6 @@ end
 
 -- ---- the routes: each runs a transaction, and returns what its outermost call reports ----
 
--- `self.leave` replaces the function's exit.
 local function body_of(self, scope)
   return function(conn)
     self:begin()
@@ -320,8 +319,10 @@ careless.ROUTES = {
 
 --- Returns a run whose marks follow those of earlier ones.
 -- @tparam table shared has `last_mark`, and may have `cut`, which resets the pool's connections
-function careless.new(shared, seed)
-  return setmetatable({ shared = shared, seed = seed, first_mark = shared.last_mark + 1 }, Run)
+-- @tparam[opt] function leave called at the end of a transaction's function, to exit from it
+function careless.new(shared, seed, leave)
+  return setmetatable({ shared = shared, seed = seed, leave = leave,
+    first_mark = shared.last_mark + 1 }, Run)
 end
 
 --- Runs a transaction. Returns "success", "failure" or "ambiguous".
