@@ -14,7 +14,6 @@ local core = require "dqlite.core"
 local errors = require "dqlite.error"
 local lifecycle = require "dqlite.client.lifecycle"
 local loops = require "dqlite.loop"
-local may_inherit = require "dqlite.util.check".may_inherit
 local new_dedicated = require "dqlite.pool.dedicated"
 local pool_options = require "dqlite.config.pool_options"
 local outages = require "dqlite.pool.outage"
@@ -124,9 +123,9 @@ local GROUPS = { fetch = "fetch all", fetchall = "fetchall all", fetchone = "fet
   fetchval = "fetchval all", fetchcol = "fetchcol all", query = "query all" }
 
 local function key_of(name, params)
-  local first = params[1]
-  if next(params) == nil then return GROUPS[name], "" end
-  if is_simple(first) and next(params) == 1 and next(params, 1) == nil then return name, first end
+  local position, first = next(params)
+  if position == nil then return GROUPS[name], "" end
+  if position == 1 and is_simple(first) and next(params, 1) == nil then return name, first end
   return GROUPS[name], text_of_all(params)
 end
 
@@ -405,18 +404,16 @@ local function run_or_stale(self, entry, read)
 end
 
 --- The fast path: returns the entry for a call if it is valid without a version check. Handles only
--- calls whose sole option is `max_age`.
+-- calls with no other options than `max_age` and `stale`.
 -- @tparam string name "fetch", "fetchval", ...
 -- @tparam string text
 -- @tparam table params
--- @tparam table opts with `max_age`
+-- @tparam table opts from dqlite.options, with `max_age`
 -- @treturn table|nil the entry, whose `value` is the result
 function Cache:find_valid(name, text, params, opts)
-  local option, max_age = next(opts)
-  if type(max_age) ~= "number" or option ~= "max_age" or next(opts, option) ~= nil
-    or may_inherit(opts) then
-    return nil
-  end
+  local max_age, other = opts.max_age, next(opts, (next(opts)))
+  if other and opts.stale then other = next(opts, other) end
+  if other or type(max_age) ~= "number" then return nil end
   local group, key = key_of(name, params)
   local entry, checked_at = find(self, text, group, key), self.checked_at
   if not (entry and entry.version == self.version and checked_at >= self.written_at) then
@@ -433,7 +430,7 @@ end
 -- @tparam string text
 -- @tparam table params
 -- @tparam table opts with `max_age`
--- @return the call's result; a table is shared by all callers that receive it
+-- @return the call's result; a table is the cache's own, and must be copied for the application
 -- @treturn dqlite.error|nil the error
 function Cache:call(name, text, params, opts)
   local pool, max_age = self.pool, opts.max_age
