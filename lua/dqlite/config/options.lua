@@ -191,13 +191,13 @@ end
 function options.split(count, ...)
   local n, params, opts = select("#", ...), ...
   local is_table = type(params) == "table"
-  if is_table and is_options(params) then
+  if is_table and getmetatable(params) == CLASS then
     if n > 1 then errors.misuse "dqlite.options must be the last argument" end
     return {}, params
   end
   if n < 2 then return is_table and params or nil end
   local has_table = is_table or params == nil and count == 0
-  if n == 2 and (is_options(opts) or opts == nil and has_table and count ~= 2) then
+  if n == 2 and (getmetatable(opts) == CLASS or opts == nil and has_table and count ~= 2) then
     return has_table and (params or {}) or list_of(1, params), opts
   end
   errors.misuse((is_table or n == 2 and type(opts) == "table") and PLAIN_OPTIONS

@@ -2,16 +2,17 @@
 -- query only after a commit, which its listener reports at once.
 -- @module dqlite.shared.watch
 
+local copy_rows = require "dqlite.util.result_copy".fetch
 local errors = require "dqlite.error"
 local examined = require "dqlite.client.statement_info".examined
 local loops = require "dqlite.loop"
 local options = require "dqlite.config.options"
 local phases = require "dqlite.nginx.phases"
 local check = require "dqlite.util.check"
+local shares_result = require "dqlite.config.pool_options".shares_result
 local until_commit = require "dqlite.config.pool_options".until_commit
 
-local math, error, ipairs, pairs = math, error, ipairs, pairs
-local setmetatable, type = setmetatable, type
+local math, error, ipairs, pairs, type = math, error, ipairs, pairs, type
 
 local watch = {}
 
@@ -25,13 +26,6 @@ local function copy(fields)
   local copied = {}
   for key, value in pairs(fields) do copied[key] = value end
   return copied
-end
-
--- Cached rows are shared with other callers, so the application gets a copy that it may modify.
-local function copy_rows(pool, rows)
-  local copied = {}
-  for i = 1, #rows do copied[i] = copy(rows[i]) end
-  return setmetatable(copied, pool.settings.array_mt or nil)
 end
 
 local function is_same(a, b)
@@ -135,6 +129,7 @@ local function read_options(self, limit)
   local opts = options.new { max_age = self.max_age, idempotent = true,
     timeout = math.min(seconds, pool.settings.timeout),
     consistency = not self.rows and pool.settings.consistency or nil }
+  shares_result[opts] = true
   until_commit[opts] = true
   return opts
 end
@@ -152,14 +147,14 @@ local function next_rows(self)
     if rows and rows ~= self.rows then
       local has_changed = not is_same(rows, self.rows)
       self.rows, self.ran_at, self.missing_since = rows, began, nil
-      if has_changed then return copy_rows(pool, rows) end
+      if has_changed then return copy_rows(rows) end
     elseif not rows then
       on_error(self, err)
     end
     if pool.loop.now() >= limit then break end
   end
   local level, reason = reason_to_end(pool)
-  if not level then return self.rows ~= nil and copy_rows(pool, self.rows), "timeout" end
+  if not level then return self.rows ~= nil and copy_rows(self.rows), "timeout" end
   log(self, level, "has ended", reason)
 end
 

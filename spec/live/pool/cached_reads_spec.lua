@@ -26,9 +26,77 @@ live.each("a cached read", function(server)
       local before = queries()
       local second = pool[name](pool, "SELECT b FROM t WHERE a = ?", { 1 }, LONG)
       assert.same(expected, first)
-      assert.equal(first, second)
+      assert.same(first, second)
       assert.equal(before, queries())
     end
+  end)
+
+  local METHODS = { "fetch", "fetchall", "fetchone", "fetchcol", "query" }
+
+  local function spoil(result)
+    for key, value in pairs(result) do
+      if type(value) == "table" then spoil(value) end
+      result[key] = "spoiled"
+    end
+    result[#result + 1], result.added = "added", true
+    setmetatable(result, nil)
+  end
+
+  it("is the caller's own, whatever its shape", function()
+    local array = {}
+    for _, text in ipairs { "SELECT nullif(a, 1) AS a, b, x'00' AS c, nullif(a, 2) AS d FROM t",
+      "SELECT NULL FROM t", "SELECT a FROM t WHERE a = 1", "SELECT 1 WHERE 0" } do
+      for _, given in ipairs { {}, { stale = 60 }, { timeout = 600 }, { null = false },
+        { array_mt = array, blobs = "wrap", row_types = true } } do
+        local plain, cached = dqlite.options(given), dqlite.options(given)
+        plain.stale, cached.max_age = nil, 3600
+        for _, name in ipairs(METHODS) do
+          local expected = pool[name](pool, text, plain)
+          for _ = 1, 3 do
+            local result = pool[name](pool, text, cached)
+            assert.same(expected, result, name)
+            assert.equal(getmetatable(expected), getmetatable(result))
+            spoil(result or {})
+          end
+        end
+      end
+    end
+  end)
+
+  it("keeps the identity of the options `null` and `array_mt`", function()
+    local null = {}
+    local opts = dqlite.options { max_age = 3600, null = null, array_mt = { __metatable = "mine" } }
+    for _ = 1, 2 do
+      assert.equal(null, pool:fetchval("SELECT NULL", opts))
+      assert.equal(null, pool:fetchcol("SELECT NULL", opts)[1])
+      assert.equal(null, pool:fetchone("SELECT NULL AS a", opts).a)
+      assert.equal(null, pool:fetch("SELECT NULL AS a", opts)[1].a)
+      assert.equal(null, pool:query("SELECT NULL", opts)[1][1])
+      assert.equal("mine", getmetatable(pool:fetchall("SELECT NULL", opts)))
+    end
+  end)
+
+  it("may have very many columns", function()
+    local columns = {}
+    for i = 1, 500 do columns[i] = i end
+    local text = "SELECT " .. table.concat(columns, ", ")
+    assert.same(assert(pool:fetch(text)), pool:fetch(text, LONG))
+  end)
+
+  it("is not shared by concurrent callers, nor with a watch", function()
+    if not live.is_concurrent then return pending "needs a concurrent loop" end
+    local text, tasks = "SELECT b FROM t WHERE a = 1", {}
+    local function check(rows)
+      assert.same({ { b = "one" } }, rows)
+      spoil(rows)
+      return true
+    end
+    for i = 1, 40 do
+      tasks[i] = dqlite.spawn(function() return check(pool:fetch(text, LONG)) end)
+    end
+    for _, task in ipairs(tasks) do assert(task:wait()) end
+    for _ = 1, 2 do check(pool:watch(text)()) end
+    check(pool:fetch(text, LONG))
   end)
 
   it("asks the server once for a blob", function()
@@ -56,7 +124,7 @@ live.each("a cached read", function(server)
           local first, before = pool:fetch(text, { value }, opts), queries()
           assert.same(expected, first)
           assert.equal(getmetatable(expected), getmetatable(first))
-          assert.equal(first, pool:fetch(text, { value }, opts), name)
+          assert.same(first, pool:fetch(text, { value }, opts), name)
           assert.equal(before, queries())
         end
       end
@@ -67,6 +135,8 @@ live.each("a cached read", function(server)
     local text = "SELECT * FROM t"
     assert(pool:fetch(text, LONG))
     live.fails("policy", pool:fetch(text, {}, dqlite.options { max_age = 3600, max_rows = 1 }))
+    live.fails("policy",
+      pool:fetch(text, {}, dqlite.options { max_age = 3600, stale = 3600, max_rows = 1 }))
     for _, name in ipairs { "arrays", "reuse" } do
       local opts = dqlite.options { max_age = 3600, [name] = true }
       assert.error_matches(function() pool:fetch(text, {}, opts) end, "applies only to rows")
@@ -287,16 +357,17 @@ live.each("a cached read", function(server)
   end)
 
   it("returns the last known result without a leader if the option stale allows it", function()
-    local where = server.address
+    local where, stale = server.address, dqlite.options { max_age = 1, stale = live.FOREVER }
+    assert(pool:fetchone("SELECT a FROM t", LONG))
     assert.equal("one", pool:fetchval("SELECT b FROM t WHERE a = 1", {}, LONG))
     local function reach() return nil, require "dqlite.error".new { kind = "no_leader",
       message = "none", fatal = true, retryable = true } end
     pool.cache:invalidate()
     pool.cache.dedicated:close()
     pool.cluster.reach = reach
-    assert.equal("one",
-      pool:fetchval("SELECT b FROM t WHERE a = 1",
-        dqlite.options { max_age = 1, stale = live.FOREVER }))
+    assert.equal("one", pool:fetchval("SELECT b FROM t WHERE a = 1", stale))
+    spoil(pool:fetchone("SELECT a FROM t", stale))
+    assert.same({ a = 1 }, pool:fetchone("SELECT a FROM t", stale))
     live.fails("no_leader", pool:fetchval("SELECT b FROM t WHERE a = 1",
       dqlite.options { max_age = 1 }))
     pool.cluster.reach = nil
