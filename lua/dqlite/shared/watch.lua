@@ -1,5 +1,5 @@
 --- Watches the result of a query; see Pool:watch. A watch is a cached read: the pool reruns the
--- query only after a commit, which its listener reports at once.
+-- query only after a commit, which its listener reports at once, or if the query is volatile.
 -- @module dqlite.shared.watch
 
 local copy_rows = require "dqlite.util.result_copy".fetch
@@ -10,7 +10,6 @@ local options = require "dqlite.config.options"
 local phases = require "dqlite.nginx.phases"
 local check = require "dqlite.util.check"
 local shares_result = require "dqlite.config.pool_options".shares_result
-local until_commit = require "dqlite.config.pool_options".until_commit
 
 local math, error, ipairs, pairs, type = math, error, ipairs, pairs, type
 
@@ -130,7 +129,6 @@ local function read_options(self, limit)
     timeout = math.min(seconds, pool.settings.timeout),
     consistency = not self.rows and pool.settings.consistency or nil }
   shares_result[opts] = true
-  until_commit[opts] = true
   return opts
 end
 

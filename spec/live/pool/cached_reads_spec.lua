@@ -332,12 +332,13 @@ live.each("a cached read", function(server)
 
   it("is not run again for an idle watch", function()
     if not live.is_concurrent then return pending "needs a concurrent loop" end
-    local next_rows = pool:watch("SELECT date() IS NULL", {}, { interval = 0.01 })
+    local next_rows = pool:watch("SELECT a FROM t", {}, { interval = 0.01 })
     assert(next_rows())
-    local task, before, began = dqlite.spawn(next_rows), queries(), core.now()
+    local task = dqlite.spawn(next_rows)
+    while not pool.cache.version.catalog do dqlite.sleep(0.01) end
+    local before, began = queries(), core.now()
     while pool.cache.checked_at < began + 0.05 do dqlite.sleep(0.01) end
     assert.equal(before, queries())
-    assert.is_nil(pool.cache.version.catalog)
     pool:close()
     assert.is_nil(task:wait())
   end)
