@@ -275,6 +275,17 @@ live.each("a value", function(server)
       assert.equal("f", conn:fetchval("SELECT name FROM flags WHERE flag = ?", false))
     end)
 
+    it("is only 0 or 1; another integer in a boolean column stays a number", function()
+      assert(conn:script [[CREATE TABLE flags (flag BOOLEAN, price INTEGER);
+        INSERT INTO flags VALUES (0, 1), (2, -1), (4294967296, 9223372036854775807)]])
+      local largest = conn:fetchval "SELECT max(price) FROM flags"
+      assert.same({ false, 2, 4294967296, true, -1, largest },
+        conn:fetchcol "SELECT flag FROM flags UNION ALL SELECT price FROM flags")
+      assert.equal("9223372036854775807", conn:fetchval(
+        "SELECT flag FROM flags WHERE 0 UNION ALL SELECT max(price) FROM flags",
+        dqlite.options { int64 = "string-all" }))
+    end)
+
     it("is NULL where it is NULL; older servers return false", function()
       assert(conn:execute "CREATE TABLE flags (flag BOOLEAN)")
       assert(conn:execute("INSERT INTO flags VALUES (?)", nil))

@@ -17,8 +17,6 @@ static void push_lossless(lua_State *L, const struct dqc_value *value)
 {
   if (value->type == DQC_NULL) {
     lua_pushlightuserdata(L, NULL);
-  } else if (value->type == DQC_BOOLEAN && (uint64_t)value->as.integer > 1) {
-    dql_push_integer(L, value->as.integer, DQL_INT64_STRING);
   } else {
     dql_push_column_value(L, value, 0, &lossless); /* NULL was handled above */
   }
