@@ -123,7 +123,8 @@ live.each("the options of a call", function(server)
 
   it("reach the pool's cache after omitted parameters", function()
     local cached = dqlite.options { max_age = 600 }
-    assert.equal(assert(pool:fetch("SELECT 1", cached)), pool:fetch("SELECT 1", nil, cached))
+    local text = "SELECT hex(randomblob(16))"
+    assert.same(assert(pool:fetch(text, cached)), pool:fetch(text, nil, cached))
   end)
 
   it("say where an option of a transaction belongs", function()
@@ -163,8 +164,8 @@ live.each("the options of a call", function(server)
 
   it("select the same cached result for both forms of parameters", function()
     local cached = dqlite.options { max_age = 3600 }
-    local row = assert(pool:fetchone(ONE, "a", cached))
-    assert.equal(row, pool:fetchone(ONE, { "a" }, cached))
+    local text = "SELECT ?, hex(randomblob(16))"
+    assert.same(assert(pool:fetchone(text, "a", cached)), pool:fetchone(text, { "a" }, cached))
     assert.equal("ab", pool:watch(TWO, { "a", "b" })()[1].v)
   end)
 

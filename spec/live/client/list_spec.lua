@@ -209,7 +209,9 @@ live.each("dqlite.list in IN (?)", function(server)
     local options = dqlite.options { max_age = 1000 }
     local function cached(value) return pool:fetchcol(SELECT, value, options) end
     assert.same({ 1 }, cached(list { 1 }))
-    assert.equal(cached(list { 1 }), cached(list { 1 }))
+    local queries = pool:stats().queries
+    assert.same({ 1 }, cached(list { 1 }))
+    assert.equal(queries, pool:stats().queries)
     assert.same({ { 2 }, {}, {} }, { cached(list { 2 }), cached "[1]", cached(dqlite.blob "[1]") })
     assert.same({ { a = 3 } }, pool:watch(SELECT, { list { 3 } })())
   end)

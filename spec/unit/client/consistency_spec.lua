@@ -181,8 +181,10 @@ for name, kind in pairs(NODES) do
         assert(pool:pipeline { { WRITE } })
         assert(pool:script(WRITE))
         local cached = assert(pool:fetch(READ, {}, dqlite.options { max_age = 1 }))
-        assert.equal(cached, pool:fetch(READ, {},
+        local queries = pool:stats().queries
+        assert.same(cached, pool:fetch(READ, {},
           dqlite.options { max_age = 1, consistency = "leader" }))
+        assert.equal(queries, pool:stats().queries)
         read(pool, dqlite.options { max_age = 1, max_rows = 1 })
         assert.is_false((pcall(pool.execute, pool, WRITE, {}, LINEARIZABLE)))
       end)
