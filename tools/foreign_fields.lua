@@ -10,6 +10,7 @@ local EXCEPTIONS = {
   { "lua/dqlite/client/server_features.lua", "conn.detected", "likewise" },
   { "lua/dqlite/util/class.lua", "class", "it is being defined" },
   { "lua/dqlite/util/class.lua", "state", "all objects with one have this field" },
+  { "lua/dqlite/util/result_copy.lua", "own", "C has just made this copy for it" },
   { "lua/dqlite/command.lua", "parser", "argparse calls its method `error`" },
   { "lua/dqlite/command/status_page.lua", "document", "this is JavaScript" },
   { "lua/dqlite/session.lua", "rows", "C makes the messages" },
