@@ -5,6 +5,7 @@
 local commit_hooks = require "dqlite.client.commit_hooks"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local failures = require "dqlite.client.failure"
 local levels = require "dqlite.client.level"
 local lifecycle = require "dqlite.client.lifecycle"
 local may_repeat_names = require "dqlite.client.column_names".may_repeat
@@ -125,6 +126,15 @@ local function run_wrapped(conn, _, ...)
   return request.run(conn, ...)
 end
 
+-- A ROLLBACK succeeds if the application's transaction has already been rolled back.
+local function roll_back(conn, name, ...)
+  local was_open = conn.level or conn.refused_commit
+  conn:set_refused_commit(nil)
+  local answer, err = request.run(conn, name, ...)
+  if answer or not (was_open and failures.is_no_transaction(err)) then return answer, err end
+  return { columns = name == "query" and {} or nil }
+end
+
 --- Runs an application's statement within a call, wrapped in a transaction if it needs one.
 -- @tparam table conn
 -- @tparam string name the method that was called, such as "execute" or "fetch"
@@ -132,6 +142,7 @@ end
 -- @param ... the statement, and its parameters
 -- @return the response, or nil and the error
 function calls.run(conn, name, info, ...)
+  if info.ends and not info.commits then return roll_back(conn, name, ...) end
   if info.begins then conn:claim_transaction() end
   local wrap, err = calls.must_wrap(conn, info)
   if wrap == nil then return nil, err end

@@ -66,7 +66,9 @@ end
 function Level:enter(scope)
   self.scope = scope
   self.ends_on_failure = self.scoped and scope == "transaction" and self.counts_failures
-  self.conn:set_level(self)
+  local conn = self.conn
+  if conn.refused_commit then conn:set_refused_commit(nil) end
+  conn:set_level(self)
 end
 
 --- Ends the level and, if it is the current one, returns to the enclosing level.

@@ -212,6 +212,7 @@ local function check_commit(conn, level, ready, err)
   end
   if level.state ~= "lost" then return ready, err end
   conn:set_level(false)
+  conn:set_refused_commit(level.error)
   return nil, level.error
 end
 

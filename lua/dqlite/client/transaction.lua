@@ -326,6 +326,7 @@ end
 function Transaction:rollback()
   local level = check_handle(self, "rollback")
   local is_unknown = level.state == "unknown"
+  level.conn:set_refused_commit(nil)
   local back, err = roll_back(level.conn, level)
   if is_unknown then return nil, level.error end
   if not back then return nil, err end
