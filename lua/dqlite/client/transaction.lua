@@ -354,6 +354,9 @@ end
 -- Commits or rolls back the connection's transaction, whether or not it has a handle.
 local function finish(conn, method, text)
   local level = check_no_level(conn, method)
+  if not level and conn.level and conn.level.state == "unknown" then
+    return nil, conn.level.error
+  end
   if level and not level.opened_by then return Transaction[method](level) end
   local done, err = calls.perform(conn, "execute", text)
   if not done then return nil, err end
