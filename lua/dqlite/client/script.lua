@@ -91,7 +91,16 @@ local function run_writes(conn, texts)
   return done, err
 end
 
-local function run_all(conn, text, count)
+-- A script that ends no transaction has begun one for the statements that follow it.
+local function end_level(level, outline)
+  for _, info in ipairs(outline) do
+    if info.ends or info.commits then return level:finish() end
+  end
+  level:lose()
+end
+
+local function run_all(conn, text, outline)
+  local count = outline.count
   local opened, has_committed, done, at = false, false, 0, 1
   local has_written = conn.core:transaction() -- perhaps, before the script
   while done < count do
@@ -109,7 +118,7 @@ local function run_all(conn, text, count)
     done, at = done + succeeded, after
     if err then
       if opened and conn.core:transaction() then savepoints.undo(conn, "transaction") end
-      if opened and conn.level then conn.level:finish() end
+      if opened and conn.level then end_level(conn.level, outline) end
       return nil, with_index(done + 1, has_committed and retry.as_partial(err) or err)
     end
     local _, surely_open = conn.core:transaction()
@@ -157,7 +166,7 @@ function script.run(conn, text, outline, opts)
   local ready, err = lifecycle.begin_with(conn, text, settings)
   if not ready then return lifecycle.reject(conn, err) end
   return lifecycle.finish(conn,
-    cleanup.on_close(conn.abandon_transaction, run_all, conn, text, outline.count))
+    cleanup.on_close(conn.abandon_transaction, run_all, conn, text, outline))
 end
 
 return script

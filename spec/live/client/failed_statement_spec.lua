@@ -66,6 +66,18 @@ live.each("a manual transaction with a failed statement", function(server)
     live.left(conn, other, { 2, 3, 4 })
   end)
 
+  it("is not continued after the script that has begun it has failed", function()
+    live.fails("constraint", conn:script("BEGIN;" .. FAILS))
+    live.fails("sql", run(put(1)))
+    live.fails("sql", run "COMMIT")
+    live.fails("constraint", conn:script("BEGIN;" .. FAILS .. "; COMMIT"))
+    live.left(conn, other, {})
+    local pool = assert(dqlite.create_pool(server.address, server:options { max_size = 1 }))
+    finally(function() pool:close() end)
+    live.fails("constraint", pool:script("BEGIN;" .. FAILS))
+    assert(pool:execute(put(1)))
+  end)
+
   it("commits if a strict connection has raised every error", function()
     local db = conn:strict()
     for _, fail in ipairs {

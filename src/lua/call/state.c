@@ -117,6 +117,7 @@ static int session_is_idle(lua_State *L)
   const struct dql_session *s = dql_session_of(L);
   return push_bool(L, !s->call.is_active && !s->readers &&
                           s->transaction.state == DQL_TX_NONE &&
+                          !s->transaction.has_level &&
                           !s->effects.is_altered &&
                           dqc_session_outstanding(&s->core) == 0);
 }
