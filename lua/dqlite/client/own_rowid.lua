@@ -1,7 +1,7 @@
 --- Keeps SQL's last_insert_rowid() on a pool's connection from returning the ID of another row than
--- the one that its caller has just added. It is valid from an INSERT that adds a rowid, until an
--- INSERT into a rowid table adds none. src/lua/call/result.c notices the former. For the latter,
--- the kind of table is looked up only if a statement uses the function.
+-- the one that its caller has just added. It is valid from an INSERT that adds a rowid, until that
+-- is rolled back or an INSERT into a rowid table adds none. src/lua/call/result.c notices the first
+-- two. For the third, the kind of table is looked up only if a statement uses the function.
 -- @module dqlite.client.own_rowid
 
 local core = require "dqlite.core"
@@ -17,9 +17,9 @@ local own_rowid = {}
 -- The values of enum dql_own_rowid
 local NONE, VALID, IN_DOUBT = 1, 2, 3
 
-local NOT_OWN = "last_insert_rowid() would be the ID of another row, since no INSERT of this caller"
-  .. " has added one, or the latest has not: after an upsert or INSERT OR IGNORE, get the ID with"
-  .. " RETURNING or a SELECT"
+local NOT_OWN = "last_insert_rowid() would be the ID of another row, since this caller's latest"
+  .. " INSERT, if any, has added none or was rolled back: after an upsert or INSERT OR IGNORE, get"
+  .. " the ID with RETURNING or a SELECT"
 
 --- Starts the checks for a new caller.
 function own_rowid.reset(conn)

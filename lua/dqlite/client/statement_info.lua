@@ -200,6 +200,8 @@ local function examine(text, scanned)
     mode = scanned.mode, -- of BEGIN: "deferred", "immediate", "exclusive", or nil if it names none
     ends = ENDS[effect] or false,
     releases = effect == "release",
+    saves = effect == "savepoint",
+    undoes = effect == "rollback" or effect == "rollback_to",
     savepoint = NAMES_SAVEPOINT[effect] and savepoint_of(scanned.text) or false,
     -- Inside a transaction, only these statements can make writes permanent.
     commits = effect == "commit" or effect == "release",

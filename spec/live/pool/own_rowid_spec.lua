@@ -127,6 +127,33 @@ live.each("last_insert_rowid() through a pool", function(server)
     end
   end)
 
+  it("is an error once the row has been rolled back, and only then", function()
+    local UNDO = { "SAVEPOINT a", "DELETE FROM tags", "ROLLBACK TO a", "RELEASE a" }
+    for _, texts in ipairs {
+      { "BEGIN", NEW, "ROLLBACK", USE },
+      { "BEGIN", NEW, "UPDATE OR ROLLBACK users SET id = 1", "ROLLBACK", USE },
+      { "BEGIN", "SAVEPOINT a", NEW, "SAVEPOINT b", "RELEASE b", "ROLLBACK TO a", USE },
+      { "SAVEPOINT a", NEW, "ROLLBACK TO a", USE },
+      { NEW, "BEGIN", "ROLLBACK", USE, is_valid = true },
+      { "SAVEPOINT a", NEW, "RELEASE a", USE, is_valid = true },
+      { "BEGIN", NEW, "COMMIT", "BEGIN", "ROLLBACK", USE, is_valid = true },
+      { "BEGIN", UNDO[1], UNDO[4], NEW, UNDO[1], UNDO[2], UNDO[3], USE, is_valid = true },
+      { "BEGIN", UNDO[1], NEW, UNDO[4], UNDO[1], UNDO[3], USE, is_valid = true },
+    } do
+      reset()
+      local conn, err = assert(pool:acquire()), nil
+      for _, text in ipairs(texts) do err = select(2, conn:execute(text)) end
+      conn:release()
+      local expected = not texts.is_valid and "value" or nil
+      assert.equal(expected, err and err.kind, table.concat(texts, ";"))
+    end
+    reset()
+    assert_refused(pool:transaction(function(conn)
+      conn:transaction(function() return conn:execute(NEW) and nil, "undone" end)
+      return conn:execute(USE)
+    end))
+  end)
+
   it("does not count a row that `setup` has added", function()
     pool:close()
     local function setup(conn) return conn:execute "INSERT INTO users DEFAULT VALUES" end

@@ -74,10 +74,33 @@ static void track_own_rowid(struct dql_session *s)
   int flag = dqc_session_rowid_flag(&s->core);
   bool has_changed = has_counts && s->effects.is_id_current &&
                      s->effects.last_insert_id != (int64_t)m->fields[0].word;
-  if (flag ? flag == DQC_NEW_ROWID : has_changed)
-    s->effects.own_rowid = DQL_ROWID_VALID;
-  else
-    s->result.lacks_rowid = !flag || s->effects.own_rowid != DQL_ROWID_NONE;
+  bool is_new = flag ? flag == DQC_NEW_ROWID : has_changed;
+  if (is_new) s->effects.own_rowid = DQL_ROWID_VALID;
+  if (is_new || (!flag && s->result.has_inserted))
+    s->effects.rowid_depth = s->transaction.state ? s->effects.depth : 0;
+  s->result.lacks_rowid =
+      !is_new && (!flag || s->effects.own_rowid != DQL_ROWID_NONE);
+}
+
+/* A rollback leaves last_insert_rowid() as it is, and another caller may then
+ * get that ID. Savepoints are not told apart, so any ROLLBACK TO counts for a
+ * row that was added inside one. */
+static void track_rowid_depth(struct dql_effects *e, uint32_t flags)
+{
+  bool is_rollback_to = flags & DQL_UNDOES && !(flags & DQL_ENDS);
+  if (flags & DQL_UNDOES && e->rowid_depth > (is_rollback_to && e->has_begin))
+    e->own_rowid = DQL_ROWID_NONE;
+  if (flags & DQL_SAVES) {
+    if (e->depth++ == 0) e->has_begin = false;
+  } else if (flags & DQL_RELEASES) {
+    if (e->depth > 0) e->depth--;
+  } else if (flags & DQL_ENDS) {
+    e->depth = 0;
+  } else if (!is_rollback_to) {
+    e->depth = 1;
+    e->has_begin = true;
+  }
+  if (e->rowid_depth > e->depth) e->rowid_depth = e->depth;
 }
 
 static int decode_counts(lua_State *L, struct dql_session *s,
@@ -390,6 +413,10 @@ int dql_decode_reply(lua_State *L, struct dql_session *s, int refs)
   bool has_failed = s->reply.message.layout->number == DQC_RESPONSE_FAILURE;
   if (flags & DQL_RENEWS_TRUST && s->reply.last)
     dql_note_confirmation(s, !has_failed);
+  /* A ROLLBACK fails if the server has already rolled back. */
+  if (flags & DQL_CONTROLS && s->effects.own_rowid && is_statement &&
+      (!has_failed || flags & DQL_UNDOES))
+    track_rowid_depth(&s->effects, flags);
   if (has_failed) {
     /* A helper request sent ahead of a write has failed. The server still runs
      * the write, which may succeed, so only the write's own response

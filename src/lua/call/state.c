@@ -135,7 +135,9 @@ static int session_take_write_flag(lua_State *L)
 /* set_own_rowid(state): sets an enum dql_own_rowid; nil ends the tracking. */
 static int session_set_own_rowid(lua_State *L)
 {
-  dql_session_of(L)->effects.own_rowid = (uint8_t)lua_tointeger(L, 2);
+  struct dql_session *s = dql_session_of(L);
+  s->effects.own_rowid = (uint8_t)lua_tointeger(L, 2);
+  if (s->transaction.state == DQL_TX_NONE) s->effects.depth = 0;
   return 0;
 }
 

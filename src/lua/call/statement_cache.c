@@ -199,6 +199,8 @@ static uint32_t flags_of(lua_State *L, int info)
                {"ends", DQL_ENDS},
                {"releases", DQL_RELEASES},
                {"commits", DQL_COMMITS},
+               {"saves", DQL_SAVES},
+               {"undoes", DQL_UNDOES},
                {"alters", DQL_ALTERS},
                {"wide", DQL_WIDE}};
   uint32_t flags = 0;
