@@ -4,7 +4,7 @@ local dqlite = require "dqlite"
 local nginx_cluster = require "spec.nginx.nginx_cluster"
 local patient = require "spec.support.patient"
 
-local REFUSED = "inside:%d+: ngx.%l+ inside a transaction would report success"
+local REFUSED = "inside:%d+: ngx.[%l._]+ inside a transaction would report success"
 
 -- Ways to run `work` in a function with a transaction.
 local LOCKED = "pool:transaction(work)"
@@ -65,12 +65,28 @@ describe("leaving a transaction's function in nginx", function()
     end)
   end
 
+  it("raises in `with` after a refused commit", function()
+    start()
+    assert_refused(WAYS[6], "conn:execute 'SELECT missing' conn:commit() ngx.redirect '/'")
+  end)
+
+  it("does not count the library's own writes", function()
+    start()
+    db:execute "DROP TABLE IF EXISTS dqlite_once"
+    for _, way in ipairs { "pool:once(ngx.var.request_id, read)",
+      "pool:lock('b', { ttl = 3600 }):transaction(read)",
+      "pool:lock('c', { ttl = 3600 }):transaction(read, { mode = 'optimistic' })" } do
+      local read = "local function read(conn) conn:fetch 'SELECT 1' ngx.redirect '/' end "
+      assert.equal(302, run(read .. way, "").status, way)
+    end
+  end)
+
   for _, way in ipairs { LOCKED, OPTIMISTIC } do
     it("raises for every success in " .. way, function()
       start()
       for _, code in ipairs {
         "ngx.exit(ngx.OK)", "ngx.exit(200)", "return ngx.exit(204)", "ngx.exec '/empty'",
-        "ngx.status = 409 ngx.exit(302)",
+        "ngx.status = 409 ngx.exit(302)", "ngx.req.set_uri('/empty', true)",
         "error(select(2, pcall(function() ngx.exit(204) end)))",
         "error(select(2, coroutine.resume(coroutine.create(function() ngx.exit(204) end))))",
         "error(select(2, ngx.thread.wait(ngx.thread.spawn(function() ngx.exit(204) end))))",

@@ -252,6 +252,14 @@ function transaction.run(conn, fn, opts)
   end
 end
 
+--- Calls the application's function after the library's own writes, which it may abandon.
+-- @local
+function transaction.call_application(fn, public)
+  local conn = classes.states[public] -- nil in an optimistic transaction
+  if conn then conn.core:forget_writes() end
+  return fn(public)
+end
+
 -- ---- the handle that conn:begin returns ----
 
 local Transaction = {}

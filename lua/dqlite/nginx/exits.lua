@@ -25,8 +25,9 @@ local function keeps_error_status(code)
   return (code == ngx.OK or code == 200) and ngx.status >= 400
 end
 
-local function reports_success(name, code)
+local function reports_success(name, code, jumps)
   if phases.current() == "timer" or phases.refusal() then return false end
+  if name == "req.set_uri" then return jumps end
   if name ~= "exit" then return true end
   code = tonumber(code) or ngx.ERROR -- nginx refuses it itself
   return code ~= ngx.ERROR and code < 400 and select(2, pcall(keeps_error_status, code)) ~= true
@@ -47,6 +48,7 @@ if not registry[TESTS] then
   for _, name in pairs { "exit", "redirect", "exec" } do
     if ngx[name] then ngx[name] = wrap(name, ngx[name]) end -- the stream module has only the first
   end
+  if ngx.req.set_uri then ngx.req.set_uri = wrap("req.set_uri", ngx.req.set_uri) end
 end
 
 --- Makes those functions raise while a test returns true.

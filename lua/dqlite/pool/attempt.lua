@@ -41,6 +41,7 @@ local CONFLICT, LOCK = setmetatable({}, Verdict), setmetatable({}, Verdict)
 ---@field owner thread|false false between transactions
 ---@field request any in nginx, identifies the caller's request
 ---@field note_writes function|false in nginx, from `monitor_writes`
+---@field has_noted boolean it has called that for a write of the application
 ---@field kind table|false the info of the application's first statement
 ---@field outer false? the scope of its coroutine before the run
 ---@field sent_at number
@@ -258,7 +259,10 @@ for _, name in ipairs(calls.NAMES) do
       if not self.manager:admits(info) then self:stop() end
     end
     self.params[i], self.infos[i] = read_arguments(self, info, ...), info
-    if self.note_writes and info.writes and not self.writes then self.note_writes(true) end
+    if self.note_writes and info.writes and self.kind and not self.has_noted then
+      self.has_noted = true
+      self.note_writes(true)
+    end
     self.texts[#self.texts + 1], self.writes = text, self.writes or info.writes
     local result
     if info.yields_rows then
@@ -314,6 +318,7 @@ function Attempt:run(fn)
   local tx = setmetatable({ [ATTEMPT] = self }, Tx)
   self.confirmed, self.trials, self.method_settings = 0, 0, false
   self.required = false
+  self.has_noted = false
   self.verdict, self.writes, self.is_sending, self.uses_pool = false, false, false, false
   self.kind, self.outer = false, self.manager:enter(self, tx)
   return call_function(self, fn, tx)

@@ -392,6 +392,13 @@ static int session_has_uncommitted(lua_State *L)
                           (tx->state != DQL_TX_NONE || tx->has_level));
 }
 
+/* forget_writes(): the transaction's writes so far are the library's own. */
+static int session_forget_writes(lua_State *L)
+{
+  dql_session_of(L)->transaction.has_writes = false;
+  return 0;
+}
+
 /* set_transaction(may_be_open, is_open): corrects the transaction state, for
  * example after an error has revealed it. */
 static int session_set_transaction(lua_State *L)
@@ -512,6 +519,7 @@ const luaL_Reg dql_state_methods[] = {
     {"transaction", session_transaction},
     {"has_write_lock", session_has_write_lock},
     {"has_uncommitted", session_has_uncommitted},
+    {"forget_writes", session_forget_writes},
     {"set_transaction", session_set_transaction},
     {"set_internal", session_set_internal},
     {"set_scope", session_set_scope},
