@@ -116,7 +116,7 @@ describe("a guarded node", function()
 
     it("and leaves a transaction open, without the statement's changes", function()
       assert(conn:script "CREATE TABLE t (p, doc)")
-      assert(conn:execute "BEGIN")
+      assert(conn:begin { on_error = "commit" })
       assert(conn:execute("INSERT INTO t (p) VALUES (?), (?)", { path(1), path(1001) }))
       refused(PATH, conn:execute "UPDATE t SET doc = json_set('{}', p, 1)")
       assert(conn:execute "COMMIT")

@@ -190,7 +190,7 @@ describe("after another connection has changed the schema", function()
 
   it("a wrong statement keeps its error, and takes no snapshot", function()
     assert(other:script(RESET))
-    assert(mine:execute "BEGIN")
+    assert(mine:begin { mode = "deferred", on_error = "commit" })
     assert.matches("has 2 columns", select(2, mine:execute "INSERT INTO t VALUES (1)").message)
     assert(other:execute "INSERT INTO t VALUES (1, 2)")
     assert(mine:script "INSERT INTO t VALUES (3, 4); COMMIT")
