@@ -225,6 +225,8 @@ end
 local function body_of(self, scope)
   return function(conn)
     self:begin()
+    -- An exit is allowed before the first write that succeeds.
+    if self.leave then conn:execute((self:statement(GOOD))) end
     run_steps(self, conn, scope)
     if self.leave then self.leave() end
     local exit

@@ -384,7 +384,7 @@ static void track_transaction(lua_State *L, struct dql_session *s,
 {
   if (s->transaction.state == DQL_TX_NONE) {
     s->transaction.writer = NULL;
-    s->transaction.has_writes = false;
+    s->transaction.has_writes &= s->transaction.has_level; /* it is lost */
   }
   if (flags & DQL_LOCKS) {
     s->transaction.writer = L;
