@@ -188,6 +188,7 @@ end
 
 local function run(self, args, context)
   if args.insert_into then return insert(self, args, context) end
+  classes.state_of(self.conn):use_sqlite_rules() -- any failure but those of `adapt_dump` ends it
   if args.sql then run_text(self, args.sql) else run_input(self) end
   if self.conn:in_transaction() then error(NO_COMMIT, 0) end
 end
