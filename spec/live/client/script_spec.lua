@@ -80,6 +80,7 @@ live.each("script", function(server)
       } do
         assert(conn:execute "DELETE FROM t")
         assert.is_nil((conn:script(sql)))
+        if not (sql:find "COMMIT" or sql:find "RELEASE") then assert(conn:rollback()) end
         assert_left(sql:match "COMMIT; BEGIN" and { 1 } or {})
       end
     end)

@@ -91,7 +91,7 @@ describe("a script that fails", function()
     } do
       local conn, server, err = failing(text)
       assert.equal(1811, err.code)
-      assert.is_false(conn:in_transaction())
+      assert.equal(not text:find "COMMIT", conn:in_transaction()) -- until the caller's ROLLBACK
       assert.is_false(server.in_transaction)
       assert.equal("EXEC_SQL ROLLBACK", table.remove(server:log()))
       for _, applied in ipairs(server.applied) do assert.equal("DELETE FROM t", applied) end

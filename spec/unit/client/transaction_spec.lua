@@ -209,7 +209,7 @@ describe("a transaction whose connection is lost", function()
         assert.equal(1, times, name)
         assert.is_false(conn:is_open(), name)
         assert.same({}, server.applied, name)
-        fails({ kind = "closed" }, conn:commit())
+        fails({ fatal = true }, conn:commit())
       end
     end)
   end
