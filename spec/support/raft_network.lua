@@ -9,6 +9,7 @@ local wire = require "dqlite.wire"
 
 local HOST, BACKLOG = "127.0.0.1", 128
 local WORD_BYTES, PREAMBLE_BYTES = 8, 16
+local APPEND_BYTES, ENTRY_HEADER_BYTES = 56, 16 -- the first is without entries
 local CONNECT = wire.messages.requests.CONNECT.number
 
 -- ---- messages ----
@@ -218,6 +219,17 @@ end
 function Network:set(from, to, mode)
   self.modes[from.id .. ">" .. to.id] = mode
   each_connection(self, from, to, function(connection) forward(self, connection) end)
+end
+
+--- Cuts an AppendEntries after so many entries. Like libdqlite 1.18.8, it keeps the commit index.
+function Network.shorten(message, count)
+  local bytes, headers, data = message.bytes, ENTRY_HEADER_BYTES * count, {}
+  for i = 1, #message.entries do
+    if i <= count then data[i] = message.entries[i].data else message.entries[i] = nil end
+  end
+  message.bytes = ("<c8i8c32i8"):pack(bytes:sub(1, 8), APPEND_BYTES - PREAMBLE_BYTES + headers,
+    bytes:sub(17, 48), count) .. bytes:sub(APPEND_BYTES + 1, APPEND_BYTES + headers)
+    .. table.concat(data)
 end
 
 --- Makes a node reconnect to another. The messages that are being held arrive only after `heal`,

@@ -54,7 +54,7 @@ function faults.isolate(rig)
 end
 
 function faults.link(rig)
-  rig:set_link(victim(rig), victim(rig), rig.random:pick { "hold", "cut", "lossy" })
+  rig:set_link(victim(rig), victim(rig), rig.random:pick { "hold", "cut", "lossy", "short" })
 end
 
 function faults.reorder(rig)
@@ -72,6 +72,16 @@ function faults.depose(rig)
   rig.workload:write(old)
   rig:pause(ELECTION_SECONDS, function() return rig:leader() ~= old end)
   rig:pause(0.1)
+end
+
+-- A deposed leader returns with stale entries, and its successor's messages end before these.
+function faults.shorten(rig)
+  local old = rig:leader()
+  faults.depose(rig)
+  for _ = 1, 2 do rig.workload:write(rig:leader()) end
+  rig:set_links(old, "short")
+  if rig.states[old] == "up" then old.proxy:accept() end
+  rig:pause(0.3)
 end
 
 -- ---- disks ----

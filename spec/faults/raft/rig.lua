@@ -120,11 +120,18 @@ end
 
 -- ---- links ----
 
---- Sets a link's mode: "hold", "cut", "lossy", or nil.
+--- Sets a link's mode: "hold", "cut", "lossy", "short", or nil.
 function Rig:set_link(from, to, mode)
   self.checker:note("%s>%s is set to %s", from.id, to.id, mode or "pass")
   local function is_delivered() return self.losses:chance(0.7) end
-  self.network:set(from, to, mode == "lossy" and is_delivered or mode)
+  local function shorten(message)
+    local count = #(message.entries or {})
+    if count > 0 and self.losses:chance(0.7) then
+      self.network.shorten(message, self.losses:upto(count) - 1)
+    end
+    return true
+  end
+  self.network:set(from, to, ({ lossy = is_delivered, short = shorten })[mode] or mode)
 end
 
 --- Sets all links of a node. Raft gives up on the messages for a node only if it cannot connect.

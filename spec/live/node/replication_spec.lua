@@ -120,6 +120,13 @@ describe("a follower", function()
     assert.equal(last + 1, acknowledged(append(1, last + 1))) -- Raft stops if that is committed
   end)
 
+  it("commits no stale entry beyond the end of a message", function()
+    start()
+    assert.equal(last + 1, acknowledged(append(last, last + 1, last + 2, 0, TERM - 1)))
+    assert.equal(last, acknowledged(append(last - 1, last, last + 1, last + 1)))
+    assert.equal(last + 1, acknowledged(append(last, last + 1))) -- Raft stops if that is committed
+  end)
+
   it("tells a candidate of an earlier term its own, unless that term is 0", function()
     if IS_LIBRAFT then return pending "libraft 0.15 keeps this fault" end
     start()

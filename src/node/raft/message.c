@@ -194,8 +194,12 @@ enum dqn_parse_result dqn_raft_parse(struct dqc_bytes input,
 enum { SIZE = 8, COMMIT_INDEX = 40, COUNT = 48, ENTRIES = 56 };
 enum { ENTRY_HEADER_BYTES = 16 };
 
-/* The commit index must not go beyond the entries that are left, since the
- * follower may have others there. */
+void dqn_raft_limit_commit(uint8_t *bytes, uint64_t last_index)
+{
+  if (dqc_load64(bytes + COMMIT_INDEX) > last_index)
+    dqc_store64(bytes + COMMIT_INDEX, last_index);
+}
+
 size_t dqn_raft_shorten(uint8_t *bytes, const struct dqn_raft_message *message,
                         uint64_t count)
 {
@@ -205,8 +209,7 @@ size_t dqn_raft_shorten(uint8_t *bytes, const struct dqn_raft_message *message,
       (size_t)(message->last.index - last_index) * ENTRY_HEADER_BYTES;
   dqc_store64(bytes + SIZE, size - PREAMBLE_BYTES);
   dqc_store64(bytes + COUNT, count);
-  if (dqc_load64(bytes + COMMIT_INDEX) > last_index)
-    dqc_store64(bytes + COMMIT_INDEX, last_index);
+  dqn_raft_limit_commit(bytes, last_index);
   return size;
 }
 

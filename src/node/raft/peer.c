@@ -278,6 +278,9 @@ static size_t feed_header(struct dqn_peer *peer)
                       : must_hold(peer);
   if (peer->is_held) return 0;
   skip_compacted_entries(peer, input->bytes);
+  /* Hazard: "commits entries beyond the end of a message" */
+  if (message->type == DQN_APPEND_ENTRIES)
+    dqn_raft_limit_commit(input->bytes, message->last.index);
   peer->payload_left = message->payload_size;
   DQN_FOR_EACH_COMPAT (compat, has_stale_leader) {
     if (message->type == DQN_REQUEST_VOTE &&
