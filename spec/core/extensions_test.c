@@ -39,6 +39,8 @@ static void questions(void)
   CHECK_EQ(DQC_ASK_DISK, spell("disk?"));
   CHECK_EQ(DQC_ASK_CLUSTER, spell("cluster?"));
   CHECK_EQ(DQC_ASK_MEMORY, spell("memory?"));
+  CHECK_EQ(DQC_ASK_COMMIT_TERM, spell("term?"));
+  CHECK_EQ(DQC_ASK_COMMIT_INDEX, spell("index?"));
   CHECK_EQ(DQC_AWAIT_COMMIT << DQC_AWAIT_TAG_SHIFT, 0x15E9F000000000);
   CHECK_EQ((uint64_t)DQC_AWAIT_MS_MASK << DQC_AWAIT_MS_SHIFT, 0x3FF000000);
   CHECK_EQ(DQC_AWAIT_COUNT_MASK, 0xFFFFFF);

@@ -211,6 +211,13 @@ local function each_connection(self, from, to, fn)
   end
 end
 
+--- Returns true if one node has a connection to another.
+function Network:is_connected(from, to)
+  local is_found = false
+  each_connection(self, from, to, function() is_found = true end)
+  return is_found
+end
+
 --- Sets what happens to the messages from one node to another.
 -- @tparam table from
 -- @tparam table to

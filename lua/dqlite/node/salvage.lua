@@ -81,7 +81,9 @@ local function survey_files(list)
   for _, segment in ipairs(closed) do survey_closed(survey, segment) end
   local last = closed[#closed]
   local is_ambiguous = dropped[1] and dropped[1].first == last.first
-  survey_open(survey, list.open, not last or last.last == survey.last_index and not is_ambiguous)
+  local is_continued = not last or last.last == survey.last_index and not is_ambiguous
+  survey_open(survey, list.open, is_continued and survey.last_index >= list.committed.closed_index)
+  survey.last_index = math.max(survey.last_index, list.committed.index)
   for _, file in ipairs(list.metadata) do
     local metadata = files.read_metadata(file)
     if metadata and generation.is_plausible(metadata.term, survey.term) then

@@ -1,12 +1,15 @@
 -- What dqlite.node does with the files that it finds at its start: it tidies what a crash leaves,
 -- and refuses damage. spec/faults/crash has real crashes.
 -- Tags: #quick
+local consistently = require "spec.support.consistently"
 local damage = require "spec.support.damage"
 local eventually = require "spec.support.eventually"
 local files = require "dqlite.node.files"
 local nodes = require "spec.support.nodes"
 local preload = require "spec.support.preload"
+local salvage = require "dqlite.node.salvage"
 local scratch = require "spec.support.scratch"
+local storage = require "dqlite.node_core".storage
 
 local ROWS = 25 -- the snapshot has about 20 of them
 local SNAPSHOTS = { threshold = 22, trailing = 100 }
@@ -38,6 +41,9 @@ local function make_template()
     return (files.list(node.dir).snapshots[1] or {}).has_data
   end)
   insert(node.address, 21, ROWS)
+  eventually("the last commit is recorded", function()
+    return files.committed(node.dir).index == consistently(node.dir, salvage.plan).index
+  end)
   template = copy_of(node.dir)
   node:stop()
 end
@@ -58,6 +64,13 @@ local function close_segments()
   return list[#list]
 end
 
+-- Replaces the last closed segment by an open one with as many entries, and returns the former.
+local function lose_closed_segment()
+  local last = close_segments()
+  sh("mv %s open-1; truncate -s 8M open-1", last.name)
+  return last
+end
+
 local function write_shorter_copy(segment)
   local batches = damage.batches(segment.path)
   scratch.write(dir .. "/" .. files.segment_name(segment.first, segment.last - 1),
@@ -69,7 +82,7 @@ local LEFTOVERS = {
   { "nothing special", ROWS, function() end },
   { "a write without its last sector", ROWS - 1, function()
     damage.overwrite(open.path, last_batch().stop - 4096, ("\0"):rep(4096))
-  end },
+  end, precedes_commit = true },
   { "a large write that ends early", ROWS, function()
     nodes.with_connection(nodes.start { dir = dir }.address, function(conn)
       assert(conn:execute "INSERT INTO t VALUES (randomblob(10e6))")
@@ -78,10 +91,10 @@ local LEFTOVERS = {
     local list = files.list(dir).closed
     while #scratch.read(list[#list].path) < 10e6 do os.remove(table.remove(list).path) end
     sh("mv %s open-1; truncate -s 9M open-1", list[#list].name)
-  end },
+  end, precedes_commit = true },
   { "a write without its first sector", ROWS - 1, function()
     damage.overwrite(open.path, last_batch().start, ("\0"):rep(512))
-  end },
+  end, precedes_commit = true },
   { "a first write without its first sector", ROWS, function()
     scratch.write(dir .. "/open-" .. open.counter + 1, ("\0"):rep(512) .. ("x"):rep(2 ^ 23))
   end },
@@ -97,6 +110,10 @@ local LEFTOVERS = {
   end },
   { "the old log beside a snapshot from the leader", 20, function()
     sh("rm %s %s", closed.name, open.name)
+  end, precedes_commit = true },
+  { "a record of commits that is empty", ROWS, function() sh(": >%s", files.COMMITTED) end },
+  { "half of a later record", ROWS, function()
+    damage.overwrite(dir .. "/" .. files.COMMITTED, 2 * 21, "1")
   end },
   { "a metadata file that was never written", ROWS, function()
     scratch.write(dir .. "/metadata2", ("\0"):rep(32))
@@ -123,6 +140,19 @@ local DAMAGE = {
   { "a closed segment that is too short", function() sh("truncate -s -8 %s", closed.name) end },
   { "an empty closed segment", function() sh(": >%s", closed.name) end },
   { "a missing closed segment", function() sh("rm %s", closed.name) end },
+  { "a missing open segment", function() sh("rm %s", open.name) end },
+  { "a committed write without its first sector", function()
+    damage.overwrite(open.path, last_batch().start, ("\0"):rep(512))
+  end },
+  { "the loss of what it wrote just before it stopped", function()
+    local node = nodes.start { dir = dir }
+    insert(node.address, 101, 101)
+    node:stop()
+    local list = files.list(dir).closed
+    sh("rm %s", list[#list].name)
+  end },
+  { "a missing closed segment before as many entries as it had", lose_closed_segment },
+  { "the loss of all segments and snapshots", function() sh "rm 0* open-* snapshot-*" end },
   { "a missing beginning", function() sh("rm 0* snapshot-*") end },
   { "a missing beginning before a configuration", function()
     assert(require "dqlite.node".recover { dir = dir, id = "1", address = "127.0.0.1:1",
@@ -162,6 +192,7 @@ describe("dqlite.node", function()
   for _, case in ipairs(LEFTOVERS) do
     it("starts after a crash that left " .. case[1], function()
       case[3]()
+      if case.precedes_commit then sh("rm %s", files.COMMITTED) end
       local node = nodes.start { dir = dir }
       assert.equal(case[2], count_rows(node))
       insert(node.address, 101, 102)
@@ -170,8 +201,39 @@ describe("dqlite.node", function()
   end
 
   it("starts after a crash in its first start", function()
-    sh "rm 0* open-* snapshot-*"
+    sh("rm 0* open-* snapshot-* %s", files.COMMITTED)
     assert.equal(42, nodes.answer(nodes.start { dir = dir }.address))
+  end)
+
+  it("starts without the end of its log if it may recover automatically", function()
+    if not require "dqlite.node".features.auto_recovery then return pending "needs 1.16" end
+    sh("rm %s", open.name)
+    nodes.start { dir = dir, auto_recovery = true }:stop()
+    assert.is_true(count_rows(nodes.start { dir = dir }) < ROWS)
+  end)
+
+  -- An earlier release, which knows no such record, has replaced the log.
+  for name, replace in pairs {
+    ["another cluster"] = function() assert(storage.write_cluster_id(dir)) end,
+    ["the time before a recovery"] = function()
+      local own = { id = "1", address = "127.0.0.1:1" }
+      assert(require "dqlite.node".recover { dir = dir, id = own.id, address = own.address,
+        members = { own } })
+    end,
+  } do
+    it("ignores a record of commits from " .. name, function()
+      sh("rm %s %s", open.name, files.COMMITTED)
+      replace()
+      sh("cp %s/%s .", template, files.COMMITTED)
+      assert.is_true(count_rows(nodes.start { dir = dir }) < ROWS)
+    end)
+  end
+
+  it("salvages no open segment whose indexes are unknown", function()
+    local last = lose_closed_segment()
+    local plan = salvage.plan(dir)
+    assert.equal(last.first - 1, plan.index)
+    assert.is_true(plan.last_index >= last.last)
   end)
 
   for _, case in ipairs(DAMAGE) do
@@ -203,7 +265,7 @@ describe("dqlite.node", function()
   end)
 
   it("knows that it has a log although the first sector of that is blank", function()
-    sh "rm 0* snapshot-*"
+    sh("rm 0* snapshot-* %s", files.COMMITTED)
     damage.overwrite(open.path, 0, ("\0"):rep(512))
     assert.is_true(files.has_log(dir))
   end)

@@ -5,9 +5,11 @@ local cluster = require "spec.support.cluster"
 local core = require "dqlite.core"
 local damage = require "spec.support.damage"
 local eventually = require "spec.support.eventually"
+local files = require "dqlite.node.files"
 local new_network = require "spec.support.raft_network"
 local node_core = require "dqlite.node_core"
 local raft_wire = require "spec.support.raft_wire"
+local subprocess = require "spec.support.subprocess"
 
 local OWN_TERM, TERM = 1, 50 -- of the real leader's entries, and of the forged messages
 local BARRIER, PRE_VOTE = 2, 2
@@ -164,15 +166,17 @@ describe("a follower with a snapshot", function()
 end)
 
 -- The other machines have been put back to old disk images.
-describe("a follower whose snapshot a leader contradicts", function()
-  local function assert_stops_after(bytes)
-    network:inject(leader, follower, bytes)
-    eventually("it has stopped", function() return not ask(follower.inner, "LEADER") end)
-    follower:stop()
-    assert.matches("conflicts with the leader's", select(2, follower.process:output()))
-    assert.same({}, responses)
-  end
+local function assert_stops_after(bytes)
+  network:inject(leader, follower, bytes)
+  eventually("it has stopped", function() return not ask(follower.inner, "LEADER") end)
+  follower:stop()
+  assert.matches("lacks writes that this node has", select(2, follower.process:output()))
+  assert.same({}, responses)
+  assert.falsy(damage.is_stored(follower.dir, "mark0"))
+  assert.error_matches(function() follower:restart() end, "damaged: the leader lacks writes")
+end
 
+describe("a follower whose snapshot a leader contradicts", function()
   it("stops if the leader's log ends earlier", function()
     start "installed"
     assert_stops_after(append(2, 4, 4))
@@ -186,5 +190,53 @@ describe("a follower whose snapshot a leader contradicts", function()
   it("stops if it ends later", function()
     start "installed"
     assert_stops_after(append(2, last + 1, base))
+  end)
+end)
+
+describe("a follower that has restarted", function()
+  before_each(function()
+    start()
+    network:heal()
+    eventually("all is recorded", function() return files.committed(follower.dir).index == last end)
+    network:set(leader, follower, "hold")
+    network:set(follower, leader, "hold")
+    follower:kill()
+    follower:restart()
+    eventually("the leader has a new connection", function()
+      return network:is_connected(leader, follower)
+    end)
+  end)
+
+  it("keeps its committed entries from a leader with a shorter log", function()
+    assert_stops_after(append(last - 1, last - 1, last - 1))
+  end)
+
+  it("keeps them from a leader with a longer log", function()
+    assert_stops_after(append(last - 2, last + 2, last))
+  end)
+
+  it("keeps them from an earlier snapshot", function()
+    local members = files.scan(files.list(leader.dir).closed[1], true)[1].configuration
+    assert_stops_after(raft_wire.words(raft_wire.INSTALL_SNAPSHOT, 48 + #members, TERM, last - 1,
+      TERM, 1, #members, members, 16, files.FORMAT, 0))
+  end)
+
+  it("only rejects a former leader that lacks them", function()
+    assert.equal(last, acknowledged(append(last, last, nil, 0, TERM + 1)))
+    assert.equal(last - 2, response_to(append(last - 2, last, last)).rejected_index)
+    assert.equal(last, acknowledged(append(last, last, nil, 0, TERM + 1)))
+  end)
+
+  it("can be recovered with them", function()
+    assert_stops_after(append(last - 1, last, last))
+    assert.same({ "", 0 }, { subprocess.run([[
+      local dir, id, address = ...
+      assert(require "dqlite.node".recover { dir = dir, id = id, address = address,
+        members = { { id = id, address = address } } })]], follower.dir, follower.id,
+      follower.address) })
+    follower:restart()
+    local conn = follower:connect { database = "d" }
+    assert.equal(3, conn:fetchval "PRAGMA user_version")
+    conn:close()
   end)
 end)

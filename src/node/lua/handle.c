@@ -16,6 +16,7 @@
 #include "node/sql/catalog.h"
 #include "node/sql/temp_files.h"
 #include "node/sql/totals.h"
+#include "node/storage/committed.h"
 
 /* Lets the node answer what it has received (server/drain.h). The loop does not
  * run while the process exits. */
@@ -59,6 +60,7 @@ int dqn_handle_halt(struct dqn_handle *handle)
   if (!dqn_has_failed(&handle->node)) drain(&handle->node);
   int code = stop_engine(handle);
   stop_threads(handle);
+  dqn_save_committed(&handle->node);
   return code;
 }
 

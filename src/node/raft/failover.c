@@ -167,18 +167,13 @@ static void follow(struct dqn_failover *failover, struct dqn_stream *stream,
   uv_timer_start(&failover->timer, on_silence, SILENCE_MS, 0);
 }
 
-static bool is_behind(struct dqn_log_position a, struct dqn_log_position b)
-{
-  return a.term == b.term ? a.index < b.index : a.term < b.term;
-}
-
 /* A candidate that lacks entries does not get this node's vote, but raises its
  * term. The TimeoutNow of this node's own campaign then needs the new term. */
 static void note_candidate(struct dqn_failover *failover,
                            const struct dqn_raft_message *request)
 {
   if (!request->is_transfer || request->term <= failover->term ||
-      !is_behind(request->last, failover->leader.last))
+      !dqn_is_behind(request->last, failover->leader.last))
     return;
   failover->term = request->term;
   if (failover->campaign)

@@ -15,6 +15,7 @@
 #include "core/extensions.h"
 #include "node/io/work.h"
 #include "node/raft/identity.h"
+#include "node/raft/rollback.h"
 
 #define SEARCH_INTERVAL_MS 5000
 
@@ -72,8 +73,10 @@ static void search(uv_work_t *work)
     dqn_copy_address(member, address);
     if (member->id != node->id &&
         (own.leader != node->id || member->role == DQN_SPARE) &&
-        dqn_query_status(node, address, &other))
+        dqn_query_status(node, address, &other)) {
       dqn_check_superseded(node, address, &other);
+      dqn_note_member_commit(node, address, &other);
+    }
   }
 }
 

@@ -191,8 +191,21 @@ enum dqn_parse_result dqn_raft_parse(struct dqc_bytes input,
 /* ---- encoding ---- */
 
 /* Offsets in an AppendEntries, including its preamble */
-enum { SIZE = 8, COMMIT_INDEX = 40, COUNT = 48, ENTRIES = 56 };
-enum { ENTRY_HEADER_BYTES = 16 };
+enum { SIZE = 8, PREVIOUS_TERM = 32, COMMIT_INDEX = 40, COUNT = 48 };
+enum { ENTRIES = 56, ENTRY_HEADER_BYTES = 16 };
+
+uint64_t dqn_raft_term_at(const uint8_t *bytes,
+                          const struct dqn_raft_message *message,
+                          uint64_t index)
+{
+  if (index == message->last.index) return message->last.term;
+  if (message->type != DQN_APPEND_ENTRIES || index > message->last.index ||
+      index < message->previous_index)
+    return 0;
+  size_t n = (size_t)(index - message->previous_index);
+  return dqc_load64(bytes + (n > 0 ? ENTRIES + (n - 1) * ENTRY_HEADER_BYTES
+                                   : PREVIOUS_TERM));
+}
 
 void dqn_raft_limit_commit(uint8_t *bytes, uint64_t last_index)
 {
@@ -265,8 +278,7 @@ void dqn_raft_replace_with_heartbeat(uint8_t *bytes,
   const uint64_t commit_index = 0, count = 0;
   struct dqn_log_position last = message->last;
   if (last.index >= base.index) {
-    size_t entry = (size_t)(base.index - message->previous_index - 1);
-    base.term = dqc_load64(bytes + ENTRIES + entry * ENTRY_HEADER_BYTES);
+    base.term = dqn_raft_term_at(bytes, message, base.index);
     last = base;
   } else if (last.term > base.term) {
     base.term = last.term;

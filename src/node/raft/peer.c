@@ -229,6 +229,18 @@ static void refuse_generation(const struct dqn_peer *peer)
   dqn_stream_abort(peer->stream);
 }
 
+static bool admit_entries(const struct dqn_peer *peer)
+{
+  DQN_FOR_EACH_COMPAT (compat, admit_entries) {
+    if (compat->admit_entries(peer->node, peer->stream->input.bytes,
+                              &peer->message))
+      continue;
+    dqn_stream_abort(peer->stream);
+    return false;
+  }
+  return true;
+}
+
 static enum dqn_parse_result parse_next(struct dqn_peer *peer)
 {
   const struct dqn_input *input = &peer->stream->input;
@@ -241,6 +253,7 @@ static enum dqn_parse_result parse_next(struct dqn_peer *peer)
       refuse_generation(peer);
       return DQN_INCOMPLETE;
     }
+    if (is_replication(message) && !admit_entries(peer)) return DQN_INCOMPLETE;
     peer->has_shown_term |= message->term > 0;
     if (admit(peer)) return result;
     dqn_stream_skip(peer->stream, message->header_size);

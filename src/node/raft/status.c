@@ -92,27 +92,39 @@ static bool read_word(int fd, uint8_t type, uint8_t *body, uint64_t *word)
   return true;
 }
 
+static uint64_t number_in(uint64_t answer)
+{
+  return answer & DQC_COMMIT_REPORTED ? answer - DQC_COMMIT_REPORTED : 0;
+}
+
+/* The commit may advance between two answers. An earlier term with a later
+ * index still lies before the true position, so the term comes first. */
 static bool query(dqn_dial *dial, void *data, const char *address,
                   struct dqn_node_status *status)
 {
-  uint8_t requests[DQC_WORD + 8 * REQUEST_BYTES] = {PROTOCOL_VERSION};
+  uint8_t requests[DQC_WORD + 10 * REQUEST_BYTES] = {PROTOCOL_VERSION};
   uint8_t *next = requests + DQC_WORD, *body = status->response;
   next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_HASH);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_ID);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_DISK);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_CLUSTER);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_MEMORY);
+  next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_COMMIT_TERM);
+  next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_COMMIT_INDEX);
   next = encode_request(next, DQC_REQUEST_CLIENT, 0);
   next = encode_request(next, DQC_REQUEST_LEADER, 0);
-  encode_request(next, DQC_REQUEST_CLUSTER, WITH_ROLES);
-  int fd = send_requests(dial, data, address, requests, sizeof requests);
-  uint64_t heartbeat = 0;
+  next = encode_request(next, DQC_REQUEST_CLUSTER, WITH_ROLES);
+  int fd =
+      send_requests(dial, data, address, requests, (size_t)(next - requests));
+  uint64_t heartbeat = 0, term = 0, index = 0;
   bool has_responded =
       fd >= 0 && read_word(fd, DQC_RESPONSE_WELCOME, body, &status->hash) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->id) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->disk) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->cluster) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->memory) &&
+      read_word(fd, DQC_RESPONSE_WELCOME, body, &term) &&
+      read_word(fd, DQC_RESPONSE_WELCOME, body, &index) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &heartbeat) &&
       read_word(fd, DQC_RESPONSE_SERVER, body, &status->leader) &&
       dqn_parse_members(read_response(fd, DQC_RESPONSE_SERVERS, body),
@@ -122,6 +134,8 @@ static bool query(dqn_dial *dial, void *data, const char *address,
   if (status->hash == heartbeat) status->hash = 0;
   if (status->id == heartbeat) status->id = 0;
   if (!dqn_is_identity(status->cluster)) status->cluster = 0;
+  status->committed.term = number_in(term);
+  status->committed.index = number_in(index);
   status->generation =
       heartbeat > DQC_HEARTBEAT_MS ? heartbeat - DQC_HEARTBEAT_MS : 0;
   return true;
