@@ -138,13 +138,18 @@ local function is_loopback(host)
   return text and (text == "::1" or text:find "^::ffff:127%.")
 end
 
+--- Returns true if other machines can connect to an address from `resolve`.
+function address.is_exposed(text)
+  local kind, host = core.parse_address(text)
+  return not (text == "@" or kind == "abstract" or is_loopback(host_to_bind(host)))
+end
+
 --- Refuses to listen without TLS where other machines can connect, unless the user has allowed it.
 -- @tparam string bind from `resolve`
 -- @tparam table opts the user's options, of which `tls` and `insecure` matter
 function address.check_exposure(bind, opts)
   if opts.tls or opts.insecure or os.getenv "DQLITE_INSECURE" == "1" then return true end
-  local kind, host = core.parse_address(bind)
-  if bind == "@" or kind == "abstract" or is_loopback(host) then return true end
+  if not address.is_exposed(bind) then return true end
   return refused(EXPOSED:format(bind))
 end
 

@@ -10,6 +10,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "core/extensions.h"
 #include "core/le.h"
 #include "node/lua/module.h"
 #include "node/lua/values.h"
@@ -34,7 +35,8 @@ struct response {
 
 struct connection {
   struct dqn_watcher socket; /* its fd is -1 if the slot is free */
-  const struct response *responses;
+  struct server *server;
+  bool is_first_request;
   enum { READING_VERSION, READING_HEADER, READING_BODY } state;
   uint8_t type; /* of the current request */
   uint32_t words_left; /* of its body */
@@ -50,6 +52,7 @@ struct server {
   struct response responses[REQUEST_TYPES];
   struct connection connections[MAX_CONNECTIONS];
   unsigned accepted; /* the number of connections so far */
+  int was_dialed; /* a flag: a node has taken this address for a member's */
 };
 
 /* ---- the server's thread ---- */
@@ -58,7 +61,7 @@ struct server {
  * 0. */
 static int respond(const struct connection *conn)
 {
-  const struct response *response = &conn->responses[conn->type];
+  const struct response *response = &conn->server->responses[conn->type];
   ssize_t sent =
       send(conn->socket.fd, response->bytes, response->length, MSG_NOSIGNAL);
   return sent > 0 && (size_t)sent == response->length ? 0 : -1;
@@ -69,6 +72,7 @@ static int handle_word(struct connection *conn)
 {
   if (conn->state == READING_VERSION) {
     conn->state = READING_HEADER;
+    conn->is_first_request = true;
     return dqc_load64(conn->word) == PROTOCOL_VERSION ? 0 : -1;
   }
   if (conn->state == READING_HEADER) {
@@ -79,6 +83,9 @@ static int handle_word(struct connection *conn)
   }
   DQN_ASSERT(conn->state == READING_BODY && conn->words_left > 0);
   if (--conn->words_left > 0) return 0;
+  if (conn->is_first_request && dqc_load64(conn->word) == DQC_ASK_HASH)
+    dqn_set_flag(&conn->server->was_dialed, true); /* see raft/status.h */
+  conn->is_first_request = false;
   conn->state = READING_HEADER;
   return respond(conn);
 }
@@ -166,6 +173,13 @@ static int server_stop(lua_State *L)
   return 0;
 }
 
+static int server_was_dialed(lua_State *L)
+{
+  const struct server *server = dql_checkclass(L, 1, SERVER_TYPE);
+  lua_pushboolean(L, dqn_is_set(&server->was_dialed));
+  return 1;
+}
+
 static struct server *new_server(lua_State *L)
 {
   struct server *server = dql_newuserdata(L, sizeof *server, 1);
@@ -175,7 +189,7 @@ static struct server *new_server(lua_State *L)
   server->listener = -1;
   for (int i = 0; i < MAX_CONNECTIONS; i++) {
     struct connection *conn = &server->connections[i];
-    conn->responses = server->responses;
+    conn->server = server;
     conn->socket = (struct dqn_watcher){.fd = -1,
                                         .on_ready = on_readable,
                                         .on_timeout = close_connection,
@@ -252,7 +266,8 @@ static int core_bootstrap_server(lua_State *L)
 }
 
 static const luaL_Reg metamethods[] = {{"__gc", server_stop}, {NULL, NULL}};
-static const luaL_Reg methods[] = {{"stop", server_stop}, {NULL, NULL}};
+static const luaL_Reg methods[] = {
+    {"stop", server_stop}, {"was_dialed", server_was_dialed}, {NULL, NULL}};
 static const luaL_Reg functions[] = {
     {"bootstrap_server", core_bootstrap_server}, {NULL, NULL}};
 

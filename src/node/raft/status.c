@@ -100,10 +100,11 @@ static uint64_t number_in(uint64_t answer)
 /* The commit may advance between two answers. An earlier term with a later
  * index still lies before the true position, so the term comes first. */
 static bool query(dqn_dial *dial, void *data, const char *address,
-                  struct dqn_node_status *status)
+                  bool is_listed, struct dqn_node_status *status)
 {
-  uint8_t requests[DQC_WORD + 10 * REQUEST_BYTES] = {PROTOCOL_VERSION};
+  uint8_t requests[DQC_WORD + 11 * REQUEST_BYTES] = {PROTOCOL_VERSION};
   uint8_t *next = requests + DQC_WORD, *body = status->response;
+  if (!is_listed) next = encode_request(next, DQC_REQUEST_CLIENT, 0);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_HASH);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_ID);
   next = encode_request(next, DQC_REQUEST_CLIENT, DQC_ASK_DISK);
@@ -118,7 +119,9 @@ static bool query(dqn_dial *dial, void *data, const char *address,
       send_requests(dial, data, address, requests, (size_t)(next - requests));
   uint64_t heartbeat = 0, term = 0, index = 0;
   bool has_responded =
-      fd >= 0 && read_word(fd, DQC_RESPONSE_WELCOME, body, &status->hash) &&
+      fd >= 0 &&
+      (is_listed || read_word(fd, DQC_RESPONSE_WELCOME, body, &heartbeat)) &&
+      read_word(fd, DQC_RESPONSE_WELCOME, body, &status->hash) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->id) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->disk) &&
       read_word(fd, DQC_RESPONSE_WELCOME, body, &status->cluster) &&
@@ -144,13 +147,19 @@ static bool query(dqn_dial *dial, void *data, const char *address,
 bool dqn_query_status(const struct dqn_node *node, const char *address,
                       struct dqn_node_status *status)
 {
-  return query(node->dial, node->dial_data, address, status);
+  return query(node->dial, node->dial_data, address, true, status);
+}
+
+bool dqn_query_unlisted(const struct dqn_node *node, const char *address,
+                        struct dqn_node_status *status)
+{
+  return query(node->dial, node->dial_data, address, false, status);
 }
 
 bool dqn_query_own_status(const struct dqn_node *node,
                           struct dqn_node_status *status)
 {
-  return query(dqn_dial_plain, NULL, node->local_address, status);
+  return query(dqn_dial_plain, NULL, node->local_address, true, status);
 }
 
 bool dqn_may_be_member(const struct dqn_node *node, uint64_t id,
