@@ -1,9 +1,10 @@
--- What the last release has stored opens whole in this tree. EARLIER is the path of its built
+-- What an earlier release has stored opens whole in this tree. EARLIER is the path of its built
 -- checkout, whose client, node and command write the data. EARLIER_LIBDQLITE and OWN_LIBDQLITE say
 -- which library each side must be using: "system" or "private". run.sh runs this file with busted.
 local authority = require "spec.support.authority"
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
+local leashed = require "spec.support.leashed"
 local patient = require "spec.support.patient"
 local samples = require "spec.faults.upgrade.samples"
 local scratch = require "spec.support.scratch"
@@ -13,6 +14,9 @@ local watchdog = require "spec.support.watchdog"
 
 local EARLIER = assert(os.getenv "EARLIER", "EARLIER must name a checkout of the last release")
 local OWN = nil -- in place of a checkout
+
+local IS_3_6_1 = subprocess.succeed(subprocess.luadqlite(EARLIER, "--version")):find " 3%.6%.1"
+local HAS_ARCHIVES = not IS_3_6_1
 
 -- ---- nodes and commands ----
 
@@ -52,7 +56,7 @@ end
 -- ---- databases ----
 
 describe("the data of the last release", function()
-  local cluster, node, place, sets, members, written_from, written_until
+  local cluster, node, place, sets, archive, members, written_from, written_until
 
   local function fresh_copy(dir)
     local copy = place:fresh "copy"
@@ -92,6 +96,21 @@ describe("the data of the last release", function()
     return #node:events "snapshot"
   end
 
+  -- Calls a function while an archiver runs, and kills that once it has a later change.
+  local function while_archiving(checkout, dir, fn)
+    local archiver = leashed.start(subprocess.luadqlite(checkout, "archive", "--every", "0.1",
+      "--dir", node.dir, dir), place:fresh "log")
+    eventually("it is archiving", function() return archiver:output():find "archiving" end)
+    fn()
+    local mark = place:fresh "mark":match "[^/]*$"
+    run(checkout, node, "sql", mark, "CREATE TABLE t (v)")
+    eventually("the change is archived", function()
+      return pcall(run, checkout, node, "restore", "--at", "latest", "--output",
+        place:fresh "file", mark, dir)
+    end)
+    archiver:kill()
+  end
+
   -- The node has no peer from which it could get what it fails to read. Only the newer of the two
   -- backup sets has the second batch.
   setup(function()
@@ -104,7 +123,12 @@ describe("the data of the last release", function()
     run(EARLIER, node, "migrate", "from files", migration_files())
     local snapshots = force_snapshot()
     back_up(EARLIER, node, sets, "2")
-    write_batch(2)
+    if HAS_ARCHIVES then
+      archive = place:fresh "archive"
+      while_archiving(EARLIER, archive, function() write_batch(2) end)
+    else
+      write_batch(2)
+    end
     back_up(EARLIER, node, sets, "2")
     members = list_members()
     run(EARLIER, node, "sql", "late", "CREATE TABLE last_write AS SELECT 'acknowledged' AS state")
@@ -202,7 +226,7 @@ describe("the data of the last release", function()
 
     it("applies only the new migration of a list", function()
       assert.equal(4, dqlite.migrate(open "from list", samples.migration_list()))
-      assert.equal("migration 4", -- so the last release's program still starts
+      assert.equal(IS_3_6_1 and "migration 4" or "4_fourth", -- so the earlier program still starts
         pool:fetchval "SELECT name FROM dqlite_migrations WHERE version = '4'")
       assert_refused("was applied as", migrate_list, 4, { name = "renamed", function() end })
       assert.equal(5, migrate_list(5, NEW))
@@ -254,7 +278,47 @@ describe("the data of the last release", function()
     end)
 
     it_has_everything(function() return node end)
+
+    if HAS_ARCHIVES then
+      it("continues the earlier archive", function()
+        local dir = fresh_copy(archive)
+        while_archiving(OWN, dir, function()
+          run(OWN, node, "sql", "late", "UPDATE last_write SET state = 'archived'")
+        end)
+        run(OWN, node, "archive", "--list", "--verify", dir)
+        run(OWN, node, "restore", "--at", "latest", "--as", "restored", "late", dir)
+        assert_contains(run(OWN, node, "sql", "restored", "SELECT * FROM last_write"), "archived")
+      end)
+    end
+
+    if os.getenv "EARLIER_LIBDQLITE" == os.getenv "OWN_LIBDQLITE" then
+      it("needs no repair after the earlier release has run again", function()
+        for _, checkout in ipairs { EARLIER, false } do
+          node:crash()
+          start(node, checkout or OWN)
+          run(checkout, node, "sql", "late", "INSERT INTO last_write VALUES ('again')")
+        end
+        assert_contains(run(OWN, node, "sql", "late", "SELECT count(*) FROM last_write"), "3")
+      end)
+    end
   end)
+
+  if HAS_ARCHIVES then
+    describe("in an archive", function()
+      local rebuilt
+
+      setup(function()
+        rebuilt = services.plan(1)
+        start(rebuilt[1], OWN)
+        run(OWN, rebuilt[1], "archive", "--list", "--verify", archive)
+        run(OWN, rebuilt[1], "restore", "--all", "--at", "latest", archive)
+      end)
+
+      teardown(function() rebuilt:stop() end)
+
+      it_has_everything(function() return rebuilt[1] end)
+    end)
+  end
 
   describe("in a backup set", function()
     local rebuilt

@@ -1,4 +1,4 @@
--- write_samples.lua ADDRESS BATCH: stores batch 1 or 2 of samples.lua. The last release runs this.
+-- write_samples.lua ADDRESS BATCH: an earlier release stores batch 1 or 2 of samples.lua.
 local dqlite = require "dqlite"
 local patient = require "spec.support.patient"
 local samples = require "spec.faults.upgrade.samples"
@@ -36,10 +36,10 @@ local function write_requests(shop)
   for name, value in pairs(samples.VALUES) do shop:once(name, function() return value end) end
 end
 
--- The last function is applied without the name that stored_data.lua gives it.
+-- 3.6.1 applies the last function without the name that stored_data.lua gives it.
 local function migrate(pool)
   local list = samples.migration_list()
-  list[#list] = list[#list][1]
+  if dqlite._VERSION == "3.6.1" then list[#list] = list[#list][1] end
   dqlite.migrate(pool, list)
 end
 
