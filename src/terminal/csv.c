@@ -14,9 +14,12 @@
 enum mode {
   TEXT = 't', /* everything */
   UNTYPED = 'u', /* all but what our export writes for a number or a BLOB */
+  WORDS = 'w', /* all but such a BLOB, and what SQLite may take for a number */
   INTEGERS = 'i', /* integers */
-  NUMBERS = 'n', /* also fractions with a point */
-  DATES = 'd', /* integers, and dates that SQLite understands */
+  NUMBERS = 'n', /* also fractions with a point, if a double keeps them */
+  SHORT_INTEGERS = 's', /* integers that a double keeps */
+  REALS = 'r', /* also fractions with a point */
+  DATES = 'd', /* most integers, and dates that SQLite understands */
   BLOBS = 'b' /* nothing */
 };
 
@@ -35,23 +38,31 @@ static void push_text(lua_State *L, const struct dql_csv_field *field)
   luaL_pushresult(&text);
 }
 
+static bool takes(char mode, enum dql_csv_number form, ptrdiff_t len)
+{
+  if (form == DQL_CSV_FRACTION) return mode == NUMBERS || mode == REALS;
+  if (form == DQL_CSV_LONG_FRACTION) return mode == REALS;
+  if (form == DQL_CSV_OTHER) return false;
+  if (mode == DATES) return len < 4 || (len > 8 && len != 14); /* 20260131 */
+  return form == DQL_CSV_INTEGER || mode == INTEGERS || mode == NUMBERS;
+}
+
 /* Pushes a number if the mode takes this one. The command never sets
  * LC_NUMERIC, and a field is followed by a byte that ends a number. */
 static bool push_number(lua_State *L, const struct dql_csv_field *field,
                         char mode)
 {
   enum dql_csv_number form = dql_csv_number(field->start, field->end);
-  if (form == DQL_CSV_FRACTION && mode == NUMBERS) {
+  if (!takes(mode, form, field->end - field->start)) return false;
+  if (form == DQL_CSV_FRACTION || form == DQL_CSV_LONG_FRACTION) {
     lua_pushnumber(L, strtod(field->start, NULL));
-  } else if (form == DQL_CSV_INTEGER || form == DQL_CSV_LONG_INTEGER) {
+  } else {
 #if DQL_INTEGERS
     lua_pushinteger(L, strtoll(field->start, NULL, 10));
 #else
     if (form == DQL_CSV_LONG_INTEGER) push_text(L, field); /* for SQLite */
     if (form == DQL_CSV_INTEGER) lua_pushnumber(L, strtod(field->start, NULL));
 #endif
-  } else {
-    return false;
   }
   return true;
 }
@@ -64,9 +75,13 @@ static bool push_field(lua_State *L, const struct dql_csv_field *field,
     lua_pushlightuserdata(L, NULL); /* dqlite.null */
     return true;
   }
-  bool has_numbers = mode == INTEGERS || mode == NUMBERS || mode == DATES;
-  if (has_numbers && push_number(L, field, mode)) return true;
+  bool is_text =
+      mode == TEXT || mode == UNTYPED || mode == WORDS || mode == BLOBS;
+  if (!is_text && push_number(L, field, mode)) return true;
   push_text(L, field);
+  if (mode == WORDS)
+    return *field->start != 'x' &&
+           !dql_csv_may_be_number(field->start, field->end);
   if (mode == UNTYPED)
     return field->is_quoted || !strchr("-0123456789x", *field->start);
   return mode == TEXT ||

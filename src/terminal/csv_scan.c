@@ -73,6 +73,12 @@ bool dql_csv_is_blank(const char *at, const char *end)
   return at == end;
 }
 
+bool dql_csv_may_be_number(const char *at, const char *end)
+{
+  while (at < end && strchr("0123456789+-.eE \t\n\v\f\r", *at)) at++;
+  return at == end;
+}
+
 enum dql_csv_number dql_csv_number(const char *at, const char *end)
 {
   struct cursor c = {at, end};
@@ -82,10 +88,12 @@ enum dql_csv_number dql_csv_number(const char *at, const char *end)
   if (digits == 19 && memcmp(c.at - 19, "9223372036854775807", 19) > 0)
     return DQL_CSV_OTHER;
   if (c.at == end) return digits > 15 ? DQL_CSV_LONG_INTEGER : DQL_CSV_INTEGER;
-  if (digits > 15 || !take(&c, '.') || !take_digits(&c)) return DQL_CSV_OTHER;
+  ptrdiff_t decimals = take(&c, '.') ? take_digits(&c) : 0;
+  if (digits > 15 || decimals == 0) return DQL_CSV_OTHER;
+  if (c.at == end && digits + decimals <= 15) return DQL_CSV_FRACTION;
   if (take(&c, 'e') && !(take(&c, '-') && take_digits(&c)))
     return DQL_CSV_OTHER;
-  return c.at == end ? DQL_CSV_FRACTION : DQL_CSV_OTHER;
+  return c.at == end ? DQL_CSV_LONG_FRACTION : DQL_CSV_OTHER;
 }
 
 /* The forms are those of https://sqlite.org/lang_datefunc.html. SQLite also

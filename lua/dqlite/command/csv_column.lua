@@ -23,16 +23,18 @@ local tonumber, type, null = tonumber, type, core.null
 ---@field is_required boolean NOT NULL
 ---@field is_rowid boolean the INTEGER PRIMARY KEY
 ---@field is_generated boolean
+---@field is_strict boolean its table is STRICT
 
 ---@class dqlite.command.CSVColumn
 ---@field info dqlite.command.ColumnInfo
 ---@field options dqlite.command.CSVOptions
 ---@field kind "text"|"number"|"date"|"boolean"|"blob"|"other"
----@field is_real boolean SQLite stores its integers as floats
+---@field affinity "integer"|"real"|"numeric"|"none" what SQLite makes of a number in a text
 ---@field has_commas boolean the file is comma-separated
 ---@field convention? string "dmy", "mdy", "point" or "comma", once it is settled
 ---@field settled_by? integer the line that did so, unless it was an option
 ---@field assumed? string a value such as 1.200, if it has settled the decimal sign
+---@field currency? string the first such sign
 ---@field mode string what the reader converts by itself: see src/terminal/csv.c
 local Column = {}
 Column.__index = Column
@@ -62,10 +64,22 @@ local function kind_of(declared)
   return "other"
 end
 
+-- See https://sqlite.org/datatype3.html, section 3.1.
+---@param declared string in capitals
+---@param is_strict boolean
+---@return string
+local function affinity_of(declared, is_strict)
+  if declared:find "INT" then return "integer" end
+  if kind_of(declared) == "text" or declared:find "BLOB" or declared == "" then return "none" end
+  if declared:find "REAL" or declared:find "FLOA" or declared:find "DOUB" then return "real" end
+  return is_strict and "none" or "numeric" -- only ANY is left in a STRICT table
+end
+
 -- ---- errors ----
 
 local MAX_SHOWN_BYTES = 100
 local VERBATIM = "Correct it, or use --verbatim to store values as they are written"
+local ROUND = "Round it, or use a TEXT column"
 
 ---@param self dqlite.command.CSVColumn
 ---@param text string
@@ -74,7 +88,7 @@ local VERBATIM = "Correct it, or use --verbatim to store values as they are writ
 local function refuse(self, text, problem, advice)
   if #text > MAX_SHOWN_BYTES then text = text:sub(1, MAX_SHOWN_BYTES) .. "..." end
   error(("column %s: '%s' %s. %s"):format(errors.visible(self.info.name), errors.visible(text),
-    problem, advice or VERBATIM), 0)
+    problem, advice or self.info.is_strict and "Correct it" or VERBATIM), 0)
 end
 
 ---@param self dqlite.command.CSVColumn
@@ -90,6 +104,14 @@ local CHOICES = {
   date = { "dmy", "mdy", option = "--dates", read = csv_text.date },
 }
 
+---@param self dqlite.command.CSVColumn
+---@param convention string?
+local function settle(self, convention)
+  self.convention = convention
+  if convention ~= "point" or self.info.is_rowid then return end
+  self.mode = self.affinity == "real" and "r" or "n"
+end
+
 -- Returns the meaning that fits the column's convention, or nil while that is open. A text with
 -- only one of the two meanings settles it.
 ---@param self dqlite.command.CSVColumn
@@ -102,8 +124,8 @@ local function choose(self, text, line, meanings)
   if first == second then return first end
   if not self.convention then
     if first and second then return nil end
-    self.convention, self.settled_by = choice[first and 1 or 2], line
-    if self.convention == "point" and not self.info.is_rowid then self.mode = "n" end
+    settle(self, choice[first and 1 or 2])
+    self.settled_by = line
   end
   local meaning = meanings[self.convention == choice[1] and 1 or 2]
   if meaning then return meaning end
@@ -132,9 +154,13 @@ local convert = {}
 ---@param simple string
 ---@param line integer
 function convert.number(self, text, simple, line)
-  local with_point, with_comma = csv_text.number(simple)
+  local with_point, with_comma, currency = csv_text.number(simple)
   if not (with_point or with_comma) then refuse(self, text, "is not a number") end
-  local is_plain = with_comma and simple:find "^[+-]?%d+%.%d+$"
+  self.currency = self.currency or currency
+  if currency and currency ~= self.currency then
+    refuse(self, text, "is not in " .. self.currency .. ", as earlier values are")
+  end
+  local is_plain = with_comma and self.affinity ~= "integer" and simple:find "^[+-]?%d+%.%d+$"
   if is_plain and self.has_commas and not self.options.decimal then
     with_comma = nil
     if self.convention ~= "point" then self.assumed = simple end
@@ -142,11 +168,20 @@ function convert.number(self, text, simple, line)
   local number = choose(self, text, line, { with_point, with_comma })
   if not number then return nil end
   if self.info.is_rowid and tonumber(number) % 1 ~= 0 then refuse_key(self, text) end
-  if number:find "%." then return real_of(number) end
-  return csv_text.integer(number) or self.is_real and real_of(number .. ".0")
-    or refuse(self, text, "does not fit into 64 bits, and would lose digits",
-      "Use a TEXT column, or --verbatim to round it")
+  local is_real = self.affinity == "real"
+  if not number:find "%." then
+    if not is_real or #number <= 15 then
+      return csv_text.integer(number)
+        or refuse(self, text, "does not fit into 64 bits, and would lose digits", ROUND)
+    end
+    number = number .. ".0"
+  end
+  return csv_text.fits_double(number, is_real) and real_of(number)
+    or refuse(self, text, "would lose digits as a floating-point number", ROUND)
 end
+
+-- The lengths of a spreadsheet's 9500 and 46053, and of 20260131 and 20260131093000.
+local DAY_DIGITS = { [4] = true, [5] = true, [8] = true, [14] = true }
 
 ---@param self dqlite.command.CSVColumn
 ---@param text string
@@ -156,6 +191,10 @@ function convert.date(self, text, simple, line)
   if terminal.is_date(simple) or simple:lower() == "now" then return simple end
   local day_first, month_first = csv_text.date(simple)
   if day_first or month_first then return choose(self, text, line, { day_first, month_first }) end
+  if DAY_DIGITS[#(simple:match "^%+?(%d+)%.?%d*$" or "")] then
+    refuse(self, text, "may be a spreadsheet's day number, or a date without separators",
+      "Write it as YYYY-MM-DD, or use --verbatim to store the number")
+  end
   local has_short_year = simple:find "^%d%d?[-/. ]%w+[-/. ]%d%d%f[%D]"
   return not simple:find "%.000$" and csv_text.integer(simple)
     or refuse(self, text, has_short_year and "needs a year of four digits" or "is not a date")
@@ -204,6 +243,17 @@ local function convert_exported(self, text, is_quoted)
   return blob_of(text:match "^x'(%x*)'$") or self.kind == "text" and text or values.parse(text)
 end
 
+-- SQLite makes a number of a text in any type that it does not know, such as UUID or STRING.
+---@param self dqlite.command.CSVColumn
+---@param text string
+local function convert_affinity(self, text)
+  local value = values.parse(text)
+  local is_kept = text == "0" or text:find "^-?[1-9]%d*$" or tonumber(text) % 1 > 0
+  if value ~= text and is_kept then return value end
+  refuse(self, text, "would be changed, because SQLite stores it as a number in a column of type "
+    .. errors.visible(self.info.type), "Use a TEXT column, or --verbatim to accept that")
+end
+
 -- Unguarded nodes crash on other values in these types (docs/existing-clusters.md).
 local FRAGILE = { BOOLEAN = true, DATE = true, DATETIME = true, TIMESTAMP = true }
 
@@ -234,8 +284,18 @@ function Column:convert(text, is_quoted, line)
     return convert[kind](self, text, simple, line)
   elseif kind == "blob" and text:find "^ *\\\\?[xN]" then -- COPY may double the backslash
     return blob_of(text:match "^ *\\\\?x(%x*) *$") or refuse(self, text, "is not a BLOB")
+  elseif self.affinity ~= "none" and tonumber(text) and not text:find "[^%d%seE.+-]" then
+    return convert_affinity(self, text)
   end
   return convert_exported(self, text, is_quoted)
+end
+
+--- Raises if a point was assumed to be decimal, although another column has decimal commas.
+---@param other dqlite.command.CSVColumn
+function Column:check_sign(other)
+  if not (self.assumed and other.convention == "comma") then return end
+  refuse(self, self.assumed, ("and column %s have different decimal signs"):format(
+    errors.visible(other.info.name)), "If its point separates thousands, use --decimal comma")
 end
 
 --- Converts a field that had two meanings, at the end of its batch. Raises if it still has.
@@ -246,7 +306,8 @@ function Column:resolve(text, line)
   local value = self:convert(text, false, line)
   if value then return value end
   local choice = CHOICES[self.kind]
-  local meanings = { choice.read(csv_text.simplify(text)) }
+  local first, second = choice.read(csv_text.simplify(text))
+  local meanings = { first, second }
   for i, each in ipairs(meanings) do
     meanings[i] = self.kind == "number" and values.text(tonumber(each)) or each
   end
@@ -255,7 +316,7 @@ function Column:resolve(text, line)
 end
 
 local MODES = { text = "t", number = "i", date = "d", boolean = "i", blob = "b", other = "u" }
-local VERBATIM_MODES = { text = "u", number = "n", blob = "u" }
+local VERBATIM_MODES = { text = "u", number = "r", blob = "u" }
 
 ---@param info dqlite.command.ColumnInfo
 ---@param options dqlite.command.CSVOptions
@@ -264,16 +325,17 @@ local VERBATIM_MODES = { text = "u", number = "n", blob = "u" }
 return function(info, options, separator)
   local declared = info.type:upper()
   local kind = kind_of(declared)
-  local convention = kind == "number" and options.decimal or kind == "date" and options.dates or nil
-  return setmetatable({
+  local self = setmetatable({
     info = info,
     options = options,
     kind = kind,
-    is_real = not declared:find "INT"
-      and (declared:find "REAL" or declared:find "FLOA" or declared:find "DOUB") ~= nil,
+    affinity = affinity_of(declared, info.is_strict),
     has_commas = separator == ",",
-    convention = convention,
-    mode = options.verbatim and VERBATIM_MODES[kind]
-      or convention == "point" and not info.is_rowid and "n" or MODES[kind],
+    mode = options.verbatim and VERBATIM_MODES[kind] or MODES[kind],
   }, Column)
+  if options.verbatim then return self end
+  if kind == "number" and self.affinity == "real" then self.mode = "s" end
+  if (kind == "text" or kind == "other") and self.affinity ~= "none" then self.mode = "w" end
+  settle(self, kind == "number" and options.decimal or kind == "date" and options.dates or nil)
+  return self
 end

@@ -9,7 +9,7 @@ local terminal = require "dqlite.util.native".load "dqlite.terminal_core"
 local error, ipairs, null = error, ipairs, core.null
 
 local MAX_LINES = 10 -- the header is among this many lines, not counting empty ones
-local SEPARATORS = { ",", ";", "\t" }
+local SEPARATORS = { ",", ";", "\t", "|" }
 
 ---@class dqlite.command.CSVHeader
 ---@field line dqlite.command.CSVLine
@@ -75,10 +75,10 @@ end
 ---@return dqlite.command.CSVHeader?
 local function search(reader, find, options)
   -- Only in a single column can both separators fit, and a decimal comma then needs no quotes.
-  local separators = options.decimal == "comma" and { ";", ",", "\t" } or SEPARATORS
+  local separators = options.decimal == "comma" and { ";", ",", "\t", "|" } or SEPARATORS
   local titles, closest = 0, nil
   for line in reader:first_lines() do
-    if options.verbatim or line.text:find '[^%s,;"]' then
+    if options.verbatim or line.text:find '[^%s,;|"]' then
       local header = examine(reader, line, separators, find)
       header.titles, titles = titles, titles + 1
       if options.verbatim or header.known > 1 and not header.unknown then return header end
@@ -101,8 +101,8 @@ local function check(header, table_name, is_verbatim)
   if header.unknown then
     local hint = header.known > 0 and ""
       or is_verbatim and ". With --verbatim, the header must be the first line"
-      or (". One of the first %d lines must name the columns, separated by commas, semicolons or"
-        .. " tabs"):format(MAX_LINES)
+      or (". One of the first %d lines must name the columns, separated by commas, semicolons,"
+        .. " tabs or |"):format(MAX_LINES)
     error(("table %s has no column '%s', which is listed in the header%s"):format(
       errors.visible(table_name), errors.visible(header.unknown), hint), 0)
   end

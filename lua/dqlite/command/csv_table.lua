@@ -13,6 +13,7 @@ local setmetatable, quote_name = setmetatable, dqlite.quote_name
 ---@field conn dqlite.Connection
 ---@field name string
 ---@field keys_are_off? boolean the last batch has turned off the foreign keys of `conn`
+---@field is_view boolean
 ---@field columns dqlite.command.ColumnInfo[]
 local Table = {}
 Table.__index = Table
@@ -120,13 +121,14 @@ local SIDE_EFFECTS_SQL = "SELECT count(*) FROM sqlite_schema WHERE tbl_name = ? 
 ---@param names string[]
 ---@param rows any[][]
 ---@param violation dqlite.Error
+---@return table? result that of executemany
 ---@return dqlite.Error?
 local function insert_then_check(self, text, names, rows, violation)
   local conn = self.conn
   self.keys_are_off = assert(conn:fetchval(SIDE_EFFECTS_SQL, { self.name })) == 0
     and not has_orphans(self)
   if self.keys_are_off then assert(conn:execute "PRAGMA foreign_keys = OFF") end
-  local _, err = conn:transaction(function()
+  return conn:transaction(function()
     assert(conn:execute "PRAGMA defer_foreign_keys = ON")
     local done, failed = conn:executemany(text, rows)
     if not done or not has_orphans(self) then return done, failed end
@@ -134,12 +136,12 @@ local function insert_then_check(self, text, names, rows, violation)
     if self.keys_are_off or failed.index then return nil, failed end
     return done -- COMMIT decides
   end)
-  return err
 end
 
 --- Inserts rows in one transaction. A row may refer to a later one.
 ---@param names string[] of the columns
 ---@param rows any[][]
+---@return integer? count without the rows that a conflict clause or a trigger has ignored
 ---@return dqlite.Error? err with `index` if a particular row is at fault
 function Table:insert(names, rows)
   if self.keys_are_off then assert(self.conn:execute "PRAGMA foreign_keys = ON") end
@@ -148,10 +150,16 @@ function Table:insert(names, rows)
   for i, name in ipairs(names) do quoted[i] = quote_name(name) end
   local text = ("INSERT INTO %s (%s) VALUES (%s)"):format(quote_name(self.name),
     table.concat(quoted, ", "), ("?, "):rep(#names):sub(1, -3))
-  local _, err = self.conn:executemany(text, rows)
-  if not err or err.name ~= "SQLITE_CONSTRAINT_FOREIGNKEY" then return err end
-  return insert_then_check(self, text, names, rows, err)
+  local done, err = self.conn:executemany(text, rows)
+  if err and err.name == "SQLITE_CONSTRAINT_FOREIGNKEY" then
+    done, err = insert_then_check(self, text, names, rows, err)
+  end
+  if not done then return nil, err end
+  return self.is_view and #rows or done.rows_affected -- SQLite counts nothing for a view
 end
+
+local VIEW_SQL = "SELECT count(*) FROM sqlite_schema"
+  .. " WHERE name = ? COLLATE NOCASE AND type = 'view'"
 
 --- Reads the columns of a table or a view. Raises a message if there is none.
 ---@param conn dqlite.Connection
@@ -161,6 +169,8 @@ return function(conn, name)
   local self = setmetatable({ conn = conn, name = name, columns = {} }, Table)
   local list, keys = describe(self, "table_xinfo"), 0
   if not list[1] then error(("there is no table %s"):format(errors.visible(name)), 0) end
+  local listed = describe(self, "table_list")[1] or {} -- new in SQLite 3.37, as is STRICT
+  self.is_view = assert(conn:fetchval(VIEW_SQL, { name })) > 0
   for _, each in ipairs(list) do keys = math.max(keys, each.pk) end
   for _, each in ipairs(list) do
     if each.hidden ~= 1 then -- as in a virtual table
@@ -170,6 +180,7 @@ return function(conn, name)
         is_required = each.notnull == 1,
         is_rowid = each.pk == 1 and keys == 1 and each.type:upper() == "INTEGER",
         is_generated = each.hidden > 1,
+        is_strict = listed.strict == 1,
       }
     end
   end

@@ -73,14 +73,50 @@ end
 
 local INFINITY = { inf = true, infinity = true }
 
+-- A cent sign would change the unit, and so is none of these: $, £, ¥, and U+20A0 to U+20BF.
+local CURRENCIES = { "%$", "\194[\163\165]", "\226\130[\160-\191]" }
+
+-- Turns an amount such as ($5) or -5 € into a number, and also returns its currency sign.
+---@param text string
+---@return string
+---@return string?
+local function strip_amount(text)
+  local currency
+  for _, pattern in ipairs(CURRENCIES) do
+    local before, sign, after = text:match("^([(+-]?)(" .. pattern .. ") *(.*%d%)?)$")
+    if not sign then before, sign, after = text:match("^(.*[%d)]) *(" .. pattern .. ")(%)?)$") end
+    if sign and not currency then text, currency = before .. after, sign end
+  end
+  return (text:gsub("^%(([%d.,].*)%)$", "-%1")), currency
+end
+
 --- Reads a number.
 ---@param text string
 ---@return string? with_point its meaning if the decimal sign is a point, in Lua's syntax
 ---@return string? with_comma
+---@return string? currency its sign
 function csv_text.number(text)
   local sign, word = text:match "^([+-]?)(%a+)$"
   if word and INFINITY[word:lower()] then return sign .. "9.e999", sign .. "9.e999" end
-  return respell(text, "."), respell(text, ",")
+  local currency
+  if text:find "[($\194\226]" then text, currency = strip_amount(text) end
+  return respell(text, "."), respell(text, ","), currency
+end
+
+--- Tells whether a double keeps the digits of a number.
+---@param text string in Lua's syntax, with a point
+---@param may_round boolean only the digits before the point count
+---@return boolean
+function csv_text.fits_double(text, may_round)
+  if #text <= 16 and not text:find "[eE]" then return true end
+  local size = math.abs(tonumber(text) --[[@as number]])
+  if may_round and size < 2 ^ 53 or text:find "9%.e999$" then return true end
+  local digits = text:match "[%d.]+":gsub("%.", ""):match "[1-9].*" or "0"
+  digits = digits:match "^.*[1-9]" or digits
+  -- SQLite makes an integer of such a double, which shows all of its digits.
+  local is_integer = not may_round and size >= 2 ^ 53 and size < 2 ^ 63
+  local kept = ("%%.%de"):format(math.min(is_integer and 18 or #digits - 1, 99)):format(size)
+  return kept:gsub("%.", ""):find("^" .. digits .. "0*e") ~= nil
 end
 
 -- ---- dates ----

@@ -156,6 +156,23 @@ describe("--insert-into", function()
     assert(conn:execute "DROP VIEW t")
   end)
 
+  it("refuses a text that the column would not return", function()
+    for _, declared in ipairs { "ANY", "UUID", "BYTEA", "POINT TEXT" } do
+      assert.matches("line 2: column a: '007' would be changed",
+        import(("CREATE TABLE t (a %s)"):format(declared), "a\n007\n"))
+    end
+    assert.matches("not a number. Correct it. Rows",
+      import("CREATE TABLE t (a INT) STRICT", "a\nt\n"))
+  end)
+
+  it("counts the rows that were inserted", function()
+    local schema = "CREATE TABLE t (a PRIMARY KEY ON CONFLICT IGNORE, b REFERENCES t)"
+    for _, text in ipairs { "a,b\n1,\n1,\n2,1\n", "a,b\n1,2\n1,\n2,\n" } do
+      assert.equal("2 rows inserted, 1 ignored by a conflict clause or a trigger\n",
+        import(schema, text))
+    end
+  end)
+
   it("refuses arguments that it would ignore", function()
     for _, extra in ipairs { "g.csv", "'SELECT 1'", "--param 1", "--insert-into t f.csv",
       "--verbatim --dates dmy", "--verbatim --decimal comma" } do
