@@ -18,6 +18,7 @@ static void check_value(const struct dql_csv_field *field)
   bool is_number = dql_csv_number(start, end) != DQL_CSV_OTHER;
   bool is_date = dql_csv_is_date(start, end);
   HOLDS(is_number + is_date + dql_csv_is_blank(start, end) <= 1);
+  HOLDS(dql_csv_may_be_number(start, end) || !is_number);
   fuzz_drop(copy);
   if (!is_number) return;
   char *stop;
@@ -37,14 +38,31 @@ static void check_quotes(const struct dql_csv_field *field)
   HOLDS(has_quotes == field->has_doubled_quotes);
 }
 
+/* The binding relies on each backslash being followed by a byte. */
+static void check_bare(const char *at, const char *end, char separator,
+                       int flags)
+{
+  struct dql_csv_field field;
+  const char *stop;
+  while ((stop = dql_csv_scan_bare(at, end, separator, flags, &field))) {
+    HOLDS(field.start == at && field.end == stop && stop < end);
+    for (; flags & DQL_CSV_BACKSLASHES && at < stop; at++)
+      if (*at == '\\') HOLDS(field.has_escapes && ++at < stop);
+    at = dql_csv_skip_space(stop + 1, end);
+    HOLDS(at > stop && at <= end);
+  }
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
   struct dqc_bytes input = {data, size};
-  char separator = ",;\t|"[fuzz_byte(&input) % 4];
+  uint8_t dialect = fuzz_byte(&input);
+  char separator = ",;\t|"[dialect % 4];
   if (input.len == 0) return 0;
   struct dqc_bytes copy = fuzz_copy(input);
   const char *at = (const char *)copy.ptr, *end = at + copy.len, *stop;
   struct dql_csv_field field, cut;
+  check_bare(at, end, separator, dialect / 4);
   for (; (stop = dql_csv_scan(at, end, separator, &field)); at = stop + 1) {
     HOLDS(stop < end && field.start == at + field.is_quoted);
     HOLDS(field.start <= field.end && field.end + field.is_quoted == stop);

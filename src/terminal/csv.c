@@ -12,7 +12,8 @@
 /* What is taken as it stands in a column. dqlite.command.csv_column has the
  * same letters. */
 enum mode {
-  TEXT = 't', /* everything */
+  UNUSED = '-', /* everything */
+  TEXT = 't', /* all texts that have the same meaning in every dialect */
   UNTYPED = 'u', /* all but what our export writes for a number or a BLOB */
   WORDS = 'w', /* all but such a BLOB, and what SQLite may take for a number */
   INTEGERS = 'i', /* integers */
@@ -23,7 +24,7 @@ enum mode {
   BLOBS = 'b' /* nothing */
 };
 
-enum { INPUT = 1, AT, SEPARATOR, MODES, REST, FIELDS };
+enum { INPUT = 1, AT, SEPARATOR, MODES, FLAGS, REST, FIELDS };
 
 static void push_text(lua_State *L, const struct dql_csv_field *field)
 {
@@ -67,25 +68,40 @@ static bool push_number(lua_State *L, const struct dql_csv_field *field,
   return true;
 }
 
+/* True if the meaning of a text depends on the file's dialect. */
+static bool is_special(const struct dql_csv_field *field, int flags)
+{
+  const char *start = field->start;
+  ptrdiff_t len = field->end - start;
+  if (field->is_quoted) return false;
+  if (len == 0 || field->has_escapes || *start == ' ') return true;
+  return (flags & DQL_CSV_SPACES && field->end[-1] == ' ') ||
+         (len == 2 && !memcmp(start, "\\N", 2)) ||
+         (len == 4 && !memcmp(start, "NULL", 4));
+}
+
 /* Pushes a field. Returns false if Lua has yet to convert it. */
 static bool push_field(lua_State *L, const struct dql_csv_field *field,
-                       char mode)
+                       char mode, int flags)
 {
-  if (field->start == field->end && !field->is_quoted) {
+  const char *start = field->start, *end = field->end;
+  bool is_text =
+      mode == TEXT || mode == UNTYPED || mode == WORDS || mode == BLOBS;
+  if (start == end && !field->is_quoted &&
+      !(is_text && flags & DQL_CSV_LEAVES_EMPTY)) {
     lua_pushlightuserdata(L, NULL); /* dqlite.null */
     return true;
   }
-  bool is_text =
-      mode == TEXT || mode == UNTYPED || mode == WORDS || mode == BLOBS;
-  if (!is_text && push_number(L, field, mode)) return true;
+  if (!is_text && mode != UNUSED && push_number(L, field, mode)) return true;
   push_text(L, field);
+  if (!is_text)
+    return mode == UNUSED || (mode == DATES && dql_csv_is_date(start, end));
+  if (is_special(field, flags)) return false;
   if (mode == WORDS)
-    return *field->start != 'x' &&
-           !dql_csv_may_be_number(field->start, field->end);
+    return *start != 'x' && !dql_csv_may_be_number(start, end);
   if (mode == UNTYPED)
-    return field->is_quoted || !strchr("-0123456789x", *field->start);
-  return mode == TEXT ||
-         (mode == DATES && dql_csv_is_date(field->start, field->end));
+    return field->is_quoted || !strchr("-0123456789x", *start);
+  return mode == TEXT;
 }
 
 static lua_Integer count_lines(const struct dql_csv_field *field)
@@ -96,11 +112,11 @@ static lua_Integer count_lines(const struct dql_csv_field *field)
   return lines;
 }
 
-/* csv_record(input, at, separator, modes, rest) -> the fields of the record at
- * position `at`, the position of the byte after them, the number of lines,
- * the number of entries in `rest`, and whether all fields are blank | nothing,
- * if the input ends too early.
- * `modes` has a letter for each column; further fields are TEXT. `rest` gets
+/* csv_record(input, at, separator, modes, flags, rest) -> the fields of the
+ * record at position `at`, the position of the byte after them, the number of
+ * lines, the number of entries in `rest`, and whether all fields are blank |
+ * nothing, if the input ends too early.
+ * `modes` has a letter for each column; further fields are UNUSED. `rest` gets
  * the columns that Lua has to convert, negated if their field is quoted. */
 static int csv_record(lua_State *L)
 {
@@ -109,26 +125,30 @@ static int csv_record(lua_State *L)
   lua_Integer first = luaL_checkinteger(L, AT), lines = 1;
   char separator = *luaL_checkstring(L, SEPARATOR);
   const char *modes = luaL_checklstring(L, MODES, &width);
+  int flags = (int)luaL_checkinteger(L, FLAGS);
   luaL_argcheck(L, len < INT_MAX && width < INT_MAX, INPUT, "too long");
   luaL_argcheck(L, first >= 1 && first <= (lua_Integer)len + 1, AT, "range");
   luaL_checktype(L, REST, LUA_TTABLE);
   lua_settop(L, REST);
   lua_createtable(L, (int)width, 0);
-  const char *at = input + first - 1;
+  const char *at = input + first - 1, *end = input + len;
   int column = 0, rest = 0;
   bool is_blank = true;
   do {
     struct dql_csv_field field;
-    char mode = (char)(column < (int)width ? modes[column] : TEXT);
-    at = dql_csv_scan(at, input + len, separator, &field);
+    char mode = (char)(column < (int)width ? modes[column] : UNUSED);
+    if (flags & DQL_CSV_SPACES && column > 0) at = dql_csv_skip_space(at, end);
+    at = flags & DQL_CSV_NO_QUOTES
+             ? dql_csv_scan_bare(at, end, separator, flags, &field)
+             : dql_csv_scan(at, end, separator, &field);
     if (!at) return 0;
     column++;
-    if (!push_field(L, &field, mode)) {
+    if (!push_field(L, &field, mode, flags)) {
       lua_pushinteger(L, field.is_quoted ? -column : column);
       lua_rawseti(L, REST, ++rest);
     }
     lua_rawseti(L, FIELDS, column);
-    if (field.is_quoted) lines += count_lines(&field);
+    if (field.is_quoted || field.has_escapes) lines += count_lines(&field);
     is_blank = is_blank && dql_csv_is_blank(field.start, field.end);
   } while (*at++ == separator);
   lua_pushinteger(L, at - input);

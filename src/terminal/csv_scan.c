@@ -23,11 +23,33 @@ const char *dql_csv_scan(const char *at, const char *end, char separator,
 {
   field->is_quoted = at < end && *at == '"';
   field->has_doubled_quotes = false;
+  field->has_escapes = false;
   if (field->is_quoted) return scan_quoted(at + 1, end, field);
   field->start = at;
   while (at < end && *at != separator && *at != '\r' && *at != '\n') at++;
   field->end = at;
   return at < end ? at : NULL;
+}
+
+const char *dql_csv_scan_bare(const char *at, const char *end, char separator,
+                              int flags, struct dql_csv_field *field)
+{
+  char cr = flags & DQL_CSV_CR_IS_TEXT ? '\n' : '\r';
+  *field = (struct dql_csv_field){.start = at};
+  for (; at < end && *at != separator && *at != cr && *at != '\n'; at++) {
+    if (*at != '\\' || !(flags & DQL_CSV_BACKSLASHES)) continue;
+    field->has_escapes = true;
+    if (++at == end) break;
+  }
+  field->end = at;
+  return at < end ? at : nullptr;
+}
+
+const char *dql_csv_skip_space(const char *at, const char *end)
+{
+  const char *word = at;
+  while (word < end && *word == ' ') word++;
+  return word == at || (word < end && *word == '"') ? word : at + 1;
 }
 
 /* ---- values ---- */

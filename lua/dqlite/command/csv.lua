@@ -12,7 +12,9 @@ local byte, find, sub, csv_record = string.byte, string.find, string.sub, termin
 local READ_BYTES = 256 * 1024
 local MAX_RECORD_BYTES = 64 * 1024 * 1024 -- servers accept no more by default
 
-local CR, LF, QUOTE = ('\r\n"'):byte(1, -1)
+local CR, LF, QUOTE, BACKSLASH = ('\r\n"\\'):byte(1, -1)
+
+local SPACES = 8 -- DQL_CSV_SPACES
 
 local BYTE_ORDER_MARK = "^\239\187\191"
 
@@ -26,7 +28,11 @@ local BYTE_ORDER_MARK = "^\239\187\191"
 ---@field line integer the line on which the last record started
 ---@field lines integer the number of lines in that record
 ---@field allows_cr boolean a lone CR ends a line
+---@field has_cr? boolean the header ends with CR or CRLF
 ---@field separator string
+---@field flags integer those of the dialect
+---@field read_bytes number
+---@field examine? function is called after each read
 ---@field rest integer[] the fields of the last record that the caller has to convert: their
 --- positions, negated for quoted fields
 local Reader = {}
@@ -37,11 +43,13 @@ Reader.__index = Reader
 ---@param self dqlite.command.CSVReader
 local function read_more(self)
   local rest = sub(self.text, self.at)
-  if self.is_eof then error("unclosed quote", 0) end
+  if self.is_eof then
+    error(byte(rest, -2) == BACKSLASH and "unfinished escape" or "unclosed quote", 0)
+  end
   if #rest > MAX_RECORD_BYTES then
     error("the record exceeds 64 MB: check for an unclosed quote", 0)
   end
-  local size = math.max(READ_BYTES, #rest)
+  local size = math.max(self.read_bytes, #rest)
   local more, reason = self.file:read(size)
   if reason then error(reason, 0) end
   local text = rest .. (more or "")
@@ -50,6 +58,7 @@ local function read_more(self)
   self.text, self.at, self.dropped = text, 1, self.dropped + self.at - 1
   self.invalid_at = math.min(find(text, "\0", 1, true) or math.huge,
     core.find_non_utf8(text) or math.huge)
+  if self.examine then self.examine() end
 end
 
 -- Consumes the buffer up to the position `following`.
@@ -109,7 +118,8 @@ end
 ---@param separator string
 ---@return any[]
 function Reader:peek(line, separator)
-  local fields, stop = csv_record(self.text, line.at, separator, "", self.rest)
+  local flags = find(line.text, separator .. ' +"') and SPACES or 0
+  local fields, stop = csv_record(self.text, line.at, separator, "", flags, self.rest)
   return fields and find(self.text, "^[\r\n]", stop) and fields or {}
 end
 
@@ -126,6 +136,38 @@ function Reader:skip_header(line, separator)
   self.separator = separator
   self:next ""
   self.allows_cr = byte(self.text, self.at - 1) == CR
+  self.has_cr = self.allows_cr or byte(self.text, self.at - 2) == CR
+end
+
+--- Reads at least that many bytes at a time from now on, and calls `examine` before it parses them.
+---@param bytes number
+---@param examine function
+function Reader:look_ahead(bytes, examine)
+  self.read_bytes, self.examine = math.max(bytes, READ_BYTES), examine
+  if self.is_eof then return examine() end
+  read_more(self)
+end
+
+--- Returns an iterator over the buffer's unparsed records and their positions. It consumes nothing.
+---@param flags integer without quotes
+---@return fun(): any[]?, integer
+function Reader:preview(flags)
+  local following = self.at
+  return function()
+    local at = following
+    local fields, stop = csv_record(self.text, at, self.separator, "", flags, self.rest)
+    following = stop and stop + (sub(self.text, stop, stop + 1) == "\r\n" and 2 or 1)
+    return fields, at
+  end
+end
+
+--- Raises a message about a position in the unparsed input.
+---@param at integer
+---@param message string
+function Reader:fail(at, message)
+  local _, count = sub(self.text, self.at, at - 1):gsub(self.allows_cr and "\r" or "\n", "")
+  self.line = self.line + self.lines + count
+  error(message, 0)
 end
 
 --- Reads a record.
@@ -138,7 +180,7 @@ function Reader:next(modes)
   while not (self.is_eof and self.at > #self.text) do
     local text, at = self.text, self.at
     local fields, stop, lines, rest, is_blank =
-      csv_record(text, at, self.separator, modes, self.rest)
+      csv_record(text, at, self.separator, modes, self.flags, self.rest)
     local following = stop and next_line(self, stop)
     if following then
       advance(self, following)
@@ -163,6 +205,7 @@ end
 return function(file)
   return setmetatable({
     file = file, text = "", at = 1, invalid_at = math.huge, is_eof = false, dropped = 0,
-    line = 1, lines = 0, allows_cr = true, separator = ",", rest = {},
+    line = 1, lines = 0, allows_cr = true, separator = ",", flags = 0, rest = {},
+    read_bytes = READ_BYTES,
   }, Reader)
 end

@@ -15,6 +15,8 @@ local tonumber, type, null = tonumber, type, core.null
 ---@field verbatim? boolean
 ---@field dates? "dmy"|"mdy"
 ---@field decimal? "point"|"comma"
+---@field quoting? "csv"|"backslash"|"none"
+---@field null? string "\N", "NULL" or "empty"
 ---@field is_guarded boolean the leader can read any value from a date or boolean column
 
 ---@class dqlite.command.ColumnInfo
@@ -28,6 +30,8 @@ local tonumber, type, null = tonumber, type, core.null
 ---@class dqlite.command.CSVColumn
 ---@field info dqlite.command.ColumnInfo
 ---@field options dqlite.command.CSVOptions
+---@field dialect dqlite.command.CSVDialect
+---@field holds_text boolean
 ---@field kind "text"|"number"|"date"|"boolean"|"blob"|"other"
 ---@field affinity "integer"|"real"|"numeric"|"none" what SQLite makes of a number in a text
 ---@field has_commas boolean the file is comma-separated
@@ -161,7 +165,8 @@ function convert.number(self, text, simple, line)
     refuse(self, text, "is not in " .. self.currency .. ", as earlier values are")
   end
   local is_plain = with_comma and self.affinity ~= "integer" and simple:find "^[+-]?%d+%.%d+$"
-  if is_plain and self.has_commas and not self.options.decimal then
+  local has_points = self.has_commas or self.dialect.quoting == "backslash"
+  if is_plain and has_points and not self.options.decimal then
     with_comma = nil
     if self.convention ~= "point" then self.assumed = simple end
   end
@@ -274,20 +279,27 @@ end
 ---@param line integer
 ---@return any value nil if it has two meanings so far
 function Column:convert(text, is_quoted, line)
+  if not is_quoted and (self.holds_text or self.options.verbatim) then
+    local value, problem, advice = self.dialect:read(text, line)
+    if problem then refuse(self, text, problem, advice) end
+    if value == null then return null end
+    text = value
+  end
   if self.options.verbatim then return convert_verbatim(self, text, is_quoted) end
   local kind = self.kind
   local common = kind == "boolean" and BOOLEANS[text] or kind == "date" and csv_text.timestamp(text)
   if common then return common end
   if convert[kind] then
     local simple = csv_text.simplify(text)
-    if MARKERS[simple:lower()] then return convert_marker(self, text) end
-    return convert[kind](self, text, simple, line)
+    if not MARKERS[simple:lower()] then return convert[kind](self, text, simple, line) end
+    if not is_quoted then self.dialect:note(simple, line) end
+    return convert_marker(self, text)
   elseif kind == "blob" and text:find "^ *\\\\?[xN]" then -- COPY may double the backslash
     return blob_of(text:match "^ *\\\\?x(%x*) *$") or refuse(self, text, "is not a BLOB")
   elseif self.affinity ~= "none" and tonumber(text) and not text:find "[^%d%seE.+-]" then
     return convert_affinity(self, text)
   end
-  return convert_exported(self, text, is_quoted)
+  return kind == "text" and text or convert_exported(self, text, is_quoted)
 end
 
 --- Raises if a point was assumed to be decimal, although another column has decimal commas.
@@ -319,15 +331,17 @@ local MODES = { text = "t", number = "i", date = "d", boolean = "i", blob = "b",
 local VERBATIM_MODES = { text = "u", number = "r", blob = "u" }
 
 ---@param info dqlite.command.ColumnInfo
----@param options dqlite.command.CSVOptions
+---@param dialect dqlite.command.CSVDialect
 ---@param separator string
 ---@return dqlite.command.CSVColumn
-return function(info, options, separator)
-  local declared = info.type:upper()
+return function(info, dialect, separator)
+  local declared, options = info.type:upper(), dialect.options
   local kind = kind_of(declared)
   local self = setmetatable({
     info = info,
     options = options,
+    dialect = dialect,
+    holds_text = not convert[kind],
     kind = kind,
     affinity = affinity_of(declared, info.is_strict),
     has_commas = separator == ",",

@@ -158,6 +158,10 @@ function sql.define(command)
     :argname "ORDER":choices { "dmy", "mdy" }
   command:option("--decimal", "The decimal sign in the CSV file: point or comma.")
     :argname "SIGN":choices { "point", "comma" }
+  command:option("--quoting", "How the CSV file protects special characters: csv (with quotes),"
+    .. " backslash or none."):argname "STYLE":choices { "csv", "backslash", "none" }
+  command:option("--null", "How the CSV file writes NULL in a text column: '\\N', NULL or empty.")
+    :argname "WORD":choices { "\\N", "NULL", "empty" }
   command:flag("--verbatim", "Take the input as it is: accept SQL that is not UTF-8, or import CSV"
     .. " exactly as --format csv writes it.")
   command:epilog(EXAMPLES)
@@ -169,6 +173,10 @@ local function check_arguments(args, context)
   if convention and (args.verbatim or not args.insert_into) then
     context:misuse(convention .. " works only with --insert-into, and without --verbatim")
   end
+  local dialect = args.quoting and "--quoting" or args.null and "--null"
+  if dialect and not args.insert_into then
+    context:misuse(dialect .. " works only with --insert-into")
+  end
   local extra = args.sql or args.param[1] and "--param"
   if extra and args.insert_into then
     context:misuse(("--insert-into takes one file and no SQL, but '%s' was also given")
@@ -178,6 +186,7 @@ end
 
 local function insert(self, args, context)
   local settings = { verbatim = args.verbatim, dates = args.dates, decimal = args.decimal,
+    quoting = args.quoting, null = args.null,
     is_guarded = classes.state_of(self.conn).core:is_guarded() }
   local summary, err = require "dqlite.command.csv_import"(self.conn, args.insert_into[1],
     args.insert_into[2], settings, function(file) return track(context, file) end)

@@ -165,6 +165,18 @@ describe("--insert-into", function()
       import("CREATE TABLE t (a INT) STRICT", "a\nt\n"))
   end)
 
+  it("takes the quoting and the NULL from options", function()
+    assert.equal("2 rows inserted\n", import("CREATE TABLE t (a TEXT)", "a\nNULL\n\\\\\n",
+      "--quoting backslash --null NULL"))
+    assert.equal("NULL '\\'", select_all "SELECT quote(a) FROM t")
+    assert.matches("only with %-%-insert%-into", shell "luadqlite sql shop 'SELECT 1' --null NULL")
+  end)
+
+  it("keeps the leading spaces of a column whose name has one", function()
+    assert.equal("1 row inserted\n", import('CREATE TABLE t (a, " b")', "a, b\n1, x\n"))
+    assert.equal(" x", select_all 'SELECT " b" FROM t')
+  end)
+
   it("counts the rows that were inserted", function()
     local schema = "CREATE TABLE t (a PRIMARY KEY ON CONFLICT IGNORE, b REFERENCES t)"
     for _, text in ipairs { "a,b\n1,\n1,\n2,1\n", "a,b\n1,2\n1,\n2,\n" } do

@@ -1,0 +1,213 @@
+--- How an imported file writes its texts: its quoting, its NULL, and spaces after its separators.
+-- @module dqlite.command.csv_dialect
+
+local core = require "dqlite.core"
+local csv_quoting = require "dqlite.command.csv_quoting"
+
+local string, ipairs, setmetatable = string, ipairs, setmetatable
+local find, null = string.find, core.null
+
+local LOOK_AHEAD_BYTES = 4e6 -- a batch
+
+-- See `enum dql_csv_flag` in src/terminal/csv_scan.h.
+local NO_QUOTES, BACKSLASHES, CR_IS_TEXT, SPACES, LEAVES_EMPTY = 1, 2, 4, 8, 16
+local FLAGS = { csv = 0, none = NO_QUOTES, backslash = NO_QUOTES + BACKSLASHES }
+
+---@class dqlite.command.CSVDialect
+---@field reader dqlite.command.CSVReader
+---@field options dqlite.command.CSVOptions
+---@field quoting? "csv"|"backslash"|"none" once it is settled; until then, the file is read as CSV
+---@field null? string "\N", "NULL" or "empty", once it is settled
+---@field spacing? "header"|"rows"|"aligned" where spaces follow the separators
+---@field clues dqlite.command.CSVClues
+---@field lines table<string, integer> the first line with a "NULL text", with an "empty text", and
+--- with each word for a missing value
+---@field has_escapes? boolean a file that is read as CSV may have some
+local Dialect = {}
+Dialect.__index = Dialect
+
+---@param self dqlite.command.CSVDialect
+---@return boolean
+local function has_empty_texts(self)
+  return self.null ~= "empty" and (self.null ~= nil or self.quoting == "backslash")
+end
+
+---@param self dqlite.command.CSVDialect
+---@param quoting? string
+---@return integer
+local function flags_of(self, quoting)
+  local flags = FLAGS[quoting or "csv"]
+  if flags ~= FLAGS.csv and not self.reader.has_cr then flags = flags + CR_IS_TEXT end
+  if self.spacing and self.spacing ~= "header" then flags = flags + SPACES end
+  local notes_empty = not quoting and not self.lines["empty text"]
+  return flags + ((notes_empty or has_empty_texts(self)) and LEAVES_EMPTY or 0)
+end
+
+-- ---- reading a text ----
+
+--- Notes that a line has a word for a missing value.
+---@param word string
+---@param line integer
+function Dialect:note(word, line)
+  self.lines[word] = self.lines[word] or line
+end
+
+---@param text string
+---@return string? text
+---@return string? problem
+---@return string? advice
+local function unescape(text)
+  for char in text:gmatch "\\(.)" do
+    if char == "0" then return nil, "has a NUL byte", "Remove it" end
+    if not csv_quoting.ESCAPES[char] then
+      return nil, "has an unknown escape", "Double the backslash, or use --quoting none"
+    end
+  end
+  return (text:gsub("\\(.)", csv_quoting.ESCAPES))
+end
+
+--- Reads an unquoted field of a column that may hold any text.
+---@param text string
+---@param line integer
+---@return any value a string or dqlite.null; nil if the field is refused
+---@return string? problem
+---@return string? advice
+function Dialect:read(text, line)
+  if self.spacing == "aligned" then
+    text = text:match(".*[^ ]", (find(text, "[^ ]"))) or ""
+  elseif self.spacing and (find(text, "^ ") or self.spacing == "rows" and find(text, " $")) then
+    return nil, "has a space that may belong to the separator", "Remove it, or quote the text"
+  end
+  if text == "" and not has_empty_texts(self) then
+    self:note("empty text", line)
+    self.reader.flags = flags_of(self, self.quoting)
+    return null
+  elseif text == self.null and text ~= "empty" or text == "\\N" and self.quoting == "backslash" then
+    self:note(text, line)
+    return null
+  elseif text == "\\N" and not (self.null or self.options.verbatim) then
+    return nil, "may mean NULL", "Use --null '\\N' if it does, or else --null empty"
+  end
+  if text == "NULL" then self:note("NULL text", line) end
+  if self.quoting == "backslash" then return unescape(text) end
+  return text
+end
+
+--- False if a row of empty fields is one of NULLs, or of empty texts.
+---@return boolean
+function Dialect:skips_empty_rows()
+  return not self.options.verbatim and self.quoting ~= "backslash"
+end
+
+local MIXED = "the file seems to have backslash escapes, which CSV lacks. Export it with tabs and"
+  .. " without quotes, or use --quoting csv to keep its backslashes"
+
+--- Checks the fields that have been read against each other.
+---@return string? problem
+---@return integer? line
+function Dialect:find_conflict()
+  local lines, is_escaped = self.lines, self.quoting == "backslash"
+  if lines["\\N"] and self.has_escapes then return MIXED, lines["\\N"] end
+  local may_be_null = lines.NULL or is_escaped and not lines["\\N"]
+  if self.null or not (may_be_null and lines["NULL text"]) then return nil end
+  return "NULL may be a text here. Use --null NULL if it is a missing value, or else --null "
+    .. (is_escaped and "'\\N'" or "empty"), lines["NULL text"]
+end
+
+--- Returns what the summary says about conventions that no option has given.
+---@return string
+function Dialect:describe()
+  if self.quoting == "backslash" and not self.options.quoting then
+    return "; read with backslash escapes, and " .. self.null .. " as a missing value"
+  end
+  local line = not (self.null or self.options.verbatim) and self.lines["NULL text"]
+  return line and ("; NULL in line %d was taken as a text (see --null)"):format(line) or ""
+end
+
+-- ---- looking ahead ----
+
+---@param text string
+---@param parts string[]
+---@return boolean
+local function has_any(text, parts)
+  for _, part in ipairs(parts) do
+    if find(text, part, 1, true) then return true end
+  end
+  return false
+end
+
+local TOO_LATE = "this looks like a database's NULL, but line %d was read as CSV. Delete the"
+  .. " imported rows, and start over" .. csv_quoting.ADVICE
+
+---@param self dqlite.command.CSVDialect
+---@param holds_text boolean[]
+local function settle_quoting(self, holds_text)
+  local reader, clues = self.reader, { no_escapes = self.clues.no_escapes }
+  csv_quoting.gather(clues, reader:preview(flags_of(self, "backslash")), holds_text)
+  self.clues, self.quoting = clues, csv_quoting.choose(clues, reader)
+  if self.quoting ~= "backslash" then return end
+  local misread = self.lines["empty text"] or not clues.null and self.lines["NULL text"]
+  if misread then reader:fail(clues.null or clues.word, TOO_LATE:format(misread)) end
+  self.null = self.null or clues.null and "\\N" or "NULL"
+end
+
+local DRAWN = "this line is part of a table for people to read. Export the data as CSV, for example"
+  .. " with `psql --csv` or `sqlite3 -csv -header`"
+
+-- Examines the reader's buffer before any of it is imported.
+---@param self dqlite.command.CSVDialect
+---@param holds_text boolean[]
+---@param has_quoted_names boolean
+local function examine(self, holds_text, has_quoted_names)
+  local reader, text = self.reader, self.reader.text
+  local footer = reader.is_eof and find(text, "\n%(%d+ rows?%)%s*$", -40)
+  if footer then reader:fail(footer + 1, DRAWN) end
+  if not self.quoting and has_any(text, { "\\", '"', "NULL" }) then
+    settle_quoting(self, holds_text)
+  end
+  reader.flags = flags_of(self, self.quoting)
+  if self.options.quoting or self.quoting ~= "csv" or not find(text, "\\", 1, true) then return end
+  self.has_escapes = self.has_escapes or has_any(text, { "\\\\", "\\\n", "\\n", "\\t" })
+  local escape = has_quoted_names and csv_quoting.find_mysql_escape(text, reader.at)
+  if escape then reader:fail(escape, MIXED) end
+end
+
+---@param header dqlite.command.CSVHeader
+---@param row string the first one
+---@return string?
+local function spacing_of(header, row)
+  local separator, names = header.separator, header.line.text:gsub('%b""', "x")
+  for _, info in ipairs(header.columns) do
+    if info and find(info.name, "^ ") then return nil end
+  end
+  if not find(names, separator .. " ") then return nil end
+  if find(row:gsub('%b""', "x"), ("%s[^ %s]"):format(separator, separator)) then return "header" end
+  return (find(names, separator .. "  ") or find(names, " " .. separator)) and "aligned" or "rows"
+end
+
+--- Settles what the start of the file shows, and has the reader present the rest in advance.
+---@param header dqlite.command.CSVHeader
+---@param holds_text boolean[] by position in a row
+function Dialect:start(header, holds_text)
+  local reader, has_text, has_quoted_names = self.reader, false, find(header.line.text, '"') ~= nil
+  for _, each in ipairs(holds_text) do has_text = has_text or each end
+  local may_differ = find(header.separator, "[\t|]") or #holds_text == 1
+  if not (may_differ and has_text) or has_quoted_names or self.options.verbatim then
+    self.quoting = self.quoting or "csv"
+  end
+  reader.flags = flags_of(self, self.quoting)
+  if self.options.verbatim then return end
+  local at, row = reader.text:match("()([^\r\n]+)", reader.at)
+  if row and find(row, "---", 1, true) and not find(row, "[^-+|: ]") then reader:fail(at, DRAWN) end
+  self.spacing = spacing_of(header, row or "")
+  reader:look_ahead(self.quoting and 0 or LOOK_AHEAD_BYTES,
+    function() examine(self, holds_text, has_quoted_names) end)
+end
+
+---@param reader dqlite.command.CSVReader after the header
+---@param options dqlite.command.CSVOptions
+---@return dqlite.command.CSVDialect
+return function(reader, options)
+  return setmetatable({ reader = reader, options = options, quoting = options.quoting,
+    null = options.null, clues = {}, lines = {} }, Dialect)
+end
