@@ -136,6 +136,16 @@ local function has_any(text, parts)
   return false
 end
 
+---@param self dqlite.command.CSVDialect
+---@param text string
+---@return boolean
+local function may_have_clues(self, text)
+  if not self.clues.no_escapes and find(text, "\\", 1, true) then return true end
+  local separator = self.reader.separator
+  return has_any(text, { '"', "NULL" })
+    and has_any("\n" .. text, { '\n"', '\r"', separator .. '"', "\nNULL", separator .. "NULL" })
+end
+
 local TOO_LATE = "this looks like a database's NULL, but line %d was read as CSV. Delete the"
   .. " imported rows, and start over" .. csv_quoting.ADVICE
 
@@ -162,9 +172,7 @@ local function examine(self, holds_text, has_quoted_names)
   local reader, text = self.reader, self.reader.text
   local footer = reader.is_eof and find(text, "\n%(%d+ rows?%)%s*$", -40)
   if footer then reader:fail(footer + 1, DRAWN) end
-  if not self.quoting and has_any(text, { "\\", '"', "NULL" }) then
-    settle_quoting(self, holds_text)
-  end
+  if not self.quoting and may_have_clues(self, text) then settle_quoting(self, holds_text) end
   reader.flags = flags_of(self, self.quoting)
   if self.options.quoting or self.quoting ~= "csv" or not find(text, "\\", 1, true) then return end
   self.has_escapes = self.has_escapes or has_any(text, { "\\\\", "\\\n", "\\n", "\\t" })

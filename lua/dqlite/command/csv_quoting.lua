@@ -7,6 +7,8 @@ local core = require "dqlite.core"
 local string, ipairs, select = string, ipairs, select
 local find, null = string.find, core.null
 
+local MAX_LINES_AFTER_QUOTES = 1000 -- examining a line costs as much as importing it
+
 ---@class dqlite.command.csv_quoting
 local csv_quoting = {
   ADVICE = ". Use --quoting csv for a file from a spreadsheet, --quoting backslash for one from"
@@ -47,12 +49,12 @@ local function clue_of(field, holds_text)
   return not find(field, "^\\\\x%x*$") and "escape" or nil -- a BLOB is read either way
 end
 
---- Adds the clues of some lines to those of earlier ones.
+--- Adds the clues of some lines to `clues`.
 ---@param clues dqlite.command.CSVClues
 ---@param lines fun(): any[]?, integer their fields, and their positions
 ---@param holds_text boolean[] by position in a row
 function csv_quoting.gather(clues, lines, holds_text)
-  local was_open, is_inside = false, false
+  local was_open, is_inside, left = false, false, MAX_LINES_AFTER_QUOTES
   for fields, at in lines do
     local is_open, is_row = false, #fields == #holds_text
     for i, field in ipairs(fields) do
@@ -67,6 +69,8 @@ function csv_quoting.gather(clues, lines, holds_text)
     if (is_open or was_open) and not is_row then clues.csv = clues.csv or at end
     if was_open and is_row then clues.bare = clues.bare or at end
     was_open = is_open and is_row
+    if clues.csv or clues.doubled or clues.enclosed then left = left - 1 end
+    if left == 0 then break end
   end
 end
 
