@@ -189,7 +189,7 @@ local function spacing_of(header, row)
     if info and find(info.name, "^ ") then return nil end
   end
   if not find(names, separator .. " ") then return nil end
-  if find(row:gsub('%b""', "x"), ("%s[^ %s]"):format(separator, separator)) then return "header" end
+  if find(row:gsub('%b""', " "), ("%s[^ %s]"):format(separator, separator)) then return "header" end
   return (find(names, separator .. "  ") or find(names, " " .. separator)) and "aligned" or "rows"
 end
 
