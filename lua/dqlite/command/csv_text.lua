@@ -68,7 +68,7 @@ local function respell(text, point)
   if whole:find "%D" then whole = exponent == "" and ungroup(whole) end
   if not whole or text:find ",$" then return nil end
   if exponent == "" and not fraction:find "[1-9]" then return sign .. "0" .. whole end
-  return sign .. whole .. "." .. fraction .. exponent
+  return sign .. whole .. "." .. fraction .. (exponent == "" and "" or exponent:lower())
 end
 
 local INFINITY = { inf = true, infinity = true }
@@ -98,9 +98,10 @@ end
 function csv_text.number(text)
   local sign, word = text:match "^([+-]?)(%a+)$"
   if word and INFINITY[word:lower()] then return sign .. "9.e999", sign .. "9.e999" end
-  local currency
-  if text:find "[($\194\226]" then text, currency = strip_amount(text) end
-  return respell(text, "."), respell(text, ","), currency
+  local with_point, with_comma = respell(text, "."), respell(text, ",")
+  if with_point or with_comma then return with_point, with_comma end
+  local amount, currency = strip_amount(text)
+  return respell(amount, "."), respell(amount, ","), currency
 end
 
 --- Tells whether a double keeps the digits of a number.
@@ -108,7 +109,7 @@ end
 ---@param may_round boolean only the digits before the point count
 ---@return boolean
 function csv_text.fits_double(text, may_round)
-  if #text <= 16 and not text:find "[eE]" then return true end
+  if #text <= 16 and not text:find("e", 1, true) then return true end
   local size = math.abs(tonumber(text) --[[@as number]])
   if may_round and size < 2 ^ 53 or text:find "9%.e999$" then return true end
   local digits = text:match "[%d.]+":gsub("%.", ""):match "[1-9].*" or "0"
