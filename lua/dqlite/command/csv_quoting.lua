@@ -87,7 +87,7 @@ function csv_quoting.choose(clues, reader)
   local escape = not clues.no_escapes and clues.escape
   local quote = clues.open or clues.enclosed or clues.doubled
   if clues.csv and (is_single_column or not clues.bare) then return "csv" end
-  if clues.csv then reader:fail(quote or clues.csv, UNCLEAR_QUOTE) end
+  if clues.csv then reader:fail((quote or clues.csv) --[[@as integer]], UNCLEAR_QUOTE) end
   -- Other databases write NULL too, but no escapes, and they end their lines with CRLF.
   local is_mysql = clues.word and not reader.has_cr and (escape or not quote)
   if reader.separator == "\t" and not clues.no_escapes and (clues.null or is_mysql) then

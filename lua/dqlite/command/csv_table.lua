@@ -150,7 +150,7 @@ function Table:insert(names, rows)
   for i, name in ipairs(names) do quoted[i] = quote_name(name) end
   local text = ("INSERT INTO %s (%s) VALUES (%s)"):format(quote_name(self.name),
     table.concat(quoted, ", "), ("?, "):rep(#names):sub(1, -3))
-  local done, err = self.conn:executemany(text, rows)
+  local done, err = self.conn:executemany(text, rows) ---@type table?, dqlite.Error?
   if err and err.name == "SQLITE_CONSTRAINT_FOREIGNKEY" then
     done, err = insert_then_check(self, text, names, rows, err)
   end
