@@ -79,7 +79,10 @@ end
 local function next_line(self, at)
   local char, following = byte(self.text, at, at + 1)
   if char == LF then return at + 1 end
-  if char ~= CR then error('a quote within a quoted field must be doubled: ""', 0) end
+  if char ~= CR then
+    local hint = find(self.separator, "[\t|]") and ". If quotes are just text, use --quoting none"
+    error('a quote within a quoted field must be doubled: ""' .. (hint or ""), 0)
+  end
   if following == LF then return at + 2 end
   if not following then return nil end
   if self.allows_cr then return at + 1 end

@@ -120,7 +120,7 @@ function Dialect:describe()
   if self.quoting == "backslash" and not self.options.quoting then
     return "; read with backslash escapes, and " .. self.null .. " as a missing value"
   end
-  local line = not (self.null or self.options.verbatim) and self.lines["NULL text"]
+  local line = not self.null and self.quoting ~= "csv" and self.lines["NULL text"]
   return line and ("; NULL in line %d was taken as a text (see --null)"):format(line) or ""
 end
 
@@ -162,7 +162,7 @@ local function settle_quoting(self, holds_text)
 end
 
 local DRAWN = "this line is part of a table for people to read. Export the data as CSV, for example"
-  .. " with `psql --csv` or `sqlite3 -csv -header`"
+  .. " with psql's `\\copy t TO t.csv CSV HEADER` or with `sqlite3 -csv -header`"
 
 -- Examines the reader's buffer before any of it is imported.
 ---@param self dqlite.command.CSVDialect
