@@ -142,6 +142,12 @@ function Reader:skip_header(line, separator)
   self.has_cr = self.allows_cr or byte(self.text, self.at - 2) == CR
 end
 
+--- Changes how the following records are parsed.
+---@param flags integer see `enum dql_csv_flag`
+function Reader:set_flags(flags)
+  self.flags = flags
+end
+
 --- Reads at least that many bytes at a time from now on, and calls `examine` before it parses them.
 ---@param bytes number
 ---@param examine function

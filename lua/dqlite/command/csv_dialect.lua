@@ -80,7 +80,7 @@ function Dialect:read(text, line)
   end
   if text == "" and not has_empty_texts(self) then
     self:note("empty text", line)
-    self.reader.flags = flags_of(self, self.quoting)
+    self.reader:set_flags(flags_of(self, self.quoting))
     return null
   elseif text == self.null and text ~= "empty" or text == "\\N" and self.quoting == "backslash" then
     self:note(text, line)
@@ -152,12 +152,14 @@ local TOO_LATE = "this looks like a database's NULL, but line %d was read as CSV
 ---@param self dqlite.command.CSVDialect
 ---@param holds_text boolean[]
 local function settle_quoting(self, holds_text)
-  local reader, clues = self.reader, { no_escapes = self.clues.no_escapes }
-  csv_quoting.gather(clues, reader:preview(flags_of(self, "backslash")), holds_text)
+  local reader = self.reader
+  local lines = reader:preview(flags_of(self, "backslash"))
+  local clues = csv_quoting.gather(lines, holds_text, self.clues)
   self.clues, self.quoting = clues, csv_quoting.choose(clues, reader)
   if self.quoting ~= "backslash" then return end
   local misread = self.lines["empty text"] or not clues.null and self.lines["NULL text"]
-  if misread then reader:fail(clues.null or clues.word, TOO_LATE:format(misread)) end
+  local marker = (clues.null or clues.word) --[[@as integer]]
+  if misread then reader:fail(marker, TOO_LATE:format(misread)) end
   self.null = self.null or clues.null and "\\N" or "NULL"
 end
 
@@ -173,7 +175,7 @@ local function examine(self, holds_text, has_quoted_names)
   local footer = reader.is_eof and find(text, "\n%(%d+ rows?%)%s*$", -40)
   if footer then reader:fail(footer + 1, DRAWN) end
   if not self.quoting and may_have_clues(self, text) then settle_quoting(self, holds_text) end
-  reader.flags = flags_of(self, self.quoting)
+  reader:set_flags(flags_of(self, self.quoting))
   if self.options.quoting or self.quoting ~= "csv" or not find(text, "\\", 1, true) then return end
   self.has_escapes = self.has_escapes or has_any(text, { "\\\\", "\\\n", "\\n", "\\t" })
   local escape = has_quoted_names and csv_quoting.find_mysql_escape(text, reader.at)
@@ -203,7 +205,7 @@ function Dialect:start(header, holds_text)
   if not (may_differ and has_text) or has_quoted_names or self.options.verbatim then
     self.quoting = self.quoting or "csv"
   end
-  reader.flags = flags_of(self, self.quoting)
+  reader:set_flags(flags_of(self, self.quoting))
   if self.options.verbatim then return end
   local at, row = reader.text:match("()([^\r\n]+)", reader.at)
   if row and find(row, "---", 1, true) and not find(row, "[^-+|: ]") then reader:fail(at, DRAWN) end

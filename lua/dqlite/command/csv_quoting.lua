@@ -49,11 +49,13 @@ local function clue_of(field, holds_text)
   return not find(field, "^\\\\x%x*$") and "escape" or nil -- a BLOB is read either way
 end
 
---- Adds the clues of some lines to `clues`.
----@param clues dqlite.command.CSVClues
+--- Returns the clues of some lines.
 ---@param lines fun(): any[]?, integer their fields, and their positions
 ---@param holds_text boolean[] by position in a row
-function csv_quoting.gather(clues, lines, holds_text)
+---@param earlier dqlite.command.CSVClues those of the lines above them
+---@return dqlite.command.CSVClues
+function csv_quoting.gather(lines, holds_text, earlier)
+  local clues = { no_escapes = earlier.no_escapes }
   local was_open, is_inside, left = false, false, MAX_LINES_AFTER_QUOTES
   for fields, at in lines do
     local is_open, is_row = false, #fields == #holds_text
@@ -72,6 +74,7 @@ function csv_quoting.gather(clues, lines, holds_text)
     if clues.csv or clues.doubled or clues.enclosed then left = left - 1 end
     if left == 0 then break end
   end
+  return clues
 end
 
 local UNCLEAR_QUOTE = "a quote at the start of a field may be part of the text"
