@@ -33,7 +33,7 @@ end
 local function print_status(history, args, context)
   local rows = {}
   for i, each in ipairs(history:describe()) do
-    rows[i] = { each.version, each.name, each.state, each.applied_at }
+    rows[i] = { each.version, each.name, each.state, each.applied_at and each.applied_at .. " UTC" }
   end
   context:print_table({ "VERSION", "NAME", "STATE", "TIME" }, rows)
   local _, conflict = migrations.check(history, args)

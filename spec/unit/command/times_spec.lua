@@ -24,7 +24,8 @@ describe("a time", function()
       ["2024-02-29T00:00Z"] = "2024-02-29 00:00:00.000",
       ["5 minutes ago"] = "2027-01-05 11:55:00.000",
       ["1.5h ago"] = "2027-01-05 10:30:00.000",
-      ["23:58"] = "2027-01-04 22:58:00.000",
+      ["2027-01-05T100430Z"] = "2027-01-05 10:04:30.000",
+      ["2027-01-05T100430.125Z"] = "2027-01-05 10:04:30.125",
       ["01:00 +14:00"] = "2027-01-05 11:00:00.000",
     } do
       assert.equal(expected .. " UTC", in_berlin(text), text)
@@ -32,8 +33,17 @@ describe("a time", function()
     assert.equal(times.LATEST, times.parse("Latest", 0))
   end)
 
-  it("without a date is that of yesterday, even after a day of 23 hours", function()
-    assert.equal("2027-03-28 21:58:00.000 UTC", in_berlin("23:58", "2027-03-29 00:10 +02"))
+  it("without a date is refused until it has passed, with advice that works", function()
+    local dated = in_berlin("23:58", "2027-03-29 00:10 +02"):match "not come yet.* as in '(.*)'$"
+    assert.equal("2027-03-28 21:58:00.000 UTC", in_berlin(dated))
+    assert.matches("not come yet.*offset", in_berlin "13:50")
+    assert.equal("2027-01-05 11:50:00.000 UTC", in_berlin "13:50 +02:00")
+  end)
+
+  it("is accepted as it is printed outside UTC", function()
+    local printed = in_berlin "13:50":match "it is now (.-%))"
+    assert.equal("2027-01-05 12:00:00.000 UTC (2027-01-05 13:00:00.000 +0100)", printed)
+    assert.equal("2027-01-05 12:00:00.000 UTC", in_berlin(printed))
   end)
 
   it("is refused if the clocks showed it twice, with advice that works", function()
