@@ -90,18 +90,58 @@ function archive_points.cluster_of(dir)
   return id
 end
 
+-- ---- histories ----
+
+--- The chains that one archiver has written, oldest first.
+---@class dqlite.command.History
+---@field [integer] string
+---@field last dqlite.command.Point its newest file
+
+-- Returns the history that a base continues or, if files are missing, one that has ended before it.
+local function find_history(histories, base, is_continued)
+  if base.previous == "none" then return nil end
+  local ended
+  for _, each in ipairs(histories) do
+    if each.last.name == base.previous then return each end
+    if each.last.time < base.time and not is_continued[each.last.name] then ended = each end
+  end
+  return ended
+end
+
+--- Groups the chains by archiver, since copies from several machines may share a directory.
+---@param dir string
+---@return dqlite.command.History[] histories the one with the newest file is last
+function archive_points.histories(dir)
+  local chains, bases, is_continued, histories = archive_points.chains(dir), {}, {}, {}
+  for i, chain in ipairs(chains) do
+    bases[i] = archive_points.base_of(chain)
+    if pcall(archive_format.read, bases[i]) then is_continued[bases[i].previous] = true end
+  end
+  for i, chain in ipairs(chains) do
+    local history = find_history(histories, bases[i], is_continued) or {}
+    if not history[1] then table.insert(histories, history) end
+    table.insert(history, chain)
+    history.last = table.remove(archive_points.list(chain))
+  end
+  table.sort(histories, function(a, b) return a.last.time < b.last.time end)
+  return histories
+end
+
 -- ---- points ----
 
 --- Reads the idle point, which says until when the newest file has been current. Call it before
 -- listing the files, since the archiver removes it after adding one.
 ---@param dir string
 ---@return fun(newest: dqlite.command.Point?): dqlite.command.Point?, string? returns it if it
----follows that file, or else which later file is missing
+---follows that file, or else which later file is missing. It may be another machine's
 function archive_points.read_idle(dir)
   local ok, idle = pcall(archive_format.read, point_named(dir, archive_points.IDLE))
   return function(newest)
     if not (ok and newest) or idle.previous < newest.name then return nil end
     if idle.previous == newest.name then return idle end
+    for _, chain in ipairs(archive_points.chains(dir)) do
+      if storage().size(chain .. "/" .. idle.previous) then return nil end
+    end
     return nil, ("the newest file, %s, is missing"):format(idle.previous)
   end
 end
@@ -135,8 +175,8 @@ local function covered_until(point, after)
 end
 
 -- Returns the last point at or before a time, and the first after it.
-local function find_neighbors(dir, time)
-  local chains, after = archive_points.chains(dir), nil
+local function find_neighbors(chains, time)
+  local after
   for i = #chains, 1, -1 do
     local points = archive_points.list(chains[i])
     for k = #points, 1, -1 do
@@ -148,7 +188,6 @@ local function find_neighbors(dir, time)
 end
 
 local function find_objection(point, after, time, missing)
-  if not point then return "the archive begins at " .. times.format(after.time) end
   if time == point.time then return nil end
   if missing then
     return ("%s. The last restorable time is %s"):format(missing, times.format(point.time))
@@ -164,6 +203,61 @@ local function find_objection(point, after, time, missing)
     .. " these times"):format(times.format(limit), times.format(after.time))
 end
 
+local function refuse(time, objection)
+  local wanted = time == times.LATEST and "the latest state" or times.describe(time)
+  error(("cannot restore %s: %s"):format(wanted, objection), 0)
+end
+
+-- Returns the `points` of the state at a time, until when that was `current`, and its `index` in
+-- the log. The history must have begun by then.
+local function find_state(history, time, idle_after)
+  local point, after = find_neighbors(history, time)
+  local missing
+  if not after then after, missing = idle_after(point) end
+  local objection = find_objection(point, after, time, missing)
+  if objection then refuse(time, objection) end
+  local is_continued = after and after.previous == point.name
+  ---@cast point -nil
+  return { points = archive_points.trace(point), index = point.index,
+    current = math.min(is_continued and after.since or point.time, time) }
+end
+
+-- The clocks of two machines may differ, and a recovery may shorten the log, so both must agree on
+-- which state is the latest.
+local function find_latest(histories, idle_after)
+  local newest = histories[#histories]
+  local state = find_state(newest, times.LATEST, idle_after)
+  for _, history in ipairs(histories) do
+    if pcall(archive_format.read, history.last) and history.last.index > state.index then
+      if history.last.time < newest.last.time - SLACK_MS then
+        refuse(times.LATEST, ("the archives of two machines disagree: one ends at %s, but the one"
+          .. " that ends at %s has more of the log. Check their clocks, and specify one of these"
+          .. " times"):format(times.format(newest.last.time), times.format(history.last.time)))
+      end
+      state = find_state(history, times.LATEST, idle_after)
+    end
+  end
+  return state
+end
+
+-- Returns the most recent of the states that the histories have for a time.
+local function find_closest(histories, time, idle_after)
+  local best, objection, begins
+  for _, history in ipairs(histories) do
+    local first = archive_points.base_of(history[1]).time
+    if first > time then
+      begins = math.min(begins or first, first)
+    else
+      local ok, state = pcall(find_state, history, time, idle_after)
+      if not ok then objection = state end
+      if ok and state.current >= (best or state).current then best = state end
+    end
+  end
+  if best or not begins then return expect(best, objection) end
+  if not objection then refuse(time, "the archive begins at " .. times.format(begins)) end
+  error(("%s. Another machine's archive begins at %s"):format(objection, times.format(begins)), 0)
+end
+
 --- Refuses a time that the archive does not cover, since the point before it may be much older.
 ---@param dir string
 ---@param time number or times.LATEST
@@ -172,18 +266,11 @@ end
 function archive_points.find(dir, time)
   archive_points.cluster_of(dir)
   local idle_after = archive_points.read_idle(dir)
-  local point, after = find_neighbors(dir, time)
-  expect(point or after, dir .. " contains no archive")
-  local missing
-  if not after then after, missing = idle_after(point) end
-  local objection = find_objection(point, after, time, missing)
-  if objection then
-    local wanted = time == times.LATEST and "the latest state" or times.describe(time)
-    error(("cannot restore %s: %s"):format(wanted, objection), 0)
-  end
-  local is_continued = after and after.previous == point.name
-  ---@cast point -nil
-  return archive_points.trace(point), math.min(is_continued and after.since or point.time, time)
+  local histories = archive_points.histories(dir)
+  expect(histories[1], dir .. " contains no archive")
+  local state = time == times.LATEST and find_latest(histories, idle_after)
+    or find_closest(histories, time, idle_after)
+  return state.points, state.current
 end
 
 -- ---- surveys ----
@@ -234,13 +321,15 @@ function archive_points.survey(survey, chain, check)
   end
 end
 
+--- Call this after the last chain of each history.
 ---@param survey dqlite.command.Survey
 ---@param idle? dqlite.command.Point the idle point after its last one
 ---@param missing? string
-function archive_points.end_survey(survey, idle, missing)
+function archive_points.end_history(survey, idle, missing)
   local range = survey.range
   if range and idle then range.to = idle.time end
   if missing then table.insert(survey.faults, missing) end
+  survey.last, survey.range = nil, nil
 end
 
 return archive_points

@@ -80,17 +80,21 @@ end
 function archive_reader.survey(context, dir, is_thorough)
   archive_points.cluster_of(dir)
   local idle_after = archive_points.read_idle(dir)
-  local survey, chains = archive_points.new_survey(), archive_points.chains(dir)
-  for i, chain in ipairs(chains) do
-    if is_thorough then
-      archive_reader.with_directory(function(temporary)
-        return verify_chain(context, survey, chain, i == #chains, temporary)
-      end)
-    else
-      archive_points.survey(survey, chain)
+  local survey, histories = archive_points.new_survey(), archive_points.histories(dir)
+  for _, chains in ipairs(histories) do
+    for i, chain in ipairs(chains) do
+      local is_newest = i == #chains and chains == histories[#histories]
+      if is_thorough then
+        archive_reader.with_directory(function(temporary)
+          return verify_chain(context, survey, chain, is_newest, temporary)
+        end)
+      else
+        archive_points.survey(survey, chain)
+      end
     end
+    archive_points.end_history(survey, idle_after(survey.last))
   end
-  archive_points.end_survey(survey, idle_after(survey.last))
+  table.sort(survey.ranges, function(a, b) return a.to < b.to end)
   context:progress()
   return survey
 end

@@ -9,7 +9,8 @@ local backup_files = require "dqlite.command.backup_files"
 local core = require "dqlite.core"
 local node_core = require "dqlite.node_core"
 
-local error, ipairs, math, os, pcall, setmetatable = error, ipairs, math, os, pcall, setmetatable
+local error, ipairs, math, os, pcall, setmetatable, table =
+  error, ipairs, math, os, pcall, setmetatable, table
 local expect, storage = backup_files.expect, node_core.storage
 
 ---@class dqlite.command.archive_writer
@@ -38,6 +39,7 @@ local CHECK_PAGES = 256
 ---@field current dqlite.command.Point? `last`, or the idle point after it
 ---@field origin number the uptime, less the monotonic clock
 ---@field is_bad table<string, boolean> by the path of a base
+---@field is_foreign table<string, boolean> the chains of other machines, whose uptime differs
 local Writer = {}
 Writer.__index = Writer
 
@@ -71,13 +73,16 @@ end
 ---@param settings dqlite.command.ArchiveSettings
 ---@return dqlite.command.ArchiveWriter
 function archive_writer.new(settings)
-  local chains = archive_points.chains(settings.dir)
-  local points = chains[1] and archive_points.list(chains[#chains]) or {}
-  local last = points[#points]
+  local histories, is_foreign = archive_points.histories(settings.dir), {}
+  local chains = table.remove(histories) or {}
+  for _, history in ipairs(histories) do
+    for _, chain in ipairs(history) do is_foreign[chain] = true end
+  end
+  local last = chains.last
   local idle = archive_points.read_idle(settings.dir)(last)
   if last then pcall(archive_format.read, last) end
   return setmetatable({ settings = settings, last = last, current = idle or last, is_bad = {},
-    cache = archive_cache.new(settings.staging .. "/image"),
+    is_foreign = is_foreign, cache = archive_cache.new(settings.staging .. "/image"),
     origin = (idle and idle.uptime or find_uptime(chains)) - core.now() * 1000 }, Writer)
 end
 
@@ -117,11 +122,13 @@ function Writer:position(is_final)
   return is_intact and (is_final or not is_full(self)) and self.current or nil
 end
 
+-- A lower --keep would not remove the only chain.
 local function check_room(dir)
   local free, size = node_core.disk_space(dir)
-  if free and free < math.min(size * RESERVE_SHARE, MAX_RESERVE_BYTES) then
-    error(("the disk of %s is nearly full: free some space, or lower --keep"):format(dir), 0)
-  end
+  if not free or free >= math.min(size * RESERVE_SHARE, MAX_RESERVE_BYTES) then return end
+  local oldest = archive_points.chains(dir)[1]
+  error(("the disk of %s is nearly full: free some space%s"):format(dir,
+    oldest and ", or move " .. oldest .. " into a directory on another disk" or ""), 0)
 end
 
 local function write_file(self, point, each_page)
@@ -205,8 +212,10 @@ end
 
 --- Removes the chains before the newest intact base that is older than `keep`.
 function Writer:prune()
-  local settings = self.settings
-  local chains = settings.keep and archive_points.chains(settings.dir) or {}
+  local settings, chains = self.settings, {}
+  for _, chain in ipairs(settings.keep and archive_points.chains(settings.dir) or {}) do
+    if not self.is_foreign[chain] then table.insert(chains, chain) end
+  end
   for i = #chains, 2, -1 do
     if can_replace_older(self, archive_points.base_of(chains[i])) then
       archive_points.cluster_of(settings.dir)

@@ -28,9 +28,9 @@ local function restart(keep, cluster)
 end
 
 -- Stores a text as page 2 of "shop", so many seconds after START. Without one, nothing has changed.
-local function store(seconds, text, is_base)
-  writer:store({ mark = { value = 1, time = START + seconds * 1000, ahead = 0 }, index = seconds,
-    is_base = is_base or not writer:position(), has_pages = text ~= nil },
+local function store(seconds, text, is_base, index)
+  writer:store({ mark = { value = 1, time = START + seconds * 1000, ahead = 0 },
+    index = index or seconds, is_base = is_base or not writer:position(), has_pages = text },
     function(on_page) return text and on_page("shop", 2, page_of(text)) end)
   return writer.last.path
 end
@@ -219,6 +219,116 @@ describe("an archive", function()
     restart(nil, "8")
     store(20, "c", true)
     assert.matches("different clusters", (restore(20)))
+  end)
+end)
+
+describe("the archives of two machines in one directory", function()
+  local function switch_machine()
+    scratch.run(place.path, "mv archive first")
+    restart()
+  end
+
+  local function merge()
+    scratch.run(place.path, "cp -Rn first/. archive || true")
+  end
+
+  -- The second machine begins later, and fails first.
+  local function overlap()
+    local paths = { store(0, "a"), store(10, "b"), store(20, "c", true), store(40, "e") }
+    switch_machine()
+    store(15, "b2")
+    paths.second = store(25, "d")
+    merge()
+    return paths
+  end
+
+  it("give the most recent state for each time", function()
+    overlap()
+    assert.same({ "15-25 0-40", "" }, { list(true) })
+    for seconds, text in pairs { [5] = "a", [14] = "b", [16] = "b2", [21] = "c", [25] = "d",
+      [40] = "e", [times.LATEST] = "e" } do
+      assert.equal(text, (restore(seconds)))
+    end
+    assert.matches("begins at 2027%-01%-05 10:00:00", (restore(-1)))
+    assert.matches("ends at 2027%-01%-05 10:00:40", (restore(41)))
+  end)
+
+  it("are verified whole", function()
+    local paths = overlap()
+    flip(paths.second)
+    os.remove(paths[2])
+    assert.matches(paths.second .. " is damaged", select(2, list(true)), 1, true)
+    assert.matches("100010.000Z.delta, which comes before", select(2, list(true)))
+    assert.equal("b2", (restore(16)))
+  end)
+
+  it("do not fall back to the other machine for the latest state", function()
+    flip(overlap()[4], 50)
+    assert.matches("is damaged", (restore(times.LATEST)))
+  end)
+
+  it("share an idle point that belongs to one of them", function()
+    store(0, "a")
+    store(20, "b")
+    store(100)
+    switch_machine()
+    store(10, "a")
+    merge()
+    assert.same({ "10-10 0-100", "" }, { list() })
+    assert.equal("b", (restore(99)))
+  end)
+
+  it("keep a chain with the one that it continues", function()
+    store(0, "a")
+    store(10, "b", true)
+    switch_machine()
+    local expired = store(4, "a"):match "^(.*)/"
+    store(5, "a", true)
+    scratch.run(place.path, "rm -r " .. expired)
+    merge()
+    assert.same({ "5-5 0-10", "" }, { list() })
+    assert.equal("a", (restore(7)))
+  end)
+
+  it("name the times around a gap between them", function()
+    store(0, "a")
+    switch_machine()
+    store(50, "b")
+    merge()
+    assert.matches("ends at %S+ 10:00:00.*begins at %S+ 10:00:50", (restore(20)))
+  end)
+
+  it("follow the log where the clocks differ a little, and otherwise refuse", function()
+    store(0, "a")
+    store(20, "new", false, 100)
+    switch_machine()
+    store(10, "a")
+    store(22, "old", false, 99)
+    merge()
+    assert.equal("new", (restore(times.LATEST)))
+    store(30, "old", false, 99)
+    assert.matches("two machines disagree", (restore(times.LATEST)))
+  end)
+
+  it("are pruned only where the archiver continues them", function()
+    local paths = overlap()
+    restart(DAY)
+    assert.equal(paths[4], writer.last.path)
+    clock.shift(DAY + 1)
+    writer:prune()
+    assert.equal("15-25 20-40", (list()))
+  end)
+end)
+
+describe("a full disk", function()
+  it("gets advice that makes room, even if there is only one chain", function()
+    store(0, "a")
+    local disk_space = stub(node_core, "disk_space", 0, 1e9)
+    local _, message = pcall(store, 10, "b")
+    disk_space:revert()
+    assert(os.rename(message:match "move (%S+) into a directory", place.path .. "/moved"))
+    store(20, "c")
+    assert.same({ "20-20", "" }, { list(true) })
   end)
 end)
 
