@@ -1,7 +1,10 @@
 -- Backup sets of several clusters in one directory.
+local ask = require "spec.support.ask"
 local cluster = require "spec.support.cluster"
+local eventually = require "spec.support.eventually"
 local operator = require "spec.live.command.operator"
 local scratch = require "spec.support.scratch"
+local watchdog = require "spec.support.watchdog"
 
 describe("among the backup sets of two clusters,", function()
   local dir, ours, theirs
@@ -101,6 +104,36 @@ describe("among the backup sets of two clusters,", function()
       end
     end)
   end
+
+  for _, from in ipairs { "", "--dir $DIR" } do
+    it("a single file is replaced only by its own cluster: " .. from, function()
+      local backup = ("luadqlite backup %s shop single/shop.db"):format(from)
+      local refusal = "shop.db is a backup of another cluster.*Move.*status 1\n$"
+      theirs("rm -rf single; mkdir single; " .. backup .. "; cp single/shop.db original")
+      assert.matches(refusal, ours(backup))
+      assert.matches(refusal, ours("luadqlite backup --all single " .. from))
+      assert.equal("", ours "cmp original single/shop.db")
+      assert.not_matches("status 1", ours(("mv single/shop.db moved.db; %s && %s")
+        :format(backup, backup)))
+      assert.not_matches("status 1", theirs("rm single/.shop.db.cluster; " .. backup)) -- as in 4.0
+      assert.not_matches("status 1",
+        ours "rm single/shop.db; luadqlite backup --all single && luadqlite backup --all single")
+      assert.matches(refusal, theirs(backup)) -- the file of a set
+    end)
+  end
+
+  it("a copy that was rescued without a leader is protected too", function()
+    local shell, nodes = operator(dir.path, { nodes = 2 })
+    -- The second write tells the follower that the first is committed.
+    shell "luadqlite sql shop 'CREATE TABLE t (v); INSERT INTO t VALUES (1)'"
+    local follower = nodes:followers()[1]
+    nodes:leader():kill()
+    eventually("there is no leader", function()
+      return ask(follower.inner, "LEADER", nil, watchdog.SECONDS).address == ""
+    end)
+    assert.matches("out of date\nrescued.db: ", shell "luadqlite backup shop rescued.db")
+    assert.matches("another cluster", ours "luadqlite backup shop rescued.db")
+  end)
 
   it("a last good copy never comes from the other cluster", function()
     ours "luadqlite sql shop 'CREATE TABLE dqlite_restoring (id, step)'"
