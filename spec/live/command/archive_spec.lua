@@ -196,7 +196,8 @@ describe("restore --at", function()
       "restore --at latest --all --as a archive", "restore --at latest --output - shop archive",
       "restore --at latest --replace --output a.db shop archive", "archive archive",
       "archive --list --dir $DIR archive", "archive --list --keep 7d archive",
-      "archive --dir $DIR --max-age 5m archive", "archive --dir $DIR --keep 7 archive" } do
+      "archive --dir $DIR --max-age 5m archive", "archive --dir $DIR --keep 7 archive",
+      "archive --dir $DIR --keep 3m archive" } do
       assert.matches("status 2\n$", shell("luadqlite " .. words), nil, nil, words)
     end
   end)
