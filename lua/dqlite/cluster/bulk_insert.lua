@@ -17,12 +17,16 @@ local function escape(row, texts)
   return escaped
 end
 
--- Returns an INSERT statement. `texts` lists the positions of escaped texts.
-local function statement(target, width, texts)
+-- Returns the placeholders of a row. `texts` lists the positions of escaped texts.
+local function tuple(width, texts)
   local values = {}
   for i = 1, width do values[i] = "?" end
   for _, i in ipairs(texts) do values[i] = UNESCAPE end
-  return ("INSERT INTO %s VALUES (%s)"):format(target, table.concat(values, ", "))
+  return "(" .. table.concat(values, ", ") .. ")"
+end
+
+local function statement(target, width, texts)
+  return ("INSERT INTO %s VALUES %s"):format(target, tuple(width, texts))
 end
 
 -- Inserts up to MAX_PARAMS columns of all rows, starting at `first`, into a new temporary table.
@@ -61,7 +65,7 @@ end
 -- @tparam string target the table name, followed by its columns in parentheses
 -- @tparam table rows a non-empty list of rows, each a list of values
 -- @tparam table texts the positions of blobs that are to be stored as text, if there is one row
-return function(conn, target, rows, texts)
+local function insert(conn, target, rows, texts)
   if texts[1] then rows = { escape(rows[1], texts) } end
   if #rows[1] > MAX_PARAMS then return insert_wide(conn, target, rows, texts) end
   local i = 0
@@ -70,3 +74,5 @@ return function(conn, target, rows, texts)
     return rows[i]
   end)
 end
+
+return { MAX_PARAMS = MAX_PARAMS, escape = escape, insert = insert, tuple = tuple }

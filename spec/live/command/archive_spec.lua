@@ -113,6 +113,18 @@ describe("restore --at", function()
     assert.same({ nil, "lost" }, { lock:transaction(error) })
   end)
 
+  it("--table brings back rows, but not from another cluster's archive", function()
+    begin()
+    local create = "luadqlite sql shop 'CREATE TABLE u (id PRIMARY KEY); INSERT INTO u VALUES (1)'"
+    shell(create)
+    local time = archive_value "before"
+    shell "luadqlite sql shop 'DELETE FROM u'"
+    assert.matches("\nu: inserted 1 row\n$", restore(time, "--table u --yes shop"))
+    shell = operator(place.path)
+    shell(create)
+    assert.matches("archive of another cluster", restore(time, "--table u --yes shop"))
+  end)
+
   it("--all brings back dropped databases, and names those that were created later", function()
     begin()
     local long = ("ä/"):rep(40)

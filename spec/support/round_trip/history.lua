@@ -161,6 +161,16 @@ function history.round_trip(seed)
   return plan
 end
 
+--- Returns statements that create and fill a table `t`, whose columns include `a` and `b`.
+function history.one_table(generator)
+  local self = { random = generator, names = { "t" }, db = plain.open ":memory:" }
+  local list = {}
+  while not list[1] do add_step(self, list, "<create_table>") end
+  for _ = 1, 6 do add_step(self, list, "<fill>;;INSERT INTO t VALUES (<row>)") end
+  self.db:close()
+  return list
+end
+
 --- Returns a function that takes a number of steps, and returns that many further steps of a new
 -- database's history as a list of statements.
 function history.endless(generator)

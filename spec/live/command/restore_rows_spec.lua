@@ -1,0 +1,308 @@
+-- `luadqlite restore --table`. SCALE=20 SEED=n damages more generated tables.
+local cluster = require "spec.support.cluster"
+local dqlite = require "dqlite"
+local eventually = require "spec.support.eventually"
+local history = require "spec.support.round_trip.history"
+local leashed = require "spec.support.leashed"
+local operator = require "spec.live.command.operator"
+local patient = require "spec.support.patient"
+local plain = require "spec.support.round_trip.plain"
+local quota = require "spec.support.quota"
+local random = require "spec.support.random"
+local scale = require "spec.support.scale"
+local scratch = require "spec.support.scratch"
+local subprocess = require "spec.support.subprocess"
+local watchdog = require "spec.support.watchdog"
+
+local TABLES, SEED = scale.count(12), tonumber(os.getenv "SEED" or 1)
+local NUMBERS = "WITH RECURSIVE n (i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n LIMIT %d) "
+local MAILS = [[CREATE TABLE mails (id);
+  CREATE TRIGGER mail AFTER INSERT ON t BEGIN INSERT INTO mails VALUES (new.id); END;]]
+
+local place, shell, nodes, db
+
+local function start(options)
+  place = scratch.new()
+  shell, nodes = operator(place.path, options)
+end
+
+local function stop()
+  cluster.stop_all()
+  place:close()
+end
+
+local function connect()
+  db = assert(dqlite.connect(nodes:addresses(), patient { database = "shop" })):strict()
+end
+
+-- Runs a script, takes a backup, and runs another.
+local function damage(before, after)
+  db:script(before)
+  assert.not_matches("status", shell "luadqlite backup shop shop.db")
+  db:script(after)
+end
+
+local function restore(options, from)
+  return shell(("luadqlite restore --table t %s shop %s"):format(options, from or "shop.db"))
+end
+
+local function list(sql)
+  return table.concat(db:fetchcol(sql), " ")
+end
+
+describe("restore --table", function()
+  setup(start)
+  teardown(stop)
+  before_each(connect)
+  after_each(function()
+    db:close()
+    shell "luadqlite drop shop"
+  end)
+
+  local function contents()
+    assert.not_matches("status", shell "luadqlite backup shop now.db")
+    return plain.describe(place.path .. "/now.db")['SELECT * FROM "t"']
+  end
+
+  -- Some of these differ from the original only in type or case.
+  local WRONG = { "upper(b)", "CAST(b AS BLOB)", "b * 1.0", "randomblob(9)", "NULL", "b || ''" }
+
+  for seed = SEED, SEED + TABLES - 1 do
+    it("brings back the table of seed " .. seed, function()
+      local generator, statements, keys = random(seed), nil, {}
+      while not keys[1] do
+        shell "luadqlite drop shop"
+        statements = history.one_table(generator)
+        db:script(table.concat(statements, ";\n"))
+        keys = db:fetchcol "SELECT name FROM pragma_table_info('t') WHERE pk"
+      end
+      local is_b_in_key = table.concat(keys):find "b"
+      db:execute "PRAGMA foreign_keys = OFF"
+      for _, key in ipairs(keys) do db:execute(("DELETE FROM t WHERE %s ISNULL"):format(key)) end
+      local original, story = contents(), table.concat(statements, ";\n"):sub(1, 3000)
+      damage("SELECT 1", ("DELETE FROM t WHERE length(quote(a)) %% 3 <> %d"):format(seed % 4))
+      if not is_b_in_key then
+        pcall(db.execute, db, "UPDATE OR IGNORE t SET b = " .. generator:pick(WRONG))
+        assert.matches("^t: reverted", restore "--column b --trust-ids --yes", story)
+      end
+      assert.matches("^t: inserted %d+ rows?\n$", restore "--yes", story)
+      assert.equal(original, contents(), story)
+    end)
+  end
+
+  it("describes the change while another client has the write lock", function()
+    damage("CREATE TABLE t (id INTEGER PRIMARY KEY, v);" .. NUMBERS:format(3)
+      .. "INSERT INTO t SELECT i, i FROM n;" .. MAILS,
+      "DELETE FROM t WHERE id = 2; UPDATE t SET v = 0 WHERE id = 1; BEGIN IMMEDIATE")
+    assert.matches("^t: would have inserted 1 row\nNote: left out 1 row, such as id = 1, [^\n]*\n"
+      .. "Note: the trigger mail will fire.*add %-%-yes\n$", restore "")
+    assert.matches("^t: would have reverted 1 row\nNote: left out 1 row, such as id = 2, [^\n]*\n"
+      .. "Nothing", restore "--column v")
+    db:execute "COMMIT"
+    assert.equal("0 3", list "SELECT v FROM t")
+  end)
+
+  it("fires triggers unless they are skipped, and keeps their order", function()
+    damage([[CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1), (2);
+      CREATE TABLE seen (a PRIMARY KEY); INSERT INTO seen VALUES (1);]] .. MAILS .. [[
+      CREATE TRIGGER other AFTER INSERT ON t BEGIN
+        INSERT OR IGNORE INTO seen VALUES (1); INSERT INTO mails VALUES (-new.id); END]],
+      "DELETE FROM t")
+    assert.equal("t: inserted 1 row\n", restore "--where 'id = 1' --yes")
+    assert.equal("t: inserted 1 row\n", restore "--skip-trigger MAIL --yes")
+    db:execute "INSERT INTO t VALUES (3)"
+    assert.equal("-1 1 -2 -3 3", list "SELECT id FROM mails")
+  end)
+
+  it("does not overwrite a new row that has the ID of a deleted one", function()
+    damage([[CREATE TABLE t (id INTEGER PRIMARY KEY, name, city);
+      INSERT INTO t VALUES (1, 'Ann', 'Cork'), (2, 'Bob', 'Lyon'), (3, 'Cy', 'Oslo')]],
+      [[DELETE FROM t WHERE id = 3; UPDATE t SET city = ''; UPDATE t SET name = 'Anne' WHERE id = 1;
+      INSERT INTO t (name, city) VALUES ('Dee', 'Pune')]])
+    for _, options in ipairs { "--column city", "--column city --yes" } do
+      assert.matches("the row id = 3 differs.*status 1\n$", restore(options))
+    end
+    assert.equal("t: reverted 2 rows\n", restore "--column city --where 'id < 3' --yes")
+    assert.equal("Cork Lyon Pune", list "SELECT city FROM t")
+    assert.matches("such as id = 3.*has taken the ID of a deleted row", restore "")
+    assert.equal("t: reverted 1 row\n", restore "--column city --trust-ids --yes")
+  end)
+
+  it("deletes nothing, and names the row that violates a constraint", function()
+    damage([[CREATE TABLE t (id INTEGER PRIMARY KEY, mail UNIQUE ON CONFLICT REPLACE);
+      INSERT INTO t VALUES (1, 'a'), (2, 'x' || char(0)), (3, 'c'), (4, 'd'), (5, 'e' || char(0))]],
+      "DELETE FROM t; INSERT INTO t VALUES (8, 'c'), (9, 'e' || char(0))")
+    assert.matches("the row id = 3 cannot be restored.*t.mail.*status 1\n$", restore "--yes")
+    assert.matches("the row id = 5 cannot be restored", restore "--where 'id <> 3' --yes")
+    assert.equal("8 9", list "SELECT id FROM t ORDER BY id")
+  end)
+
+  it("accepts rows that refer to later ones, and names one whose parent is missing", function()
+    damage([[CREATE TABLE p (id INTEGER PRIMARY KEY); INSERT INTO p VALUES (7), (8);
+      CREATE TABLE t (a, b, p REFERENCES p, up, PRIMARY KEY (a, b),
+        FOREIGN KEY (a, up) REFERENCES t) WITHOUT ROWID;
+      INSERT INTO t VALUES ('x', 1, 7, 2), ('x', 2, NULL, NULL), ('x', 3, 8, 1)]],
+      "DELETE FROM t; DELETE FROM p WHERE id = 8")
+    assert.matches("the row (a, b) = ('x', 3) refers to a row that is missing from 'p'",
+      restore "--yes", 1, true)
+    shell "luadqlite restore --table p --yes shop shop.db"
+    assert.equal("t: inserted 3 rows\n", restore "--yes")
+  end)
+
+  it("fails if a trigger or a new type would change a value", function()
+    damage("CREATE TABLE t (id INTEGER PRIMARY KEY, zip); INSERT INTO t VALUES (1, 1), (2, '007')",
+      [[DROP TABLE t; CREATE TABLE t (id INTEGER PRIMARY KEY, zip INTEGER);
+      CREATE TRIGGER touch AFTER INSERT ON t BEGIN UPDATE t SET zip = 5 WHERE id = new.id; END]])
+    assert.matches("id = 1 would not get its old values", restore "--yes")
+    assert.matches("id = 2 would not get its old values", restore "--skip-trigger touch --yes")
+    assert.equal("touch", list "SELECT name FROM sqlite_schema WHERE type = 'trigger'")
+    assert.equal("", list "SELECT id FROM t")
+  end)
+
+  it("copes with added and dropped columns, but not with what may be a renamed one", function()
+    damage("CREATE TABLE t (id PRIMARY KEY, old); INSERT INTO t VALUES (1, 1), (2, 2)",
+      "DELETE FROM t; ALTER TABLE t ADD new DEFAULT 5")
+    assert.equal("t: inserted 1 row\n", restore "--where 'id = 1' --yes")
+    db:execute "ALTER TABLE t DROP old"
+    assert.matches("only the backup has the column 'old'.*status 1\n$", restore "--yes")
+    db:execute "ALTER TABLE t DROP new"
+    assert.matches("inserted 1 row\nNote: the column 'old' no longer exists", restore "--yes")
+  end)
+
+  it("refuses a change that is too large beforehand, and accepts its parts", function()
+    damage("CREATE TABLE t (id INTEGER PRIMARY KEY, v);" .. NUMBERS:format(600)
+      .. "INSERT INTO t SELECT i, randomblob(10000) FROM n", "DELETE FROM t")
+    assert.matches("the change takes about 6.0 MB.*%-%-where\nstatus 1\n$", restore "")
+    assert.equal("t: inserted 300 rows\n", restore "--where 'id % 2' --yes")
+    assert.equal("t: inserted 300 rows\n", restore "--yes")
+  end)
+
+  it("does not round a number or change its type, whatever the Lua", function()
+    local values = "(1.0), (9007199254740993), (0.1 + 0.2), ('1'), (x'31'), ('a' || char(0, 1))"
+    damage("CREATE TABLE t (id INTEGER PRIMARY KEY, b COLLATE NOCASE); INSERT INTO t (b) VALUES "
+      .. values .. ", ('a')", "SELECT 1")
+    local original = contents()
+    db:execute "UPDATE t SET b = CASE id WHEN 7 THEN 'A' ELSE 1 END"
+    assert.equal("t: reverted 7 rows\n", restore "--column b --yes")
+    assert.equal(original, contents())
+  end)
+
+  it("names the option at fault", function()
+    damage([[CREATE TABLE t (id TEXT PRIMARY KEY, v); INSERT INTO t VALUES ('a', '{'), (NULL, 1);
+      CREATE TABLE keyless (a); CREATE TABLE gone (a PRIMARY KEY); CREATE TABLE rekeyed (a)]],
+      "DROP TABLE gone; DROP TABLE rekeyed; CREATE TABLE rekeyed (k PRIMARY KEY, a)")
+    for options, message in pairs {
+      ["--where 'w = 1'"] = "--where: no such column: w",
+      ["--where 'json(v)'"] = "--where: malformed JSON",
+      ["--where 0"] = "the backup has no such rows",
+      ["--column w"] = "--column 'w' must be",
+      ["--column ID"] = "--column 'ID' must be",
+      ["--skip-trigger x"] = "--skip-trigger: the table has no trigger 'x'",
+      ["--table other"] = "the backup has no ordinary table 'other'",
+      ["--table gone"] = "the database has no table 'gone'",
+      ["--table keyless"] = "'keyless' has no primary key",
+      ["--table rekeyed"] = "the backup lacks the key column 'k'",
+      ["--yes"] = "the row id = NULL cannot be recognized",
+      ["--replace"] = "--table needs a database and a backup",
+      ["--trust-ids"] = "--trust-ids requires --column",
+    } do
+      assert.matches(message, restore(options), 1, true)
+    end
+    assert.matches("require %-%-table\nstatus 2", shell "luadqlite restore --where 1 new shop.db")
+  end)
+
+  it("reads a backup set, and checks its manifest", function()
+    db:script "CREATE TABLE t (id PRIMARY KEY); INSERT INTO t VALUES (1)"
+    shell "luadqlite backup --all --keep 1 sets"
+    db:execute "DELETE FROM t"
+    assert.matches("^Reading sets/.*inserted 1 row\n$", restore("--yes", "sets"))
+    shell "for file in sets/*/shop.db; do echo >>$file; done"
+    assert.matches("incomplete or damaged", restore("", "sets"))
+  end)
+
+  it("does not bring back a lock", function()
+    local pool = assert(dqlite.create_pool(nodes:addresses(), patient { database = "shop" }))
+    finally(function() pool:close() end)
+    local lock = assert(pool:lock "job")
+    damage("SELECT 1", "SELECT 1")
+    assert(lock:unlock())
+    db:execute "DELETE FROM dqlite_dict"
+    assert.matches("^Note: the backup has no such rows", restore "--table dqlite_dict --yes")
+  end)
+end)
+
+describe("restore --table on a small node", function()
+  after_each(stop)
+
+  it("refuses small rows on too many pages beforehand, and accepts their parts", function()
+    start { nodes = 1, latency = cluster.NO_ELECTIONS, memory_limit = "256000000" }
+    connect()
+    finally(function() db:close() end)
+    if not quota.show(nodes.nodes[1]).quota_bytes then return pending "needs libdqlite 1.18.7" end
+    local fill = NUMBERS:format(4000) .. "INSERT INTO t (v) SELECT zeroblob(1000) FROM n;"
+    local spoil = "UPDATE t SET v = randomblob(1000) WHERE id % 4 = 0 AND id "
+    damage("CREATE TABLE t (id INTEGER PRIMARY KEY, v);" .. fill, "SELECT 1")
+    damage(fill, spoil .. "<= 4000")
+    db:execute(spoil .. "> 4000")
+    assert.matches("about 8.%d MB.*at most 6.0 MB", restore "--column v")
+    assert.equal("t: reverted 1000 rows\n", restore "--column v --where 'id <= 4000' --yes")
+    assert.equal("t: reverted 1000 rows\n", restore "--column v --yes")
+  end)
+end)
+
+describe("restore --table, while it waits for the write lock,", function()
+  local command
+
+  -- Returns once the command has compared the rows.
+  local function launch(...)
+    db:execute "BEGIN IMMEDIATE"
+    command = leashed.start(subprocess.luadqlite(nil, "--cluster",
+      table.concat(nodes:addresses(), ","), "--timeout", tostring(watchdog.SECONDS), "restore",
+      "--table", "t", "--yes", "shop", place.path .. "/shop.db", ...), place:fresh "log")
+    eventually("the command waits", function()
+      local clients = shell "luadqlite clients"
+      return clients:find "waiting", clients
+    end)
+  end
+
+  local function outcome()
+    eventually("the command has ended", function() return not command:is_running() end)
+    return table.concat { command:output() }
+  end
+
+  before_each(function()
+    start { nodes = 3, latency = cluster.STEADY }
+    connect()
+    damage("CREATE TABLE t (id INTEGER PRIMARY KEY, name, city);" .. NUMBERS:format(3)
+      .. "INSERT INTO t SELECT i, i, i FROM n;" .. MAILS,
+      "DELETE FROM t WHERE id < 3; UPDATE t SET city = 0")
+  end)
+
+  after_each(function()
+    command:kill()
+    db:close()
+    stop()
+  end)
+
+  it("keeps a row that is inserted meanwhile", function()
+    launch()
+    db:script "INSERT INTO t VALUES (2, 'new', 'new'); COMMIT"
+    assert.matches("^t: inserted 1 row\n", outcome())
+    assert.equal("1 new 3", list "SELECT name FROM t")
+  end)
+
+  it("notices that an ID is reused meanwhile", function()
+    launch("--column", "city")
+    db:script "REPLACE INTO t VALUES (3, 'new', 'new'); COMMIT"
+    assert.matches("the row id = 3 differs", outcome())
+  end)
+
+  it("survives a failover", function()
+    launch()
+    nodes:leader():kill()
+    assert.matches("^t: inserted 2 rows\n", outcome())
+    db:close()
+    connect()
+    assert.equal("1 2", list "SELECT id FROM mails")
+  end)
+end)
