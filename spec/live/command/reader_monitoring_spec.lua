@@ -8,7 +8,7 @@ local scratch = require "spec.support.scratch"
 local services = require "spec.support.services"
 local subprocess = require "spec.support.subprocess"
 
-local READ, WRITE = "SELECT count(*) FROM t", "UPDATE t SET a = randomblob(6e6)"
+local READ, WRITE = "SELECT count(*) FROM t WHERE 1", "UPDATE t SET a = randomblob(6e6)"
 local HUGE = "WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c LIMIT 1e5)"
   .. " SELECT zeroblob(10000) AS padding, (SELECT count(*) FROM t) AS m FROM c"
 
@@ -90,7 +90,7 @@ describe("a reader that holds the WAL", function()
     local database = cjson.decode(luadqlite("status", "--json"):match "^(.*)status").databases[1]
     assert.same({ "idle in transaction", READ },
       { database.reader.state, database.reader.statement })
-    assert.equal(READ, leader:await_event("wal", "6.1 MB").sql)
+    assert.equal((READ:gsub("1", "?")), leader:await_event("wal", "6.1 MB").sql)
     local metrics = leader:await("/metrics", 200, 'dqlite_wal_held{database="shop"} 1')
     assert.equal(database.wal_bytes, tonumber(metrics:match "\ndqlite_wal_size_bytes%b{} (%S+)"))
     assert.is_true(tonumber(metrics:match "\ndqlite_oldest_reader_seconds%b{} (%S+)") > 0)
@@ -108,7 +108,7 @@ describe("a reader that holds the WAL", function()
       assert(writer:execute(WRITE))
       dqlite.sleep(0.6)
       local last = table.remove(leader:events "limit_exceeded")
-      return last and last.sql == HUGE and last
+      return last and last.sql == HUGE:gsub("%d%w*", "?") and last
     end)
     assert.matches("MB, above max_wal_size", event.message)
     assert.matches("max_wal_size", error_of(rows).message)

@@ -11,6 +11,7 @@
 #include "node/lua/values.h"
 #include "node/os/spawn.h"
 #include "node/server/activity.h"
+#include "node/sql/normalize.h"
 
 /* open_log(seconds [, stderr_prefix]): sends events to the host from now on,
  * including statements that take this long. For the child of a supervisor. */
@@ -24,10 +25,14 @@ static int core_open_log(lua_State *L)
 /* log(level, name, message [, address, database, SQL]) */
 static int core_log(lua_State *L)
 {
+  char sql[DQN_SQL_SIZE];
   struct dqn_event event = {
-      luaL_checkstring(L, 1),     luaL_checkstring(L, 2),
-      luaL_optstring(L, 4, NULL), luaL_optstring(L, 5, NULL),
-      luaL_optstring(L, 6, NULL), .certificate = NULL};
+      luaL_checkstring(L, 1),
+      luaL_checkstring(L, 2),
+      luaL_optstring(L, 4, NULL),
+      luaL_optstring(L, 5, NULL),
+      dqn_redact(luaL_optstring(L, 6, ""), sql, sizeof sql),
+      .certificate = NULL};
   dqn_log(&event, "%s", luaL_checkstring(L, 3));
   dqn_log_flush();
   return 0;

@@ -4,15 +4,14 @@
 #include "node/server/activity.h"
 
 #include <stdio.h>
-#include <string.h>
 
 #include "core/decimal.h"
-#include "core/token.h"
 #include "node/io/stream.h"
 #include "node/server/notify.h"
 #include "node/sql/catalog.h"
 #include "node/sql/commit.h"
 #include "node/sql/group.h"
+#include "node/sql/normalize.h"
 #include "node/sql/totals.h"
 
 const double dqn_commit_bucket_seconds[DQN_COMMIT_BUCKETS] = {
@@ -42,20 +41,6 @@ void dqn_activity_open(struct dqn_activity *activity,
 
 /* ---- the log ---- */
 
-/* An event is one line, in which such a comment would hide the rest. */
-static const char *without_line_comments(char copy[DQN_SQL_SIZE],
-                                         const char *sql)
-{
-  size_t length = (size_t)snprintf(copy, DQN_SQL_SIZE, "%s", sql);
-  for (size_t at = 0, n; at < length; at += n) {
-    n = dqc_token_first(
-            (struct dqc_bytes){(const uint8_t *)sql + at, length - at})
-            .bytes.len;
-    if (sql[at] == '-' && n > 1) memset(copy + at, ' ', n);
-  }
-  return copy;
-}
-
 void dqn_activity_warn(const struct dqn_activity *activity, const char *name,
                        const char *message)
 {
@@ -63,7 +48,7 @@ void dqn_activity_warn(const struct dqn_activity *activity, const char *name,
   char sql[DQN_SQL_SIZE];
   dqn_log(DQN_WARNING(name, .address = activity->address,
                       .database = database ? database->name : NULL,
-                      .sql = without_line_comments(sql, activity->sql),
+                      .sql = dqn_redact(activity->sql, sql, sizeof sql),
                       .certificate = activity->client->certificate),
           "%s", message);
 }

@@ -41,6 +41,7 @@ struct scan {
   size_t size, length; /* the length includes what did not fit */
   size_t words; /* written so far, without the names of functions */
   bool has_unknown_name, needs_second_pass;
+  bool may_be_invalid; /* or cut short, or several statements */
   size_t depth;
   struct level *level, *levels;
 };
@@ -172,10 +173,21 @@ static bool is_position(const struct scan *s)
           is_one_of(s->next, after_term));
 }
 
+/* In invalid SQL, a string can be anywhere, and may lack its closing quote. */
+static bool may_be_string(const struct scan *s)
+{
+  struct dqc_bytes text = s->token.bytes;
+  if (!strchr("'\"`[", *text.ptr)) return false;
+  if (s->token.kind != DQC_TOKEN_QUOTED || *text.ptr == '\'') return true;
+  return s->level->clause != HEAD && s->level->clause != NAMES &&
+         !is_known_name((struct dqc_bytes){text.ptr + 1, text.len - 2});
+}
+
 static bool is_value(const struct scan *s)
 {
   struct dqc_token token = s->token;
   enum clause clause = s->level->clause;
+  if (s->may_be_invalid && may_be_string(s)) return true;
   if (clause == TYPE) return false;
   switch (token.kind) {
   case LITERAL:
@@ -298,8 +310,8 @@ static bool precedes_free_text(const struct scan *s)
 {
   if (IS(s->token, "VIRTUAL")) return IS(s->previous, "CREATE");
   return IS(s->token, "PRAGMA") &&
-         (s->words == 1 || IS(s->previous, "EXPLAIN") ||
-          IS(s->previous, "PLAN"));
+         (s->words == 1 || s->previous.kind == DQC_TOKEN_SEMI ||
+          IS(s->previous, "EXPLAIN") || IS(s->previous, "PLAN"));
 }
 
 static void put_tokens(struct scan *s)
@@ -324,7 +336,8 @@ static void put_tokens(struct scan *s)
   } while (s->token.kind != DQC_TOKEN_END);
 }
 
-size_t dqn_normalize(struct dqc_bytes text, char *out, size_t size)
+static size_t normalize(struct dqc_bytes text, bool may_be_invalid, char *out,
+                        size_t size)
 {
   struct level levels[MAX_DEPTH + 1];
   struct scan s = {.needs_second_pass = true};
@@ -333,6 +346,7 @@ size_t dqn_normalize(struct dqc_bytes text, char *out, size_t size)
     s = (struct scan){.rest = text,
                       .out = out,
                       .size = size,
+                      .may_be_invalid = may_be_invalid,
                       .level = levels,
                       .levels = levels};
     put_tokens(&s);
@@ -343,4 +357,16 @@ size_t dqn_normalize(struct dqc_bytes text, char *out, size_t size)
   }
   out[s.length] = '\0';
   return s.length;
+}
+
+size_t dqn_normalize(struct dqc_bytes text, char *out, size_t size)
+{
+  return normalize(text, false, out, size);
+}
+
+const char *dqn_redact(const char *sql, char *out, size_t size)
+{
+  normalize((struct dqc_bytes){(const uint8_t *)sql, strlen(sql)}, true, out,
+            size);
+  return out;
 }
