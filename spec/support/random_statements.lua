@@ -112,6 +112,32 @@ local OTHER = {
   "SELECT rowid FROM words WHERE words MATCH 'word$key'",
 }
 
+-- For Generator:triggers. The view `counters` hides the functions from a statement's text.
+local WATCHED_SCHEMA = {
+  "CREATE TABLE watched (k, v DEFAULT (changes()))",
+  "CREATE VIEW counters AS SELECT changes() AS last, total_changes() AS total",
+  "CREATE VIEW watched_view AS SELECT k, v FROM watched",
+}
+
+local TRIGGER_EVENTS = { "BEFORE INSERT ON watched", "AFTER INSERT ON watched",
+  "AFTER UPDATE ON watched", "AFTER DELETE ON watched", "INSTEAD OF INSERT ON watched_view" }
+
+local TRIGGER_STEPS = {
+  "INSERT INTO log (what) VALUES ($spelled);",
+  "UPDATE t SET n = n + 1 WHERE id > $key; INSERT INTO log (what) VALUES ($spelled);",
+  "DELETE FROM keyed WHERE 0; INSERT INTO log (what) SELECT $new WHERE $spelled = 0;",
+  "INSERT INTO raising VALUES ('nested', 0);",
+  "UPDATE watched SET v = $spelled WHERE k = $key;",
+}
+
+local WATCHED = {
+  "INSERT INTO watched (k) VALUES ($key)",
+  "INSERT INTO watched VALUES ($key, 0), ($key, $spelled)",
+  "INSERT INTO watched_view VALUES ($key, $spelled)",
+  "UPDATE watched SET v = 1 WHERE k <= $key",
+  "DELETE FROM watched WHERE k = $key",
+}
+
 local SIZES = { 10, 3000, 70000 } -- bytes
 
 local CHOICES = {
@@ -121,6 +147,8 @@ local CHOICES = {
   invalid = { "-1", "NULL" },
   raise = { "'abort'", "'fail'", "'ignore'", "'rollback'" },
   counter = { "changes()", "total_changes()", "last_insert_rowid()" },
+  spelled = { "changes()", 'CHANGES /**/ ( )', '"changes"()', "total_changes()",
+    "last_insert_rowid()", "(SELECT last FROM counters)", "(SELECT total FROM counters)" },
   value = { "NULL", "-7", "1099511627776", "1.5", "2.0", "''", "'a'", "'é'", "x''", "x'00ff'" },
 }
 
@@ -154,7 +182,22 @@ end
 
 Generator.one_of = one_of
 
+--- Returns statements that add random triggers to SCHEMA. Later writes often fire them.
+function Generator:triggers()
+  local list = {}
+  for i, sql in ipairs(WATCHED_SCHEMA) do list[i] = sql end
+  for i, event in ipairs(TRIGGER_EVENTS) do
+    local condition, steps = one_of(self, { "", "", "WHEN $spelled % 2 = 0" })[1], {}
+    for j = 1, self.random:upto(3) do steps[j] = one_of(self, TRIGGER_STEPS)[1] end
+    list[#list + 1] = ("CREATE TRIGGER random%d %s %s BEGIN %s END"):format(i, event, condition,
+      table.concat(steps, " "))
+  end
+  self.has_triggers = true
+  return list
+end
+
 local function write(self)
+  if self.has_triggers and self.random:chance(0.4) then return one_of(self, WATCHED) end
   return one_of(self, self.random:chance(0.4) and ORDINARY or ODD)
 end
 

@@ -204,9 +204,14 @@ local function close_all()
   model:close()
 end
 
-local function check_rounds(seed, first, last)
+local function check_rounds(seed, first, last, has_triggers)
   choices = random(seed)
   generator = statements.new(choices)
+  for _, sql in ipairs(has_triggers and generator:triggers() or {}) do
+    transcript[#transcript + 1] = sql
+    assert(gate:execute(sql))
+    assert.is_nil(model:run(0, { sql }).is_error)
+  end
   for round = first, last do check_round(round) end
 end
 
@@ -229,6 +234,9 @@ describe("concurrent statements #fts5", function()
     local seed, last = seeds:upto(1000000000), math.min(first + ROUNDS_PER_TEST - 1, ROUNDS)
     it(("are serializable: SEED=%d, rounds %d to %d"):format(SEED, first, last), function()
       dqlite.run(check_rounds, seed, first, last)
+    end)
+    it(("with random triggers: SEED=%d, rounds %d to %d"):format(SEED, first, last), function()
+      dqlite.run(check_rounds, seed, first, last, true)
     end)
   end
 end)

@@ -1,47 +1,32 @@
-/* Keeps the difference between a client's counts and those of its connection
+/* Gives a client's connection the counts of writes that have run on another
  * (changes.h). Runs in the thread that is using the client's database. */
 #include "node/sql/changes.h"
 
 #include <stdbool.h>
+#include <string.h>
 
-#include "node/sql/commit.h"
 #include "node/sql/quota.h"
-#include "node/sql/schema.h"
 
 #if SQLITE_VERSION_NUMBER < 3037000
 #error "The node needs SQLite 3.37 or newer. `make client` builds without it."
 #endif
 
+size_t dqn_counters_offset;
+
 struct dqn_counts dqn_get_counts(const struct dqn_client *client)
 {
-  int64_t total = sqlite3_total_changes64(client->db);
-  bool is_overridden =
-      client->changes.is_set && client->changes.sqlite_total == total;
   return (struct dqn_counts){sqlite3_last_insert_rowid(client->db),
-                             is_overridden ? client->changes.last
-                                           : sqlite3_changes64(client->db),
-                             total + client->changes.total_offset};
+                             sqlite3_changes64(client->db),
+                             sqlite3_total_changes64(client->db)};
 }
 
 void dqn_set_counts(struct dqn_client *client, struct dqn_counts counts)
 {
-  int64_t total = sqlite3_total_changes64(client->db);
+  int64_t counters[] = {counts.changes, counts.total_changes};
   sqlite3_set_last_insert_rowid(client->db, counts.last_insert_rowid);
-  client->changes =
-      (struct dqn_changes){.is_set = true,
-                           .last = counts.changes,
-                           .sqlite_total = total,
-                           .total_offset = counts.total_changes - total};
-}
-
-/* A write that changes no row leaves no trace in SQLite's total. */
-void dqn_note_own_write(struct dqn_client *client, sqlite3_stmt *stmt)
-{
-  static const char *const verbs[] = {"INSERT",  "UPDATE", "DELETE",
-                                      "REPLACE", "WITH",   NULL};
-  for (const char *const *verb = verbs; *verb && client->changes.is_set;
-       verb++)
-    client->changes.is_set = !dqn_begins_with(sqlite3_sql(stmt), *verb);
+  if (dqn_counters_offset)
+    memcpy((char *)client->db + dqn_counters_offset, counters,
+           sizeof counters);
 }
 
 /* A new rowid may equal the previous one, which came from another table. So a
@@ -101,7 +86,6 @@ static void sql_total_changes(sqlite3_context *context, int n,
 void dqn_define_change_functions(struct dqn_client *client)
 {
   int flags = SQLITE_UTF8 | SQLITE_INNOCUOUS;
-  client->changes = (struct dqn_changes){0};
   sqlite3_create_function(client->db, "changes", 0, flags, client, sql_changes,
                           NULL, NULL);
   sqlite3_create_function(client->db, "total_changes", 0, flags, client,
@@ -109,15 +93,3 @@ void dqn_define_change_functions(struct dqn_client *client)
   sqlite3_create_function(client->db, "last_insert_rowid", 0, flags, client,
                           sql_last_insert_rowid, NULL, NULL);
 }
-
-/* libdqlite puts this into every RESULT. */
-static int changes(sqlite3 *db)
-{
-  const struct dqn_client *client = dqn_client_of(db);
-  return client ? (int)dqn_get_counts(client).changes : sqlite3_changes(db);
-}
-
-const struct dqn_hook dqn_change_hooks[] = {
-    DQN_HOOK(sqlite3_changes, changes),
-    {NULL, NULL},
-};

@@ -37,6 +37,7 @@ end
 -- Most statements set changes() without having read it.
 local function keeps_or_reads_changes(call)
   return not call or call.outcome.text:find "no such table" or call.entry[1]:find "[ (]changes%("
+    or call.entry[1]:find "watched" -- which has triggers
 end
 
 local function ways_to_replay(step)
