@@ -5,6 +5,7 @@
  *   abandon(sql)   steps a statement once, and never finalizes it
  *   relapse(1)     abandons another statement when its own is reset
  *   tally(sql)     counts a query's rows, and takes an error for their end
+ *   fits(bytes)    returns 0, and no error, if that much memory is denied
  *   backwards      a collation, which also replaces NOCASE if $TINY_NOCASE is set
  *   box            an empty virtual table, whose shadow table is NAME_data
  *   tallies(sql)   a virtual table without savepoints. Its only row has the
@@ -28,6 +29,13 @@ static const sqlite3_api_routines *sqlite3_api;
 static void twice(sqlite3_context *context, int n, sqlite3_value **args)
 {
   sqlite3_result_int64(context, 2 * sqlite3_value_int64(args[0]));
+}
+
+static void fits(sqlite3_context *context, int n, sqlite3_value **args)
+{
+  void *memory = sqlite3_malloc(sqlite3_value_int(args[0]));
+  sqlite3_result_int(context, memory != NULL);
+  sqlite3_free(memory);
 }
 
 static void run(sqlite3_context *context, int n, sqlite3_value **args)
@@ -292,6 +300,7 @@ int sqlite3_extension_init(sqlite3 *db, char **error,
   sqlite3_exec(db, "SELECT 1 FROM sqlite_schema", NULL, NULL, NULL);
   sqlite3_create_function(db, "twice", 1, SQLITE_UTF8 | SQLITE_DETERMINISTIC,
                           NULL, twice, NULL, NULL);
+  sqlite3_create_function(db, "fits", 1, SQLITE_UTF8, NULL, fits, NULL, NULL);
   sqlite3_create_function(db, "run", -1, SQLITE_UTF8, NULL, run, NULL, NULL);
   sqlite3_create_function(db, "abandon", 1, SQLITE_UTF8, NULL, abandon, NULL,
                           NULL);

@@ -88,6 +88,34 @@ describe("the clients of a node #quota", function()
     assert(quota.is_sanitized or peak < memory, ("a peak of %.0f MB"):format(peak / 1e6))
   end)
 
+  -- SQLite 3.40 calls a document invalid if it has no memory to parse it.
+  for call, variables in pairs {
+    ["json_valid('[' || replace(hex(zeroblob(a)), '00', '1,') || '1]')"] = "",
+    ["fits(25 * a)"] = "DQLITE_EXTENSIONS=" .. require "spec.support.extension",
+  } do
+    it("get no result of " .. call:match "[^(]*" .. " that lacked memory", function()
+      start(160, variables)
+      if call:find "^json" and conn:fetchval "SELECT jsonb(1)" then
+        return pending "SQLite 3.45 parses this within the budget"
+      end
+      assert(conn:execute "INSERT INTO t VALUES (1), (2), (2900000)")
+      local delete = "DELETE FROM t WHERE a = 1 OR NOT " .. call
+      for _, sql in ipairs { delete, delete .. " RETURNING a", "SELECT " .. call .. " FROM t",
+        "UPDATE t SET rowid = 9 + " .. call .. " * a" } do
+        local has_rows = sql:find "^SELECT" or sql:find "RETURNING"
+        local method = has_rows and conn.fetchall or conn.execute
+        refused(STATEMENT, ALONE, method(conn, sql))
+        assert(conn:begin() and conn:execute "INSERT INTO t VALUES (3)")
+        refused(ROLLED_BACK, ALONE, method(conn, sql))
+        assert.is_nil(conn:execute "INSERT INTO t VALUES (4)")
+        assert(conn:rollback())
+      end
+      assert.is_nil(conn:atomic { { "INSERT INTO t VALUES (5)" }, { delete } })
+      assert.same({ 2, 4, 2900003 }, conn:fetchcol "SELECT rowid + a FROM t")
+      assert.equal(1, conn:fetchval("SELECT " .. call .. " FROM t WHERE a = 1"))
+    end)
+  end
+
   describe("cannot exhaust its memory", function()
     for title, sql in pairs {
       ["a computed value"] = "SELECT length(hex(randomblob(2e8)))",

@@ -10,6 +10,7 @@
 #include <sys/param.h>
 
 #include "node/sql/budget.h"
+#include "node/sql/loadable.h"
 #include "node/sql/schema.h"
 
 /* With temp_store = MEMORY, the journal of savepoints outlives its statements.
@@ -18,6 +19,7 @@
 #define MAX_PADDING_BYTES 32
 
 static __thread struct dqn_client *limited; /* whose statement is running */
+static __thread int n_optional; /* SQLite expects allocations to fail */
 
 /* Counts a request. Returns false if it has to be tracked. That is slower, so it
  * begins only when a statement has allocated more than most do. */
@@ -38,6 +40,27 @@ static inline void count_block(struct dqn_client *client, int64_t size,
     heap->journal = MAX(heap->journal + sign * size, 0);
 }
 
+/* Some functions and modules take a denial for an answer, such as "this JSON is
+ * invalid". So it counts as an interruption, which cannot be ignored
+ * (loadable.h). */
+static void note_denial(struct dqn_client *client)
+{
+  if (n_optional || client->heap.is_exceeded) return;
+  client->heap.is_exceeded = true;
+  client->request.interruptions++;
+  client->request.has_committed = false; /* a commit lifts the limit */
+}
+
+static void begin_optional(void)
+{
+  n_optional++;
+}
+
+static void end_optional(void)
+{
+  n_optional--;
+}
+
 static void *reallocate_tracked(void *old, size_t size)
 {
   struct dqn_client *client = limited;
@@ -46,7 +69,7 @@ static void *reallocate_tracked(void *old, size_t size)
   int64_t more = (int64_t)size - old_size;
   if (more > 0 && heap->growth + more >= DQN_UNCOUNTED_BYTES &&
       !heap->is_control && !dqn_reserve_heap(client, more)) {
-    heap->is_exceeded = true;
+    note_denial(client);
     return NULL;
   }
   void *memory = old ? realloc(old, size) : malloc(size);
@@ -88,6 +111,8 @@ int dqn_install_heap_limit(void)
   if (!dladdr(sqlite3_sourceid(), &sqlite) || !dladdr(hooks, &own) ||
       sqlite.dli_fbase == own.dli_fbase)
     return 0;
+  sqlite3_test_control(SQLITE_TESTCTRL_BENIGN_MALLOC_HOOKS, begin_optional,
+                       end_optional);
   return dqn_install_hooks(sqlite3_sourceid(), hooks);
 }
 
@@ -124,10 +149,10 @@ void dqn_lift_heap_limit(void)
 void dqn_end_heap_limit(struct dqn_client *client, int rc)
 {
   limited = NULL;
-  if (!client->heap.is_exceeded ||
-      (rc != SQLITE_NOMEM && rc != SQLITE_IOERR_NOMEM))
-    return;
+  if (!client->heap.is_exceeded || rc == SQLITE_INTERRUPT) return;
+  bool ends_transaction =
+      !dqn_is_interruption(rc) || sqlite3_get_autocommit(client->db);
   client->peak_bytes = INT64_MAX;
-  dqn_refuse_for_memory(client, client->heap.was_in_transaction &&
-                                    sqlite3_get_autocommit(client->db));
+  dqn_refuse_for_memory(client,
+                        client->heap.was_in_transaction && ends_transaction);
 }
