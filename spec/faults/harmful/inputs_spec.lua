@@ -7,7 +7,7 @@ local scale = require "spec.support.scale"
 local sqlite = require "spec.support.round_trip.plain"
 
 local TOOBIG = 18
-local PATH, JSONB, PATCH = "path can have at most 1000 levels", "JSONB .* 1000 levels", "2 billion"
+local PATH, JSONB, PATCH = "path can have at most 1000 levels", "JSONB .* 1000 levels", "smaller parts"
 local SEARCH, NAMES = "1024 words and 16384 bytes", "10000 named or numbered"
 
 local has_jsonb = (function()
@@ -229,6 +229,43 @@ describe("a guarded node", function()
       refused(PATCH, length(call, { "{}", '{"a":' .. wide .. "}" }))
       refused(PATCH, length(call, { wide, object(10000) }))
     end)
+
+    local function catalog(count, price, key)
+      local record = '{"name":"item","price":%d,"stock":3,"a":1,"b":2,"c":3,"d":4,"e":5,"f":6,"g":7}'
+      return "{" .. numbered((key or '"id%d":') .. record:format(price), count) .. "}"
+    end
+
+    for kind, each in pairs { text = call, JSONB = has_jsonb and "json_patch(jsonb(?), jsonb(?))"
+      or nil } do
+      it("but merges thousands of records or long values, as " .. kind, function()
+        local long = "{" .. numbered('"k%d":"' .. ("x"):rep(300) .. '"', 5000) .. "}"
+        for _, docs in ipairs { { catalog(2000, 1), catalog(2000, 100) }, { long, long },
+          { "{}", catalog(4000, 1) }, { catalog(2000, 1), catalog(2000, 1, '"id%d" : ') } } do
+          assert.equal(#docs[2]:gsub(" : ", ":"), length(each, docs))
+        end
+        assert(length(each, { catalog(30000, 1), catalog(100, 2) }))
+      end)
+
+      it("by the keys that meet at one path, however it is spelled, as " .. kind, function()
+        local nested_wide = '{"a":' .. object(80000) .. "}"
+        for _, key in ipairs { '"a"', '"\\u0061"', "a" } do
+          local patch = "{" .. key .. ":" .. object(5000) .. "}"
+          if key ~= "a" or kind == "text" then
+            refused(PATCH, length(each, { nested_wide, patch }))
+            refused(PATCH, length(each, { "{" .. key .. nested_wide:sub(5), patch }))
+          end
+        end
+        assert(length(each, { nested_wide, '{"b":' .. object(5000) .. "}" }))
+        refused(PATCH, length(each, { "{}", "{" .. numbered('"a":{"k%d":1}', 12000) .. "}" }))
+        local escaped = "{" .. numbered('"' .. ("\\n"):rep(200) .. '%d":1', 3000) .. "}"
+        refused(PATCH, length(each, { escaped, escaped }))
+      end)
+
+      it("by the work that grows with the whole document, as " .. kind, function()
+        local record = object(50)
+        refused(PATCH, length(each, { "{}", "{" .. numbered('"%d":' .. record, 4000) .. "}" }))
+      end)
+    end
 
     it("whose strings and comments have brackets", function()
       for _, start in ipairs { '{"[":1,', '{"\\"[":1,', "{'[':1,", "{/*[*/", '{"a":[],' } do

@@ -7,11 +7,12 @@
 #include <string.h>
 
 #include "core/sql.h"
+#include "node/sql/patch_work.h"
 
 #define MAX_SEARCH_WORDS 1024
 #define MAX_SEARCH_BYTES 16384
-#define MAX_JSON_LEVELS 1000 /* SQLite's own limit for JSON text, since 3.42 */
-#define MAX_PATCH_WORK 2000000000 /* members times bytes */
+#define MAX_PATCH_WORK 200000000 /* comparisons, which take about a second */
+#define SMALL_PATCH 2000000000 /* members times bytes */
 
 /* Arguments of this total size are harmless. Those beyond a limit are larger,
  * unless they are malformed. */
@@ -23,9 +24,12 @@ static const struct dqn_input_error
     long_path = {SQLITE_TOOBIG, "a JSON path can have at most 1000 levels"},
     deep_jsonb = {SQLITE_TOOBIG, "a JSONB value can have at most 1000 levels"},
     malformed_jsonb = {SQLITE_ERROR, "malformed JSON"},
-    wide_patch = {SQLITE_TOOBIG,
-                  "the members of a JSON patch, times the bytes of the patch "
-                  "and its target, can be at most 2 billion"};
+    wide_patch = {
+        SQLITE_TOOBIG,
+        "a JSON patch has too many members for one call: apply it in "
+        "smaller parts"};
+
+__thread bool dqn_is_reading_file;
 
 /* These two leave the type of a value as it is. A number counts as empty. */
 static size_t size_of(sqlite3_value *value)
@@ -144,22 +148,9 @@ static size_t count_members(struct dqc_bytes json)
   return members;
 }
 
-/* ---- JSONB (https://sqlite.org/jsonb.html) ---- */
+/* ---- JSONB ---- */
 
 enum { JSONB_ARRAY = 11, JSONB_LONGEST_SIZE = 15 };
-
-/* Moves `at` past a header. Returns the end of that element, or 0 if it lies
- * beyond the end of `blob`. */
-static inline size_t read_header(struct dqc_bytes blob, size_t *at)
-{
-  uint64_t size = blob.ptr[(*at)++] >> 4;
-  if (size >= 12) {
-    size_t width = (size_t)1 << (size - 12);
-    if (width > blob.len - *at) return 0;
-    for (size = 0; width > 0; width--) size = size << 8 | blob.ptr[(*at)++];
-  }
-  return size <= blob.len - *at ? *at + (size_t)size : 0;
-}
 
 /* SQLite looks only at the first header, and reads other blobs as text. */
 static bool is_jsonb(sqlite3_value *value)
@@ -170,7 +161,7 @@ static bool is_jsonb(sqlite3_value *value)
                            (size_t)sqlite3_value_bytes(value)};
   size_t at = 0;
   return blob.ptr && (blob.ptr[0] & 15) <= DQN_JSONB_OBJECT &&
-         read_header(blob, &at) == blob.len;
+         dqn_read_jsonb_header(blob, &at) == blob.len;
 }
 
 /* An element that extends beyond its parent could hide further levels. So could
@@ -179,7 +170,7 @@ static bool is_jsonb(sqlite3_value *value)
 static const struct dqn_input_error *
 check_jsonb(struct dqc_bytes blob, bool is_edited, size_t *elements)
 {
-  size_t ends[MAX_JSON_LEVELS + 1], depth = 0, array_end = 0, count = 0;
+  size_t ends[DQN_MAX_JSON_LEVELS + 1], depth = 0, array_end = 0, count = 0;
   ends[0] = blob.len;
   for (size_t at = 0; at < blob.len;) {
     while (at == ends[depth]) depth--;
@@ -187,13 +178,14 @@ check_jsonb(struct dqc_bytes blob, bool is_edited, size_t *elements)
     if (is_edited && blob.ptr[at] >> 4 == JSONB_LONGEST_SIZE)
       return &malformed_jsonb;
     count += at >= array_end;
-    size_t end = read_header((struct dqc_bytes){blob.ptr, ends[depth]}, &at);
+    size_t end =
+        dqn_read_jsonb_header((struct dqc_bytes){blob.ptr, ends[depth]}, &at);
     if (!end) return &malformed_jsonb;
     if (type != JSONB_ARRAY && type != DQN_JSONB_OBJECT) {
       at = end;
       continue;
     }
-    if (depth == MAX_JSON_LEVELS) return &deep_jsonb;
+    if (depth == DQN_MAX_JSON_LEVELS) return &deep_jsonb;
     ends[++depth] = end;
     if (type == JSONB_ARRAY && end > array_end) array_end = end;
   }
@@ -221,7 +213,7 @@ dqn_check_elements(sqlite3_value *value, size_t at, size_t end, bool are_pairs)
       at += 1 + size;
       continue;
     }
-    at = read_header(blob, &at);
+    at = dqn_read_jsonb_header(blob, &at);
     if (!at) return &malformed_jsonb;
     if (at - start <= SMALL_BYTES) continue;
     const struct dqn_input_error *error = check_jsonb(
@@ -233,10 +225,25 @@ dqn_check_elements(sqlite3_value *value, size_t at, size_t end, bool are_pairs)
 
 /* ---- arguments ---- */
 
-/* For each member of a patch, SQLite may search and move the whole target. */
-static const struct dqn_input_error *
-check_value(sqlite3_value *value, enum dqn_input input, int i, uint64_t bytes)
+static struct dqn_document document_of(sqlite3_value *value)
 {
+  return (struct dqn_document){bytes_of(value), is_jsonb(value)};
+}
+
+/* At worst, SQLite searches and moves the whole target for each member. */
+static bool is_wide_patch(sqlite3_value **values, uint64_t members,
+                          uint64_t bytes)
+{
+  return members * bytes > SMALL_PATCH &&
+         dqn_patch_work(document_of(values[0]), document_of(values[1])) >
+             MAX_PATCH_WORK;
+}
+
+static const struct dqn_input_error *check_value(sqlite3_value **values,
+                                                 enum dqn_input input, int i,
+                                                 uint64_t bytes)
+{
+  sqlite3_value *value = values[i];
   bool is_patch = input == DQN_JSON_PATCH && i == 1;
   bool is_tree = input == DQN_JSON_TREE;
   size_t elements = 0;
@@ -244,7 +251,7 @@ check_value(sqlite3_value *value, enum dqn_input input, int i, uint64_t bytes)
     return is_long_search(bytes_of(value)) ? &long_search : NULL;
   if ((input == DQN_JSON_SET || is_tree) && i % 2 == 1) {
     size_t levels = count_levels(bytes_of(value), is_tree);
-    return levels > MAX_JSON_LEVELS ? &long_path : NULL;
+    return levels > DQN_MAX_JSON_LEVELS ? &long_path : NULL;
   }
   if (is_jsonb(value)) {
     const struct dqn_input_error *error =
@@ -253,8 +260,8 @@ check_value(sqlite3_value *value, enum dqn_input input, int i, uint64_t bytes)
   } else if (is_patch) {
     elements = 2 * count_members(bytes_of(value));
   }
-  return is_patch && elements / 2 * bytes > MAX_PATCH_WORK ? &wide_patch
-                                                           : NULL;
+  return is_patch && is_wide_patch(values, elements / 2, bytes) ? &wide_patch
+                                                                : NULL;
 }
 
 const struct dqn_input_error *dqn_check_input(enum dqn_input input, int n,
@@ -264,6 +271,6 @@ const struct dqn_input_error *dqn_check_input(enum dqn_input input, int n,
   uint64_t bytes = 0;
   for (int i = 0; i < n; i++) bytes += size_of(values[i]);
   for (int i = 0; i < n && bytes > SMALL_BYTES && !error; i++)
-    error = check_value(values[i], input, i, bytes);
+    error = check_value(values, input, i, bytes);
   return error;
 }
