@@ -19,7 +19,7 @@ end
 
 --- Opens an existing file, or ":memory:". Foreign keys are enforced, as on a node.
 function plain.open(path)
-  local self = setmetatable({ file = assert(node_core.sqlite_file(path)) }, Plain)
+  local self = setmetatable({ file = assert(node_core.sqlite_file(path, "", true)) }, Plain)
   assert(self:run "PRAGMA foreign_keys = ON")
   assert(self:run "PRAGMA synchronous = OFF")
   return self
