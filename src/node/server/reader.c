@@ -15,6 +15,7 @@
 #include "node/sql/authorizer.h"
 #include "node/sql/catalog.h"
 #include "node/sql/limits.h"
+#include "node/sql/pause.h"
 #include "node/sql/quota.h"
 #include "node/storage/snapshot_policy.h"
 
@@ -32,6 +33,9 @@
 #define OVERLAP_WINDOW_MS 1000
 
 #define LARGE_WAL_BYTES (32 << 20) /* for dqn_postpone_snapshots */
+
+/* libdqlite attempts no checkpoint of a smaller WAL. */
+#define CHECKPOINT_BYTES (32 + 1000 * (DQN_PAGE_BYTES + 24))
 
 #define REASON                                                                \
   "because the client was idle while its read snapshot kept the WAL above "   \
@@ -62,13 +66,28 @@ static bool has_snapshot(const struct dqn_client *client)
          sqlite3_txn_state(client->db, "main") == SQLITE_TXN_READ;
 }
 
+/* The WALs that could not be checkpointed share half of the free memory. */
+static bool are_wals_full(const struct dqn_node *node)
+{
+  int64_t room = dqn_free_bytes(node) / 2;
+  for (const struct dqn_database *each = NULL;
+       (each = dqn_next_database(node, each));) {
+    if (each->wal_bytes >= CHECKPOINT_BYTES) room -= each->wal_bytes;
+  }
+  return room < 0;
+}
+
 static void measure_wal(const struct dqn_client *client)
 {
   sqlite3_file *wal = NULL;
   sqlite3_int64 bytes;
   sqlite3_file_control(client->db, NULL, SQLITE_FCNTL_JOURNAL_POINTER, &wal);
-  if (wal && wal->pMethods && !wal->pMethods->xFileSize(wal, &bytes))
-    client->database->wal_bytes = bytes;
+  if (!wal || !wal->pMethods || wal->pMethods->xFileSize(wal, &bytes) ||
+      bytes == client->database->wal_bytes)
+    return;
+  client->database->wal_bytes = bytes;
+  client->database->is_wal_full =
+      bytes >= CHECKPOINT_BYTES && are_wals_full(client->node);
 }
 
 /* True if libdqlite waits for the client to send or to read something. No other
@@ -147,28 +166,32 @@ static bool overlaps_stalled_reader(const struct dqn_reader *reader,
          reader->idle_ms >= OVERLAP_IDLE_MS;
 }
 
-static void log_abort(const struct dqn_activity *activity)
+static void log_abort(const struct dqn_activity *activity, bool is_idle)
 {
   char message[256];
   dqc_size_text size;
   dqc_decimal_text seconds;
   snprintf(
       message, sizeof message,
-      "ended the read snapshot of idle client %" PRIu64 " after %s "
-      "seconds because the WAL has grown to %s, above max_wal_size",
-      activity->id,
+      "ended the read snapshot of %sclient %" PRIu64 " after %s "
+      "seconds because the WAL has grown to %s, %s",
+      is_idle ? "idle " : "", activity->id,
       dqc_format_decimal(seconds, 1, (double)dqn_reader_ms(activity) / 1000),
-      dqc_format_size(size, (double)activity->client->database->wal_bytes));
+      dqc_format_size(size, (double)activity->client->database->wal_bytes),
+      is_idle ? "above max_wal_size" : "and memory is short");
   dqn_activity_warn(activity, "limit_exceeded", message);
 }
 
 /* The connection stays open, so that the client can be told the reason. */
-static void end_snapshot(struct dqn_activity *activity)
+static void end_snapshot(struct dqn_activity *activity, bool is_idle)
 {
   struct dqn_client *client = activity->client;
   bool is_in_transaction = !sqlite3_get_autocommit(client->db);
   const char *reason = is_in_transaction ? TRANSACTION_ABORTED : QUERY_ABORTED;
-  log_abort(activity);
+  if (!is_idle)
+    reason = is_in_transaction ? "the transaction was aborted " DQN_FULL_WAL
+                               : "the query was aborted " DQN_FULL_WAL;
+  log_abort(activity, is_idle);
   if (activity->state == DQN_SENDING_ROWS) {
     sqlite3_reset(client->request.query);
     client->request.abort_reason = reason;
@@ -189,7 +212,7 @@ static void enforce_limit(const struct dqn_reader *reader)
     database->reader_stalled_at = dqn_coarse_now();
   else if (!overlaps_stalled_reader(reader, database))
     return;
-  end_snapshot(reader->activity);
+  end_snapshot(reader->activity, true);
 }
 
 /* The WAL of a former leader grows without statements, so it is measured. */
@@ -205,7 +228,54 @@ static void on_tick(uv_timer_t *timer)
   measure_wal(client);
   set_large_wal(reader, client->database->wal_bytes > LARGE_WAL_BYTES);
   poll_progress(reader);
-  enforce_limit(reader);
+  if (dqn_aborts_readers(client->database))
+    end_snapshot(reader->activity, false);
+  else
+    enforce_limit(reader);
+}
+
+/* ---- pauses ---- */
+
+static bool has_readers(const struct dqn_client *client)
+{
+  const struct dqn_activity *each = client->node->activities;
+  while (each && (each->client->database != client->database ||
+                  dqn_reader_ms(each) < 0))
+    each = each->next;
+  return each != NULL;
+}
+
+/* A large request is not known yet, but is most likely a write. */
+static bool is_write(const struct dqn_activity *activity,
+                     const struct dqc_frame *request)
+{
+  return !request || (!(dqn_list_flags(request) & DQC_LIST_READS) &&
+                      activity->client->access != DQN_READ_ACCESS &&
+                      dqn_examine(request, activity->writer->prepared).need !=
+                          DQN_NO_LOCK);
+}
+
+bool dqn_hold_for_pause(struct dqn_activity *activity,
+                        const struct dqc_frame *request)
+{
+  struct dqn_client *client = activity->client;
+  struct dqn_database *database = client->database;
+  if (!client->db || !database || !database->is_wal_full) return false;
+  int state = sqlite3_txn_state(client->db, "main");
+  if (state == SQLITE_TXN_READ) {
+    if (dqn_aborts_readers(database) && is_awaited(activity))
+      end_snapshot(activity, false);
+    return false;
+  }
+  if (state == SQLITE_TXN_WRITE) {
+    if (!request || !dqn_is_commit(request, activity->writer->prepared))
+      return false;
+  } else if (!is_write(activity, request)) {
+    return dqn_paused_ms(database) < DQN_HOLD_READS_MS;
+  }
+  if (!dqn_hold_commit(client)) return false;
+  database->may_have_readers = has_readers(client);
+  return database->may_have_readers;
 }
 
 /* ---- tracking ---- */
@@ -235,6 +305,8 @@ void dqn_reader_update(struct dqn_activity *activity)
     note_frame(activity->reader);
   else
     dqn_kill_client(client); /* there is no memory */
+  if (client->database->paused_at && client->database->may_have_readers)
+    client->database->may_have_readers = has_readers(client);
 }
 
 void dqn_reader_close(struct dqn_activity *activity)

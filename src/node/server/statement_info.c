@@ -11,6 +11,7 @@
 #include "core/sql.h"
 #include "core/token.h"
 #include "node/sql/inputs.h"
+#include "node/sql/schema.h"
 
 struct dqn_prepared_statement {
   char *text; /* whole if it is groupable; NULL if the id is unused */
@@ -169,4 +170,13 @@ void dqn_copy_sql(const struct dqc_frame *request,
   size_t length = strnlen(text, limit);
   memcpy(sql, text, length);
   sql[length] = '\0';
+}
+
+bool dqn_is_commit(const struct dqc_frame *request,
+                   const struct dqn_prepared *prepared)
+{
+  char sql[DQN_SQL_SIZE];
+  dqn_copy_sql(request, prepared, sql);
+  return dqn_begins_with(sql, "COMMIT") || dqn_begins_with(sql, "END") ||
+         dqn_begins_with(sql, "RELEASE");
 }

@@ -15,6 +15,7 @@
 #include "node/io/stream.h"
 #include "node/sql/budget.h"
 #include "node/sql/loadable.h"
+#include "node/sql/pause.h"
 #include "node/sql/quota.h"
 #include "node/sql/schema.h"
 
@@ -180,6 +181,10 @@ static int check_limits(struct dqn_client *client)
     return dqn_refuse_for_limit(client, SQLITE_ABORT,
                                 "the statement took longer than the node's "
                                 "statement_timeout: add an index or a LIMIT");
+  if (dqn_aborts_readers(client->database) &&
+      sqlite3_txn_state(client->db, "main") == SQLITE_TXN_READ)
+    return dqn_refuse_for_limit(client, SQLITE_ABORT_ROLLBACK,
+                                "the query was aborted " DQN_FULL_WAL);
   bool may_write = client->request.writer || client->step.may_write;
   int rc = may_write ? dqn_check_transaction_size(client) : SQLITE_OK;
   if (rc || now - client->request.polled_ms < POLL_INTERVAL_MS) return rc;
