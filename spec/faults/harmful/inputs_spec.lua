@@ -7,7 +7,8 @@ local scale = require "spec.support.scale"
 local sqlite = require "spec.support.round_trip.plain"
 
 local TOOBIG = 18
-local PATH, JSONB, PATCH = "path can have at most 1000 levels", "JSONB .* 1000 levels", "smaller parts"
+local PATH, JSONB = "path can have at most 1000 levels", "JSONB .* 1000 levels"
+local PATCH = "smaller parts"
 local SEARCH, NAMES = "1024 words and 16384 bytes", "10000 named or numbered"
 
 local has_jsonb = (function()
@@ -231,7 +232,7 @@ describe("a guarded node", function()
     end)
 
     local function catalog(count, price, key)
-      local record = '{"name":"item","price":%d,"stock":3,"a":1,"b":2,"c":3,"d":4,"e":5,"f":6,"g":7}'
+      local record = '{"name":"item","price":%d,"left":3,"a":1,"b":2,"c":3,"d":4,"e":5,"f":6,"g":7}'
       return "{" .. numbered((key or '"id%d":') .. record:format(price), count) .. "}"
     end
 

@@ -4,12 +4,13 @@
  * SQLite saves and restores that count around each trigger, so a replacement
  * of the function cannot follow it. sql/changes.c therefore sets the fields
  * nChange and nTotalChange of the connection (sqliteInt.h). They are adjacent,
- * and this file finds them by their values. */
+ * and this file finds them by their values, in the thread that installs the
+ * hooks. */
 #include <string.h>
 
 #include "node/sql/changes.h"
 
-constexpr size_t SEARCHED_BYTES = 256; /* a connection has over 600 */
+static constexpr size_t SEARCHED_BYTES = 256; /* a connection has over 600 */
 
 static bool has_counts(sqlite3 *db, size_t offset, int64_t last, int64_t total)
 {

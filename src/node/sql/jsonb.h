@@ -1,4 +1,5 @@
-/* SQLite's binary format for JSON (https://sqlite.org/jsonb.html) */
+/* SQLite's binary format for JSON (https://sqlite.org/jsonb.html), for any
+ * thread. */
 #ifndef DQN_JSONB_H
 #define DQN_JSONB_H
 

@@ -1,7 +1,8 @@
 /* The work of json_patch (patch_work.h), after jsonMergePatch in SQLite 3.40
  * and 3.46. For each member of the patch, SQLite searches the object at the same
  * path in the target, which grows by the new members. So keys are counted by a
- * hash of their path. That also adds up the objects of a repeated key. */
+ * hash of their path. That also adds up the objects of a repeated key.
+ * Runs in the thread of the statement. */
 #include "node/sql/patch_work.h"
 
 #include <string.h>

@@ -1,7 +1,7 @@
 /* A pause lets libdqlite checkpoint a WAL that fills the memory. It does that
  * only in a commit, and only if nobody is reading. So new reads wait for the
  * checkpoint, and commits wait for the earlier readers, which get some time to
- * finish and are then aborted (server/reader.c). */
+ * finish and are then aborted (server/reader.c). The loop thread controls it. */
 #ifndef DQN_PAUSE_H
 #define DQN_PAUSE_H
 
