@@ -1,4 +1,5 @@
 -- Readers that make progress, on a node with little memory (src/node/sql/pause.h).
+local core = require "dqlite.core"
 local dqlite = require "dqlite"
 local patient = require "spec.support.patient"
 local quota = require "spec.support.quota"
@@ -85,19 +86,25 @@ describe("a WAL that readers hold #quota", function()
 
   it("is emptied between overlapping reads, also by a COMMIT", function()
     local n_begun = 0
-    run(MEMORY, 1, 4, function(conn)
-      while is_writing do
-        conn:transaction(function()
-          local found, err = conn:fetchval(READ)
-          n_begun = n_begun + 1
-          local own = n_begun
-          for _ = 1, 20 do
-            if n_begun < own + 2 then dqlite.sleep(0.01) end
-          end
-          return found, err
-        end, { mode = "read" })
+    local function page(conn)
+      local began = core.now()
+      local done, err = conn:execute "BEGIN DEFERRED"
+      if done then done, err = conn:fetchval(READ) end
+      n_begun = n_begun + 1
+      local own = n_begun
+      for _ = 1, 20 do
+        if n_begun < own + 2 then dqlite.sleep(0.01) end
       end
-    end, function(conn, sql) return conn:transaction(function() return conn:execute(sql) end) end)
+      if done then done, err = conn:execute "COMMIT" end
+      if not done then assert(conn:execute "ROLLBACK") end
+      return done or core.now() - began > 0.45, err -- a slow one may be aborted
+    end
+    assert.same({}, run(MEMORY, 1, 4, function(conn)
+      while is_writing do
+        local is_ok, err = page(conn)
+        if not is_ok then return nil, err end
+      end
+    end, function(conn, sql) return conn:transaction(function() return conn:execute(sql) end) end))
     assert.is_true(n_begun > 4)
   end)
 
