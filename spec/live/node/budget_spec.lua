@@ -90,7 +90,8 @@ describe("the clients of a node #quota", function()
 
   -- SQLite 3.40 calls a document invalid if it has no memory to parse it.
   for call, variables in pairs {
-    ["json_valid('[' || replace(hex(zeroblob(a)), '00', '1,') || '1]')"] = "",
+    ["json_valid('[' || replace(hex(zeroblob(a / 1000)), '00', '" .. ("1,"):rep(1000)
+      .. "') || '1]')"] = "",
     ["fits(25 * a)"] = "DQLITE_EXTENSIONS=" .. require "spec.support.extension",
   } do
     it("get no result of " .. call:match "[^(]*" .. " that lacked memory", function()
