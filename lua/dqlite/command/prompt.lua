@@ -10,7 +10,6 @@ local new_splitter = require "dqlite.command.splitter"
 local output = require "dqlite.command.output"
 local prompt_session = require "dqlite.command.prompt_session"
 local shell_statement = require "dqlite.command.statement"
-local sql_text = require "dqlite.client.sql_text"
 
 local table, error, ipairs, pcall = table, error, ipairs, pcall
 
@@ -43,18 +42,13 @@ local function end_input(self)
   drop_input(self)
 end
 
-local function run(self, text)
-  local _, fault = sql_text.find_fault(text, self.is_verbatim)
-  if fault then self.session:say("Not run: ", fault) else self.session:run(text) end
-end
-
 local function handle_sql(self, line)
   local ended = {}
   self.lines[#self.lines + 1] = line
   self.splitter:add(line, function(text) ended[#ended + 1] = text end)
   if self.splitter:is_blank() then end_input(self) end
   for _, text in ipairs(ended) do
-    if not cancel.is_requested() then run(self, text) end
+    if not cancel.is_requested() then self.session:run(text) end
   end
 end
 
@@ -76,7 +70,7 @@ end
 local function handle_eof(self)
   self.is_done = true
   self.editor:remember(table.concat(self.lines, "\n"))
-  self.splitter:finish(function(text) run(self, text) end)
+  self.splitter:finish(function(text) self.session:run(text) end)
 end
 
 local function read_and_run(self)
@@ -103,7 +97,6 @@ return function(context, args, format)
     editor = editor.new(),
     splitter = new_splitter(), -- has the incomplete statement typed so far
     lines = {}, -- the lines of the next history entry
-    is_verbatim = args.verbatim,
     is_done = false,
   }
   if context.is_terminal then output.write "Enter .help for help.\n" end

@@ -10,9 +10,10 @@ local failures = require "dqlite.client.failure"
 local formats = require "dqlite.command.formats"
 local output = require "dqlite.command.output"
 local shell_statement = require "dqlite.command.statement"
+local sql_text = require "dqlite.client.sql_text"
 local statement_info = require "dqlite.client.statement_info"
 
-local error, pcall, setmetatable = error, pcall, setmetatable
+local error, pcall, select, setmetatable = error, pcall, select, setmetatable
 
 local ROLLED_BACK = "The transaction was rolled back."
 local UNTIL_ROLLBACK = "Writes are refused until you enter ROLLBACK."
@@ -36,11 +37,17 @@ local function show_cancelling(self)
   self.context:progress "cancelling; press Ctrl-C again to disconnect"
 end
 
---- Prints an error. If standard output has failed, raises it again instead, which ends the prompt.
+--- Prints an error, and rolls back an open transaction, so that a pasted COMMIT cannot store a part
+-- of it. That includes a query's error: without its semicolon, a query swallows the next write.
+-- If standard output has failed, raises the error again instead, which ends the prompt.
 function Session:report(err)
   if output.failure then error(err, 0) end
-  if err == cancel.RAISED then show_cancelling(self) end
-  self:say(err == cancel.RAISED and "Cancelled." or output.describe(self.context:diagnose(err)))
+  if err == cancel.RAISED then
+    show_cancelling(self)
+    return self:say "Cancelled."
+  end
+  self:say(output.describe(self.context:diagnose(err)))
+  if self.conn:in_transaction() and not self.conn:execute "ROLLBACK" then self.conn:close() end
 end
 
 local function connect(self, is_quiet)
@@ -60,6 +67,7 @@ function prompt_session.new(context, args, format)
     context = context,
     database = args.database,
     params = args.param,
+    is_verbatim = args.verbatim,
     format = format,
     has_timer = false,
     conn = nil,
@@ -115,6 +123,11 @@ local function intercept(self, info)
   return info.writes or info.control
 end
 
+-- True for BEGIN, and for the START TRANSACTION of other databases, which SQLite rejects.
+local function tries_to_begin(info)
+  return info.kind == "begin" or select(2, core.tokens(info.text)()) == "start"
+end
+
 -- Updates self.transaction after a statement, and tells the user if the transaction has failed.
 -- That includes losing the connection during a RELEASE: the outcome is then unknown, since only
 -- releasing the outermost savepoint commits.
@@ -122,7 +135,7 @@ local function follow_transaction(self, info, job, err)
   local was_open = self.transaction == "open"
   if self.conn:in_transaction() then
     self.transaction = "open"
-  elseif err and info.kind == "begin" and not was_open then
+  elseif err and not was_open and tries_to_begin(info) then
     self.transaction = "failed"
     self:say("No transaction was started. ", UNTIL_ROLLBACK)
   elseif was_open and (info.ends or info.releases and job.is_applied and self.conn:is_open()) then
@@ -192,6 +205,8 @@ end
 
 local function execute(self, text, info, job)
   local conn = self.conn
+  local _, fault = sql_text.find_fault(text, self.is_verbatim)
+  if fault then error("Not run: " .. fault, 0) end
   local run = needs_transaction(conn, info) and execute_in_transaction or shell_statement.execute
   shell_statement.with_name_check(conn, text, function()
     local result = run(conn, text, self.params)

@@ -177,13 +177,38 @@ describe("the prompt", function()
     enter(screen, "SAVEPOINT s;", "shop*> ")
     enter(screen, "RELEASE s;", "shop> ")
     enter(screen, "BEGIN; INSERT INTO t VALUES (1);", "shop*> ")
-    enter(screen, "INSERT INTO t VALUES (1);", "UNIQUE constraint", "shop*> ")
     enter(screen, "INSERT OR ROLLBACK INTO t VALUES (1); INSERT INTO t VALUES (2);",
       "The transaction was rolled back", "Not run", "shop!> ")
     enter(screen, "COMMIT;", "Nothing was committed", "shop> ")
     enter(screen, "BEGIN; INSERT INTO t VALUES (3);", "shop*> ")
     screen:type(CTRL_D):expect("there was no COMMIT", "[status 0]")
     assert.equal(0, committed_rows())
+  end)
+
+  it("commits nothing of a pasted transaction that has an error", function()
+    local screen = open(nil, NO_EDITOR)
+    local function paste(lines, message)
+      screen:type(lines .. "\rINSERT INTO t VALUES (2);\rCOMMIT;\r")
+      screen:expect(message, "Not run: the transaction has failed", "Nothing was committed")
+      assert.equal(0, committed_rows())
+    end
+    for line, message in pairs {
+      ["INSERT INTO t VALUES (1);"] = "UNIQUE constraint",
+      ["SELECT 1\rDELETE FROM t;"] = "syntax error",
+      ["INSERT INTO t VALUES (?);"] = "parameter",
+      ["INSERT INTO t VALUES ('\233');"] = "UTF-8",
+      ["ROLLBACK TO s;"] = "no such savepoint",
+      ["BEGIN;"] = "within a transaction",
+      [".import a.csv t"] = "--insert-into",
+    } do
+      paste("BEGIN;\rINSERT INTO t VALUES (1);\r" .. line, message)
+    end
+    paste("SAVEPOINT s;\rINSERT INTO t VALUES (1);\rDELETE FROM u;\rRELEASE s;", "no such table")
+    for _, line in ipairs { "START TRANSACTION;", "BEGIN WORK;", "BEGIN TRANSACTION '\233';" } do
+      paste(line, "No transaction was started")
+    end
+    enter(screen, "SELEC 1; BEGIN; INSERT INTO t VALUES (1); COMMIT; SELECT 6 * 7;", "42\n")
+    assert.equal(1, committed_rows())
   end)
 
   it("names --timeout after a timeout", function()
