@@ -10,7 +10,8 @@ local options = require "dqlite.config.options"
 
 local ipairs, remove, setmetatable, sort, type =
   ipairs, table.remove, setmetatable, table.sort, type
-local is_before, refuse = migration_list.is_before, errors.refuse
+local has_checksum, is_before = migration_list.has_checksum, migration_list.is_before
+local refuse = errors.refuse
 
 local history = {}
 
@@ -100,7 +101,7 @@ end
 
 local function is_intact(self, version)
   local record, migration = self.applied[version], self.known[version]
-  if not (record and migration and record.checksum == migration.checksum) then return false end
+  if not (record and migration and has_checksum(migration, record.checksum)) then return false end
   local name = not record.checksum and description_of(record) -- all that identifies a function
   return not name or name == description_of(migration)
 end
@@ -113,7 +114,7 @@ local function fate_of(self, record)
   local keeps_name = current and description_of(current) == description
   local has_text = record.checksum and record.checksum ~= migration_list.EMPTY
   for _, other in ipairs(self.list) do
-    local has_same_text = has_text and other.checksum == record.checksum
+    local has_same_text = has_text and has_checksum(other, record.checksum)
     local has_taken_name = description and not keeps_name and description_of(other) == description
     if (has_same_text or has_taken_name) and not is_intact(self, other.version) then
       return "renumbered", other

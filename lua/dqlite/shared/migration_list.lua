@@ -69,6 +69,20 @@ local function new_migration(version, name, body)
     checksum = type(body) == "string" and migration_text.checksum(body) or nil }
 end
 
+--- True if a migration has this checksum, or would have it with other line endings. A checkout may
+-- change them, and they count within a string.
+-- @tparam table self the migration
+-- @tparam string|nil checksum nil for a function
+function migration_list.has_checksum(self, checksum)
+  if checksum == self.checksum then return true end
+  if not self.checksum then return false end
+  self.other_checksums = self.other_checksums or {
+    [migration_text.checksum((self.body:gsub("\r\n", "\n")))] = true,
+    [migration_text.checksum((self.body:gsub("\r?\n", "\r\n")))] = true,
+  }
+  return self.other_checksums[checksum] == true
+end
+
 -- ---- directories ----
 
 local NAMING = "migrations are named like 001_notes.sql, 20260105090000_notes.sql, V1__notes.sql or"
