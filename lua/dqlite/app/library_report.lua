@@ -1,6 +1,7 @@
 --- Logs which libdqlite the node's process has loaded, and whether the node is guarded.
 -- @module dqlite.app.library_report
 
+local errors = require "dqlite.error"
 local library = require "dqlite.node.library"
 local log = require "dqlite.app.log"
 
@@ -28,7 +29,7 @@ local function check_setting()
   local setting = os.getenv "DQLITE_GUARD" or ""
   if setting == "" or setting == "0" or setting == library.version then return end
   warn(("DQLITE_GUARD=%s is ignored because it is neither 0 nor the version that libdqlite"
-    .. " reports (%s)"):format(setting, library.version))
+    .. " reports (%s)"):format(errors.visible(setting), library.version))
 end
 
 --- Logs the library's version, and any warnings about it.
