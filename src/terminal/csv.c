@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "terminal/calendar.h"
 #include "terminal/csv_scan.h"
 #include "terminal/terminal.h"
 
@@ -167,9 +168,20 @@ static int is_date(lua_State *L)
   return 1;
 }
 
+/* day_number(year, month, day) -> see dql_day_number */
+static int day_number(lua_State *L)
+{
+  lua_pushinteger(L, dql_day_number((int)luaL_checkinteger(L, 1),
+                                    (int)luaL_checkinteger(L, 2),
+                                    (int)luaL_checkinteger(L, 3)));
+  return 1;
+}
+
 void dql_register_csv(lua_State *L)
 {
-  static const luaL_Reg functions[] = {
-      {"csv_record", csv_record}, {"is_date", is_date}, {NULL, NULL}};
+  static const luaL_Reg functions[] = {{"csv_record", csv_record},
+                                       {"day_number", day_number},
+                                       {"is_date", is_date},
+                                       {NULL, NULL}};
   dql_setfuncs(L, functions);
 }

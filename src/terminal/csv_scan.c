@@ -3,6 +3,8 @@
 #include <stddef.h>
 #include <string.h>
 
+#include "terminal/calendar.h"
+
 /* ---- fields ---- */
 
 static const char *scan_quoted(const char *at, const char *end,
@@ -122,15 +124,14 @@ enum dql_csv_number dql_csv_number(const char *at, const char *end)
  * accepts February 30, and reads it as a day in March. */
 static bool take_day(struct cursor *c)
 {
-  static const int days[] = {31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31};
   take(c, '-');
   int year = take_number(c, 4);
   if (year < 0 || !take(c, '-')) return false;
   int month = take_number(c, 2);
   if (month < 1 || month > 12 || !take(c, '-')) return false;
-  bool is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
   int day = take_number(c, 2);
-  return day >= 1 && day <= days[month - 1] + (month == 2 && is_leap);
+  if (day <= 28) return day >= 1;
+  return dql_day_number(year, month, day) < dql_day_number(year, month + 1, 1);
 }
 
 static bool take_clock(struct cursor *c, int max_hours)

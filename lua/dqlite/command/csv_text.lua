@@ -4,8 +4,9 @@
 
 local core = require "dqlite.core"
 local terminal = require "dqlite.util.native".load "dqlite.terminal_core"
+local times = require "dqlite.command.times"
 
-local math, ipairs, pcall, tonumber = math, ipairs, pcall, tonumber
+local math, os, ipairs, pcall, tonumber = math, os, ipairs, pcall, tonumber
 local is_date = terminal.is_date
 
 ---@class dqlite.command.csv_text
@@ -131,20 +132,7 @@ for name in ("monday tuesday wednesday thursday friday saturday sunday"):gmatch 
   WEEKDAYS[name], WEEKDAYS[name:sub(1, 3)] = "", ""
 end
 local ORDINALS = { st = "", nd = "", rd = "", th = "" }
-local UTC = { [""] = true, z = true, utc = true, gmt = true }
 local DAY_SECONDS = 24 * 3600
-
--- Returns the seconds by which a zone such as +01, +0530 or +05:53:28 is ahead of UTC.
----@param zone string
----@return number?
-local function offset_of(zone)
-  if UTC[zone] then return 0 end
-  local name, sign, hours, rest = zone:match "^(%a*)([+-])(%d%d)(.*)$"
-  if not (UTC[name] and tonumber(hours) <= 15) then return nil end
-  local minutes, seconds = rest:match "^:([0-5]%d):([0-5]%d)$"
-  minutes = rest == "" and 0 or minutes or rest:match "^:?([0-5]%d)$"
-  return minutes and (sign == "-" and -1 or 1) * (hours * 3600 + minutes * 60 + (seconds or 0))
-end
 
 -- Returns a time as seconds since midnight UTC, which may lie outside the day, and its fraction.
 ---@param text string
@@ -156,7 +144,7 @@ local function read_time(text)
   local second, fraction = rest:match "^:([0-5]%d)" or "", rest:match "^:%d%d[.,](%d+)"
   rest = rest:match("^ *(.*)", 1 + (#second > 0 and 3 or 0) + (fraction and #fraction + 1 or 0))
   local half, zone = rest:match "^([ap])%.?m%.? *(.*)$"
-  local hours, offset = tonumber(hour), offset_of(zone or rest)
+  local hours, offset = tonumber(hour), times.offset_of(zone or rest)
   if not offset or hours > (half and 12 or 23) or half and hours == 0 then return nil end
   if half then hours = hours % 12 + (half == "p" and 12 or 0) end
   return hours * 3600 + minute * 60 + (tonumber(second) or 0) - offset,
@@ -170,16 +158,11 @@ end
 ---@param shift number
 ---@return string?
 local function format_day(year, month, day, shift)
-  local text = ("%04d-%02d-%02d"):format(year, month, day) ---@type string?
+  local text = ("%04d-%02d-%02d"):format(year, month, day)
   if not is_date(text) then return nil end
   if shift == 0 then return text end
-  text = format_day(year, month, day + shift, 0)
-  if text then return text end
-  local months = year * 12 + month - 1 + shift
-  for candidate = shift > 0 and 1 or 31, 1, -1 do
-    text = format_day(math.floor(months / 12), months % 12 + 1, candidate, 0)
-    if text then return text end
-  end
+  local date = os.date("!*t", (terminal.day_number(year, month, day) + shift) * DAY_SECONDS)
+  return format_day(date.year, date.month, date.day, 0)
 end
 
 ---@param text string

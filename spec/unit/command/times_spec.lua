@@ -21,6 +21,7 @@ describe("a time", function()
       ["2026-07-01 10:04"] = "2026-07-01 08:04:00.000",
       ["2027-01-05T10:04:30,5+05:30"] = "2027-01-05 04:34:30.500",
       ["2027-01-05 10:04:30.9999-08"] = "2027-01-05 18:04:30.999",
+      ["2027-01-05 10:04 GMT+01:00"] = "2027-01-05 09:04:00.000",
       ["2024-02-29T00:00Z"] = "2024-02-29 00:00:00.000",
       ["5 minutes ago"] = "2027-01-05 11:55:00.000",
       ["1.5h ago"] = "2027-01-05 10:30:00.000",
@@ -63,6 +64,24 @@ describe("a time", function()
     for _, text in ipairs { "", "yesterday", "2027-01-05", "10:04 CET", "10:04 pm", "5 ms ago",
       "5 months ago", "-5 minutes ago", "1.2.3 s ago", "1799143440" } do
       assert.matches("is not a time. Examples", select(2, times.parse(text, 0)))
+    end
+  end)
+end)
+
+describe("the calendar", function()
+  it("agrees with the C library on the first and last days of each month", function()
+    local is_date = require "dqlite.terminal_core".is_date
+    for _, year in ipairs { 0, 1, 1900, 1969, 2000, 2024, 2027, 2100, 9999 } do
+      for month = 1, 12 do
+        for _, day in ipairs { 0, 1, 28, 29, 30, 31, 32 } do
+          local date = { year = year, month = month, day = day, hour = 0, min = 0, sec = 0 }
+          local back = os.date("!*t", times.from_utc(date))
+          local exists = back.year == year and back.month == month and back.day == day
+          local text = ("%04d-%02d-%02d"):format(year, month, day)
+          assert.equal(exists, is_date(text), text)
+          assert.is_true(exists or day == 0 or day > 28, text)
+        end
+      end
     end
   end)
 end)
