@@ -7,7 +7,7 @@ require "resty.core.exit" -- which replaces ngx.exit, and would drop our wrapper
 local errors = require "dqlite.error"
 local phases = require "dqlite.nginx.phases"
 
-local pairs, pcall, select, tonumber = pairs, pcall, select, tonumber
+local pairs, pcall, rawset, select, tonumber = pairs, pcall, rawset, select, tonumber
 local ngx = require "dqlite.util.platform".ngx --[[@as table]]
 local registry = debug.getregistry()
 
@@ -48,7 +48,7 @@ if not registry[TESTS] then
   for _, name in pairs { "exit", "redirect", "exec" } do
     if ngx[name] then ngx[name] = wrap(name, ngx[name]) end -- the stream module has only the first
   end
-  if ngx.req.set_uri then ngx.req.set_uri = wrap("req.set_uri", ngx.req.set_uri) end
+  if ngx.req.set_uri then rawset(ngx.req, "set_uri", wrap("req.set_uri", ngx.req.set_uri)) end
 end
 
 --- Makes those functions raise while a test returns true.
