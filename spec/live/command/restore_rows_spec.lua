@@ -43,7 +43,8 @@ local function damage(before, after)
 end
 
 local function restore(options, from)
-  return shell(("luadqlite restore --table t %s shop %s"):format(options, from or "shop.db"))
+  if not options:find "%-%-table" then options = "--table t " .. options end
+  return shell(("luadqlite restore %s shop %s"):format(options, from or "shop.db"))
 end
 
 local function list(sql)
@@ -194,6 +195,8 @@ describe("restore --table", function()
     for options, message in pairs {
       ["--where 'w = 1'"] = "--where: no such column: w",
       ["--where 'json(v)'"] = "--where: malformed JSON",
+      ["--where 0 --where 1"] = "option '--where' must be used at most 1 time",
+      ["--table gone --table t"] = "option '--table' must be used at most 1 time",
       ["--where 0"] = "the backup has no such rows",
       ["--column w"] = "--column 'w' must be",
       ["--column ID"] = "--column 'ID' must be",
