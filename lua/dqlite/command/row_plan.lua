@@ -21,6 +21,7 @@ local row_plan = {}
 ---@field title string not quoted
 ---@field past string its name in `dqlite_past`
 ---@field type string
+---@field collation? string quoted, in a column of the key
 
 ---@class dqlite.command.RowPlan
 ---@field name string the quoted table
@@ -93,6 +94,21 @@ local function add_columns(self, infos, old, wanted)
     :format(self.lost, shown(added or "")))
 end
 
+-- The primary key can have other collations than its columns. A rowid has no index.
+---@param self dqlite.command.RowPlan
+---@param db table
+local function add_collations(self, db)
+  local collations = {}
+  for _, index in ipairs(db:fetch(("PRAGMA main.index_list(%s)"):format(self.name))) do
+    if index.origin == "pk" then
+      for _, info in ipairs(db:fetch(("PRAGMA main.index_xinfo(%s)"):format(quote(index.name)))) do
+        if info.key == 1 then collations[info.name] = info.coll end
+      end
+    end
+  end
+  for _, key in ipairs(self.keys) do key.collation = quote(collations[key.title] or "BINARY") end
+end
+
 ---@param schema table
 ---@param name string
 ---@return string
@@ -120,6 +136,7 @@ function row_plan.new(db, file, schema, args)
   add_columns(self, db:fetch(pragma), old, args.column)
   expect(self.keys[1], shown(args.table) .. " has no primary key by which to recognize its rows."
     .. " Restore the backup under another name, and copy the rows with a program")
+  add_collations(self, db)
   self.reuses_ids = join(self.keys, "$type"):upper() == "INTEGER"
     and not contains(sql, "autoincrement")
   return self
@@ -169,7 +186,7 @@ end
 ---@param self dqlite.command.RowPlan
 ---@return string
 local function same_key(self)
-  return join(self.keys, "now.$name = +dqlite_past.$past", " AND ")
+  return join(self.keys, "now.$name = +dqlite_past.$past COLLATE $collation", " AND ")
 end
 
 -- Ignores collations and affinities, and tells 1 from 1.0. A chain of ANDs could be too deep.

@@ -129,6 +129,15 @@ describe("restore --table", function()
     assert.equal("t: reverted 1 row\n", restore "--column city --trust-ids --yes")
   end)
 
+  it("recognizes a row by the collation of the key, not that of its column", function()
+    damage([[CREATE TABLE t (k COLLATE NOCASE, v, PRIMARY KEY (k COLLATE BINARY));
+      INSERT INTO t VALUES ('ab', 1), ('Ab', 2)]],
+      "DELETE FROM t WHERE v = 2; UPDATE t SET v = 0; INSERT INTO t VALUES ('AB', 3)")
+    assert.matches("^t: reverted 1 row\n", restore "--column v --yes")
+    assert.equal("t: inserted 1 row\n", restore "--yes")
+    assert.equal("ab1 Ab2 AB3", list "SELECT k || v FROM t ORDER BY v")
+  end)
+
   it("deletes nothing, and names the row that violates a constraint", function()
     damage([[CREATE TABLE t (id INTEGER PRIMARY KEY, mail UNIQUE ON CONFLICT REPLACE);
       INSERT INTO t VALUES (1, 'a'), (2, 'x' || char(0)), (3, 'c'), (4, 'd'), (5, 'e' || char(0))]],
