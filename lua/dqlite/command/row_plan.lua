@@ -109,6 +109,20 @@ local function add_collations(self, db)
   for _, key in ipairs(self.keys) do key.collation = quote(collations[key.title] or "BINARY") end
 end
 
+-- AUTOINCREMENT starts over if a table is dropped and created again. This shows only until it has
+-- reached the backup's highest ID.
+---@param self dqlite.command.RowPlan
+---@param db table
+---@param file table
+---@param name string not quoted
+---@return boolean
+local function has_started_over(self, db, file, name)
+  local highest = expect(file:select(("SELECT quote(max(%s)) FROM %s")
+    :format(self.keys[1].name, self.name)))[1][1]
+  return db:fetchval([[SELECT count(*) FROM main.sqlite_sequence
+    WHERE name = ? COLLATE NOCASE AND seq < CAST(? AS INTEGER)]], { name, highest }) > 0
+end
+
 ---@param schema table
 ---@param name string
 ---@return string
@@ -138,7 +152,7 @@ function row_plan.new(db, file, schema, args)
     .. " Restore the backup under another name, and copy the rows with a program")
   add_collations(self, db)
   self.reuses_ids = join(self.keys, "$type"):upper() == "INTEGER"
-    and not contains(sql, "autoincrement")
+    and (not contains(sql, "autoincrement") or has_started_over(self, db, file, args.table))
   return self
 end
 

@@ -129,6 +129,14 @@ describe("restore --table", function()
     assert.equal("t: reverted 1 row\n", restore "--column city --trust-ids --yes")
   end)
 
+  it("does not trust AUTOINCREMENT in a table that has started over", function()
+    local create = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, name, city);"
+    damage(create .. "INSERT INTO t VALUES (1, 'Ann', 'Cork'), (2, 'Bob', 'Lyon')",
+      "DROP TABLE t;" .. create .. "INSERT INTO t (name, city) VALUES ('Dee', 'Pune')")
+    assert.matches("the row id = 1 differs.*status 1\n$", restore "--column city --yes")
+    assert.matches("has taken the ID of a deleted row", restore "")
+  end)
+
   it("recognizes a row by the collation of the key, not that of its column", function()
     damage([[CREATE TABLE t (k COLLATE NOCASE, v, PRIMARY KEY (k COLLATE BINARY));
       INSERT INTO t VALUES ('ab', 1), ('Ab', 2)]],
