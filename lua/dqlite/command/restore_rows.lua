@@ -45,7 +45,7 @@ local SPLIT = "Restore the rows in parts, each a range of keys in --where"
 ---@field pages integer an estimate of how many pages they are on
 ---@field last_page number? the last of these
 ---@field left_out integer how many rows differ, but are not restored
----@field last_left_out dqlite.command.OldRow?
+---@field last_left_out dqlite.command.OldRow? the one with the highest ID
 ---@field last_recognized number the highest ID of a row whose other columns are unchanged
 
 ---@param job dqlite.command.RowJob
@@ -117,7 +117,8 @@ local function classify(job, row, page)
     if has_room then insert(job.pending, row) end
     if page ~= job.last_page then job.pages, job.last_page = job.pages + 1, page end
   elseif state.is_restored ~= 1 then
-    job.left_out, job.last_left_out = job.left_out + 1, row
+    job.left_out = job.left_out + 1
+    if id_of(row) >= id_of(job.last_left_out or row) then job.last_left_out = row end
   end
 end
 
@@ -275,7 +276,8 @@ local function print_report(job, count)
     plan.is_update and ", that the table no longer has. To insert missing rows, omit --column\n"
     or ", that the table has with other values. To revert those, add --column\n")
   if may_be_reused(job, example) then
-    output.write "Note: that row may be a new one, which has taken the ID of a deleted row\n"
+    output.write("Note: that row may be a new one, which has taken the ID of a deleted row. A",
+      " later --column may not notice that, so leave new rows out of it with --where\n")
   end
 end
 

@@ -129,6 +129,16 @@ describe("restore --table", function()
     assert.equal("t: reverted 1 row\n", restore "--column city --trust-ids --yes")
   end)
 
+  it("warns of a reused ID in whatever order --where reads the rows", function()
+    damage([[CREATE TABLE t (id INTEGER PRIMARY KEY, name UNIQUE, city);
+      INSERT INTO t VALUES (1, 'Zoe', 'Cork'), (2, 'Bob', 'Lyon'), (3, 'Ann', 'Oslo'),
+        (4, 'Cy', 'Rome')]],
+      [[DELETE FROM t WHERE id > 2; UPDATE t SET city = '' WHERE id = 1;
+      INSERT INTO t (name, city) VALUES ('Dee', 'Pune')]])
+    assert.matches("such as id = 3.*deleted row. A later %-%-column may not notice",
+      restore [[--where "name BETWEEN 'A' AND 'Zz'"]])
+  end)
+
   it("does not trust AUTOINCREMENT in a table that has started over", function()
     local create = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, name, city);"
     damage(create .. "INSERT INTO t VALUES (1, 'Ann', 'Cork'), (2, 'Bob', 'Lyon')",
