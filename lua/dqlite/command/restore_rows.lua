@@ -108,7 +108,8 @@ local function classify(job, row, page)
   if state.has_key == 0 then
     refuse_row(job, row, "cannot be recognized by a key that is NULL. Leave it out with --where")
   end
-  if state.is_recognized == 1 then
+  -- A row that needs no change may have been inserted again, after lower IDs were reused.
+  if state.is_recognized == 1 and (is_pending(job, row) or not job.plan.is_update) then
     job.last_recognized = math.max(job.last_recognized, id_of(row))
   end
   if is_pending(job, row) then
@@ -276,8 +277,7 @@ local function print_report(job, count)
     plan.is_update and ", that the table no longer has. To insert missing rows, omit --column\n"
     or ", that the table has with other values. To revert those, add --column\n")
   if may_be_reused(job, example) then
-    output.write("Note: that row may be a new one, which has taken the ID of a deleted row. A",
-      " later --column may not notice that, so leave new rows out of it with --where\n")
+    output.write "Note: that row may be a new one, which has taken the ID of a deleted row\n"
   end
 end
 

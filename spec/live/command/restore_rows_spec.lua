@@ -129,13 +129,22 @@ describe("restore --table", function()
     assert.equal("t: reverted 1 row\n", restore "--column city --trust-ids --yes")
   end)
 
+  it("takes no row that it has inserted for a sign that lower IDs are the old ones", function()
+    damage([[CREATE TABLE t (id INTEGER PRIMARY KEY, name, city);
+      INSERT INTO t VALUES (1, 'Ann', 'Cork'), (2, 'Bob', 'Lyon'), (3, 'Cy', 'Oslo')]],
+      "DELETE FROM t WHERE id > 1; INSERT INTO t (name, city) VALUES ('Dee', 'Pune')")
+    assert.matches("^t: inserted 1 row\n", restore "--yes")
+    assert.matches("the row id = 2 differs.*status 1\n$", restore "--column city --yes")
+    assert.equal("Cork Pune Oslo", list "SELECT city FROM t")
+  end)
+
   it("warns of a reused ID in whatever order --where reads the rows", function()
     damage([[CREATE TABLE t (id INTEGER PRIMARY KEY, name UNIQUE, city);
       INSERT INTO t VALUES (1, 'Zoe', 'Cork'), (2, 'Bob', 'Lyon'), (3, 'Ann', 'Oslo'),
         (4, 'Cy', 'Rome')]],
       [[DELETE FROM t WHERE id > 2; UPDATE t SET city = '' WHERE id = 1;
       INSERT INTO t (name, city) VALUES ('Dee', 'Pune')]])
-    assert.matches("such as id = 3.*deleted row. A later %-%-column may not notice",
+    assert.matches("such as id = 3.*deleted row",
       restore [[--where "name BETWEEN 'A' AND 'Zz'"]])
   end)
 
