@@ -172,7 +172,9 @@ hostile.describe("numbers at their extremes", function()
         check_usable(conn)
       end
       local conn = connect(row(11))
-      assert.equal(case.digits ~= "0000000000000000", conn:fetchval "SELECT a FROM t")
+      local value, number = conn:fetchval "SELECT a FROM t", decimal(case.digits, true)
+      local booleans = { ["0"] = "false", ["1"] = "true" }
+      assert.equal(booleans[number] or number, booleans[number] and tostring(value) or shown(value))
       check_usable(conn)
     end)
   end)

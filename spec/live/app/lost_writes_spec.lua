@@ -1,5 +1,6 @@
 -- `luadqlite node` with files that lack acknowledged writes, and what its messages advise.
 local consistently = require "spec.support.consistently"
+local damage = require "spec.support.damage"
 local eventually = require "spec.support.eventually"
 local files = require "dqlite.node.files"
 local salvage = require "dqlite.node.salvage"
@@ -104,6 +105,14 @@ describe("a cluster", function()
       sh(cluster[i], "rm -r data; mv image data")
       cluster[i]:start()
     end
+    -- Equal terms would hide the conflict, and a slow machine adds elections to the first history.
+    eventually("the second history has a later term", function()
+      run("sql", "shop", "SELECT 1")
+      local term = damage.vote(cluster[1].dir .. "/data")
+      if term > damage.vote(cluster[3].dir .. "/data") then return true end
+      for i = 1, 2 do cluster[i]:crash() end
+      for i = 1, 2 do cluster[i]:start() end
+    end)
     run("sql", "shop", "INSERT INTO orders VALUES ('washer')")
     cluster[3]:start()
     cluster[3]:await_event("repair", "luadqlite backup --dir")

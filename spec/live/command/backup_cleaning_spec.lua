@@ -41,9 +41,11 @@ describe("a backup after a DELETE", function()
     dir:close()
   end)
 
+  local COPIES = "find out -type f ! -name MANIFEST ! -name '.*.cluster'"
+
   local function assert_copies(count)
     assert.equal("", shell "find out -name '*incomplete' -o -type f ! -perm 600")
-    local _, found = shell "find out -type f ! -name MANIFEST":gsub("%S+", function(name)
+    local _, found = shell(COPIES):gsub("%S+", function(name)
       local path = dir.path .. "/" .. name
       assert.equal("\16\0\1\1", scratch.read(path):sub(17, 20)) -- the page size, and no WAL
       assert.is_nil(plain.difference(wanted, plain.describe(path)))

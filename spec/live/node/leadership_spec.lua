@@ -261,7 +261,7 @@ describe("the first node", function()
 
   it("stays apart from its former cluster after it has lost its log", function()
     stays_apart(function(first)
-      os.execute(("cd %s && rm -f 0* open-* metadata*"):format(first.dir))
+      os.execute(("cd %s && rm -f 0* open-* metadata* *.committed"):format(first.dir))
     end)
   end)
 

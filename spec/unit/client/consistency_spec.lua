@@ -77,7 +77,8 @@ local function run(kind, consistency, fn, opts)
   function net.any(peer) return new_node(kind, peer) end
   world:complete(function()
     local pool = assert(dqlite.create_pool(fake.ADDRESS,
-      { loop = world.loop, consistency = consistency, max_size = 2, init = trust_lease }))
+      { loop = world.loop, consistency = consistency, min_size = 2, max_size = 2,
+        init = trust_lease }))
     fn(pool, opts)
     pool:close(0)
   end)
