@@ -123,3 +123,30 @@ describe("a cluster", function()
     assert.matches("bolt,washer", orders())
   end)
 end)
+
+describe("the only voter of two machines", function()
+  local voter, standby
+
+  before_each(function()
+    cluster = services.plan(2)
+    voter, standby = cluster[1], cluster[2]
+    for _, node in ipairs(cluster) do node:start() end
+    standby:await("/metrics", 200, 'dqlite_role{role="standby"} 1')
+    order "bolt"
+  end)
+
+  it("does not lead without its standby's writes, and `recover` keeps them", function()
+    voter:crash()
+    sh(voter, "cp -a data image")
+    voter:start()
+    order "nut"
+    voter:crash()
+    sh(voter, "rm -r data; mv image data")
+    voter:start()
+    voter:await_event("damaged", "recover that node")
+    for _, node in ipairs(cluster) do node:crash() end
+    run("recover", "--dir", standby.dir, "--yes")
+    standby:start()
+    assert.equal("bolt,nut", orders())
+  end)
+end)

@@ -1,0 +1,115 @@
+--- Notices that the only voter of a cluster was rolled back, such as to a machine's snapshot. It
+-- needs no vote to lead, so src/node/raft/rollback.c cannot stop it from overwriting the later
+-- writes on its standbys. A healthy one has stored every entry that a member has committed.
+-- @module dqlite.app.rollback
+
+local addresses = require "dqlite.util.address"
+local cluster_member = require "dqlite.cluster.member"
+local files = require "dqlite.node.files"
+local generation = require "dqlite.node.generation"
+local integrity = require "dqlite.node.integrity"
+local requests = require "dqlite.protocol.requests"
+local storage = require "dqlite.node_core".storage
+
+local ipairs, pcall, tonumber = ipairs, pcall, tonumber
+
+---@class dqlite.app.rollback
+local rollback = {}
+
+local TIMEOUT_SECONDS = 1 -- for each member
+
+-- DQC_ASK_COMMIT_TERM, DQC_ASK_COMMIT_INDEX and DQC_COMMIT_REPORTED in src/core/extensions.h
+local ASK_TERM, ASK_INDEX = { id = "272419153268" }, { id = "69786329706089" }
+local REPORTED = "4611686018427387904"
+local EXACT_DIGITS = 15
+
+---@class dqlite.app.Position
+---@field term number
+---@field index number
+
+---@class dqlite.app.SoleVoter: dqlite.app.Position
+---@field members { id: string, address: string, is_voter: boolean }[]
+---@field generation number?
+---@field cluster_id string?
+
+-- Returns nil unless the node is the only voter, and has other members.
+---@param dir string
+---@param id string
+---@return dqlite.app.SoleVoter?
+local function read_sole_voter(dir, id)
+  local log = integrity.find_end(files.list(dir))
+  local members = log and log.members() or {}
+  for _, each in ipairs(members) do
+    if each.is_voter ~= (each.id == id) then return nil end
+  end
+  if not (log and members[2]) then return nil end
+  return { term = log.last_term, index = log.last_index, members = members,
+    generation = generation.read(dir), cluster_id = storage.read_cluster_id(dir) }
+end
+
+-- Returns 0 if the node does not tell. The whole answer has too many digits for a float.
+---@param channel table
+---@param deadline number
+---@param question table
+---@return number?
+local function ask_number(channel, deadline, question)
+  requests.send(channel, "CLIENT", question)
+  local welcome = requests.message(channel, deadline)
+  if not welcome then return nil end
+  local digits = addresses.id(welcome.heartbeat) or ""
+  if #digits < #REPORTED then return 0 end
+  return (tonumber(digits:sub(-EXACT_DIGITS)) - tonumber(REPORTED:sub(-EXACT_DIGITS)))
+    % 10 ^ EXACT_DIGITS
+end
+
+-- Two recoveries of a cluster can have the same generation, but no member.
+---@param theirs table an identity
+---@param own dqlite.app.SoleVoter
+---@param id string
+---@return boolean
+local function shares_history(theirs, own, id)
+  if theirs.cluster_id ~= own.cluster_id or theirs.generation ~= own.generation then
+    return false
+  end
+  for _, each in ipairs(theirs.members) do
+    if each.id == id then return true end
+  end
+  return false
+end
+
+---@param channel table
+---@param deadline number
+---@param settings table
+---@param own dqlite.app.SoleVoter
+---@param id string
+---@return boolean
+local function is_ahead(channel, deadline, settings, own, id)
+  local theirs = requests.identity(channel, deadline, settings)
+  local term = theirs and shares_history(theirs, own, id)
+    and ask_number(channel, deadline, ASK_TERM)
+  local index = term and ask_number(channel, deadline, ASK_INDEX)
+  if not index then return false end
+  return term > own.term or term == own.term and index > own.index
+end
+
+-- Returns a description of the damage if a member has committed more than this node has stored.
+-- Files that are damaged or unreadable are left for the node's start to report.
+---@param dir string with the files of libdqlite
+---@param id string
+---@param open_cluster fun(address: string): table
+---@return string?
+function rollback.find_damage(dir, id, open_cluster)
+  local is_read, own = pcall(read_sole_voter, dir, id)
+  if not (is_read and own) then return nil end
+  for _, each in ipairs(own.members) do
+    local cluster = open_cluster(each.address)
+    cluster:bind(cluster.settings)
+    if each.id ~= id and cluster_member.ask(cluster, { address = each.address }, TIMEOUT_SECONDS,
+      is_ahead, cluster.settings, own, id) then
+      return ("it lacks writes that %s has committed: recover that node, not this one")
+        :format(each.address)
+    end
+  end
+end
+
+return rollback
