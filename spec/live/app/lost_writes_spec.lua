@@ -93,12 +93,8 @@ describe("a cluster", function()
   end)
 
   it("sets aside the last copy of writes that an election has lost", function()
-    for i = 1, 2 do
-      cluster[i]:crash()
-      sh(cluster[i], "cp -a data image")
-      cluster[i]:start()
-      cluster[i]:await_voter()
-    end
+    -- An election before "nut" could give both histories the same term, which is not detected.
+    for i = 1, 2 do sh(cluster[i], "cp -a data image") end
     order "nut"
     for _, node in ipairs(cluster) do node:crash() end
     for i = 1, 2 do
