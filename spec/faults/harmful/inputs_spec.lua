@@ -245,6 +245,9 @@ describe("a guarded node", function()
           assert.equal(#docs[2]:gsub(" : ", ":"), length(each, docs))
         end
         assert(length(each, { catalog(30000, 1), catalog(100, 2) }))
+        for _, key in ipairs { '"users\\/%d":', '"caf\\u00e9%d":' } do -- as encoders write
+          assert(length(each, { catalog(2000, 1, key), catalog(2000, 100, key) }))
+        end
       end)
 
       it("by the keys that meet at one path, however it is spelled, as " .. kind, function()
@@ -256,6 +259,8 @@ describe("a guarded node", function()
             refused(PATCH, length(each, { "{" .. key .. nested_wide:sub(5), patch }))
           end
         end
+        refused(PATCH, length(each,
+          { '{"é"' .. nested_wide:sub(5), '{"\\u00E9":' .. object(5000) .. "}" }))
         assert(length(each, { nested_wide, '{"b":' .. object(5000) .. "}" }))
         refused(PATCH, length(each, { "{}", "{" .. numbered('"a":{"k%d":1}', 12000) .. "}" }))
         local escaped = "{" .. numbered('"' .. ("\\n"):rep(200) .. '%d":1', 3000) .. "}"

@@ -5,13 +5,15 @@
  * Runs in the thread of the statement. */
 #include "node/sql/patch_work.h"
 
+#include <ctype.h>
 #include <string.h>
 
 #include "node/sql/jsonb.h"
 
 constexpr uint32_t N_SLOTS = 1021;
+constexpr int JSONB_RAW_TEXT = 10; /* the type of an element */
 constexpr uint32_t ROOT = 1;
-/* The path below a key with escapes, which may equal any other key */
+/* The path below a key with unusual escapes, which may equal any other key */
 constexpr uint32_t ANY_PATH = 0;
 
 /* What takes as long as one comparison */
@@ -35,9 +37,38 @@ static struct keys sum(struct keys a, struct keys b)
   return (struct keys){a.n + b.n, a.extra + b.extra};
 }
 
-/* Counts a key of the object at this path. Returns the path of its value. */
+/* Reads what follows a backslash. Returns 0 unless it is a slash or a code
+ * point, the escapes that encoders put into ordinary keys. */
+static uint32_t read_escape(struct dqc_bytes key, size_t *at)
+{
+  uint8_t kind = *at < key.len ? key.ptr[(*at)++] : 0;
+  if (kind != 'u') return kind == '/' ? kind : 0;
+  uint32_t code = 0;
+  for (size_t end = *at + 4; *at < end; ++*at) {
+    if (*at == key.len || !isxdigit(key.ptr[*at])) return 0;
+    code = code * 16 + (key.ptr[*at] & 15U) + (key.ptr[*at] > '9' ? 9 : 0);
+  }
+  bool is_surrogate = code >> 11 == 0xD800 >> 11;
+  return is_surrogate ? 0 : code;
+}
+
+/* Reads a character as SQLite does, which accepts overlong UTF-8. */
+static uint32_t read_character(struct dqc_bytes key, size_t *at)
+{
+  uint32_t code = key.ptr[(*at)++];
+  if (code == '\\') return read_escape(key, at);
+  if (code < 0xC0) return code;
+  code &= 0x7FU >> __builtin_clz(~(code << 24));
+  for (size_t end = *at + 3;
+       *at < end && *at < key.len && (key.ptr[*at] & 0xC0) == 0x80; ++*at)
+    code = code << 6 | (key.ptr[*at] & 0x3FU);
+  return code;
+}
+
+/* Counts a key of the object at this path. Returns the path of its value. In a
+ * raw key, a backslash is no escape. */
 static uint32_t add_key(struct summary *summary, uint32_t path,
-                        struct dqc_bytes key)
+                        struct dqc_bytes key, bool is_raw)
 {
   bool is_escaped = memchr(key.ptr, '\\', key.len) != nullptr;
   struct keys one = {
@@ -46,8 +77,12 @@ static uint32_t add_key(struct summary *summary, uint32_t path,
                                        : &summary->by_path[path % N_SLOTS];
   *slot = sum(*slot, one);
   summary->all = sum(summary->all, one);
-  if (is_escaped || path == ANY_PATH) return ANY_PATH;
-  for (size_t i = 0; i < key.len; i++) path = (path ^ key.ptr[i]) * 16777619U;
+  if ((is_escaped && is_raw) || path == ANY_PATH) return ANY_PATH;
+  for (size_t at = 0; at < key.len;) {
+    uint32_t code = read_character(key, &at);
+    if (code == 0) return ANY_PATH;
+    path = (path ^ code) * 16777619U;
+  }
   return path * 31 | 1;
 }
 
@@ -59,9 +94,10 @@ static size_t scan_jsonb(struct summary *summary, struct dqc_bytes blob,
   bool is_object = (blob.ptr[at] & 15) == DQN_JSONB_OBJECT;
   blob.len = dqn_read_jsonb_header(blob, &at);
   while (is_object && at < blob.len) {
+    bool is_raw = (blob.ptr[at] & 15) == JSONB_RAW_TEXT;
     size_t end = dqn_read_jsonb_header(blob, &at);
-    uint32_t inner =
-        add_key(summary, path, (struct dqc_bytes){blob.ptr + at, end - at});
+    uint32_t inner = add_key(
+        summary, path, (struct dqc_bytes){blob.ptr + at, end - at}, is_raw);
     at = end < blob.len ? scan_jsonb(summary, blob, end, inner) : end;
   }
   return blob.len;
@@ -93,7 +129,7 @@ static bool scan_text(struct summary *summary, struct dqc_bytes json)
     if (arrays > 0) continue;
     if (byte == ':') {
       if (!key.ptr) return false;
-      path = add_key(summary, level->path, key);
+      path = add_key(summary, level->path, key, false);
       level->members++;
     } else if (byte == '{') {
       if (level == levels + DQN_MAX_JSON_LEVELS) return false;
