@@ -300,6 +300,17 @@ describe("a pipeline whose connection is lost", function()
     end
   end)
 
+  it("fails with the first ambiguous error, or else the first fatal one", function()
+    local stops = { "SELECT b FROM stops" }
+    for index, list in pairs { [3] = { stops, LIST[3], LIST[4] }, [2] = { stops, LIST[3] } } do
+      local conn, server = fake.open()
+      server:on(stops[1], STOP)
+      server:on("SELECT b FROM lost", { "close" })
+      local _, err = conn:pipeline(list)
+      assert.same({ index, true, index == 3 }, { err.index, err.fatal, err.ambiguous })
+    end
+  end)
+
   it("still reads the responses that follow a fatal error", function()
     for i = 3, #ANSWERS do
       local conn, server = fake.open()
