@@ -84,7 +84,7 @@ describe("the audit trail #fts5", function()
     connect "evil"
     for _ = 1, 200 do assert.is_nil(conn:execute [[DELETE FROM t AS [\" certificate=web] ]]) end
     assert.equal([[certificate="a\\x0A\\x09\\x1B\" b=c" database=shop ]]
-      .. [[sql="DELETE FROM t AS [\\\" certificate=web]"]], await_refusal("write", "(.-)\n"))
+      .. [[sql="DELETE FROM t AS ?"]], await_refusal("write", "(.-)\n"))
     assert.matches("^1[89]%d$", await_refusal("%f[%d](%d+) similar events", 'certificate="a'))
   end)
 end)
