@@ -264,8 +264,10 @@ local function manual_route(begin, allows_failures)
     self:begin()
     return db:with(function(conn)
       local commit = begin(conn)
-      run_steps(self, conn, scope)
       self.is_ordinary = self.dice:chance(0.9)
+      -- A transaction may be left open before its first write that succeeds.
+      if not self.is_ordinary then conn:execute((self:statement(GOOD))) end
+      run_steps(self, conn, scope)
       if self.is_ordinary then return commit() end
       self:say "no commit"
       return "value"
