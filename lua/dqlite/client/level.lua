@@ -199,7 +199,8 @@ function levels.note_control(conn, info, err)
   if is_commit and err and err.ambiguous then return level:mark_unknown(err) end
   if is_commit then level.rejected_commit = err end
   if (is_commit or info.ends) and not conn.core:transaction() then return level:finish() end
-  if info.savepoint and not err then note_savepoint(level, info) end
+  -- In a lost transaction they all fail, and only the RELEASE that matches the first may end it.
+  if info.savepoint and (not err or level.state == "lost") then note_savepoint(level, info) end
 end
 
 -- ---- migrations ----

@@ -4,6 +4,7 @@
 -- @module dqlite.client.preflight
 
 local errors = require "dqlite.error"
+local levels = require "dqlite.client.level"
 local own_rowid = require "dqlite.client.own_rowid"
 local quoting = require "dqlite.nginx.quoting"
 local request = require "dqlite.client.request"
@@ -262,6 +263,7 @@ function preflight.send(conn, info, ...)
   if level and level:is_committed_by(info) then
     ready, err = check_commit(conn, level, ready, err)
   end
+  if not ready and info.savepoint then levels.note_control(conn, info, err) end
   if not ready then return nil, err end
   if info.begins then conn:monitor_transaction() end
   return preflight.ensure_consistency(conn, info)

@@ -50,6 +50,12 @@ live.each("a manual transaction with a failed statement", function(server)
     live.left(conn, other, { 1, 2 })
   end)
 
+  it("is not ended by the RELEASE of a savepoint that could not be opened", function()
+    live.fails("sql", run("SAVEPOINT a", ENDS, "SAVEPOINT a", "RELEASE a", put(1)))
+    live.fails("sql", run "RELEASE a")
+    live.left(conn, other, {})
+  end)
+
   it("sends no further write after the server has rolled it back", function()
     assert.matches("Run ROLLBACK", live.fails("sql", run("BEGIN", put(1), ENDS, put(2))).message)
     assert.is_true(conn:in_transaction())
