@@ -182,6 +182,22 @@ describe("a follower whose snapshot a leader contradicts", function()
     assert_stops_after(append(2, 4, 4))
   end)
 
+  it("keeps its files from that leader until a recovery has succeeded", function()
+    start "installed"
+    assert_stops_after(append(2, 4, 4))
+    local function recover()
+      return require "dqlite.node".recover { dir = follower.dir, address = follower.address,
+        id = follower.id, members = { { id = follower.id, address = follower.address } } }
+    end
+    os.execute(("cd %s && mkdir ../aside && cp metadata* ../aside && truncate -s 9 metadata*")
+      :format(follower.dir))
+    assert.matches("damaged", select(2, recover()).message)
+    os.execute(("cd %s && mv ../aside/* . && rmdir ../aside"):format(follower.dir))
+    assert.error_matches(function() follower:restart() end, "damaged: the leader lacks writes")
+    assert(recover())
+    follower:restart()
+  end)
+
   it("stops if it ends there", function()
     start "installed"
     assert_stops_after(append(0, base, base))
