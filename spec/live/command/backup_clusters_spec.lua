@@ -119,6 +119,8 @@ describe("among the backup sets of two clusters,", function()
       assert.not_matches("status 1",
         ours "rm single/shop.db; luadqlite backup --all single && luadqlite backup --all single")
       assert.matches(refusal, theirs(backup)) -- the file of a set
+      assert.not_matches("status 1", theirs(("cp original single/old.db; luadqlite backup %s shop"
+        .. " single/old.db"):format(from))) -- an unmarked file beside it
     end)
   end
 
