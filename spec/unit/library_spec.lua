@@ -156,7 +156,7 @@ describe("an object", function()
     local fields = fields_of("dqlite.error")
     for name in pairs(fields) do given[name] = name == "kind" and "sql" or "text" end
     local err = errors.new(given)
-    err.index, err.partial, err.results = 1, true, {} -- set for errors of calls with several statements
+    err.index, err.partial, err.results = 1, true, {} -- set by calls with several statements
     compare(problems, err, "an error", fields, "dqlite.Error")
     compare(problems, public.upvalue(errors, "KINDS"), "KINDS of lua/dqlite/error.lua",
       words "ErrorKind", "dqlite.ErrorKind")
