@@ -5,7 +5,6 @@
  * Runs in the thread of the statement. */
 #include "node/sql/patch_work.h"
 
-#include <ctype.h>
 #include <string.h>
 
 #include "node/sql/jsonb.h"
@@ -45,8 +44,9 @@ static uint32_t read_escape(struct dqc_bytes key, size_t *at)
   if (kind != 'u') return kind == '/' ? kind : 0;
   uint32_t code = 0;
   for (size_t end = *at + 4; *at < end; ++*at) {
-    if (*at == key.len || !isxdigit(key.ptr[*at])) return 0;
-    code = code * 16 + (key.ptr[*at] & 15U) + (key.ptr[*at] > '9' ? 9 : 0);
+    uint8_t digit = *at < key.len ? key.ptr[*at] : 0;
+    if (!digit || !strchr("0123456789abcdefABCDEF", digit)) return 0;
+    code = code * 16 + (digit & 15U) + (digit > '9' ? 9 : 0);
   }
   bool is_surrogate = code >> 11 == 0xD800 >> 11;
   return is_surrogate ? 0 : code;
