@@ -106,7 +106,9 @@ local function add_collations(self, db)
       end
     end
   end
-  for _, key in ipairs(self.keys) do key.collation = quote(collations[key.title] or "BINARY") end
+  for i, key in ipairs(self.keys) do
+    self.keys[i].collation = quote(collations[key.title] or "BINARY")
+  end
 end
 
 -- AUTOINCREMENT starts over if a table is dropped and created again. This shows only until it has
