@@ -165,6 +165,15 @@ describe("a follower with a snapshot", function()
   end
 end)
 
+-- Returns the error, or "". In this process, libdqlite would leave libuv's signal pipes open.
+local function recover()
+  return subprocess.succeed(subprocess.lua_command("-e", ([[
+    local member = { id = %q, address = %q }
+    local _, err = require "dqlite.node".recover { dir = %q, id = member.id,
+      address = member.address, members = { member } }
+    io.write(err and err.message or "")]]):format(follower.id, follower.address, follower.dir)))
+end
+
 -- The other machines have been put back to old disk images.
 local function assert_stops_after(bytes)
   network:inject(leader, follower, bytes)
@@ -185,16 +194,12 @@ describe("a follower whose snapshot a leader contradicts", function()
   it("keeps its files from that leader until a recovery has succeeded", function()
     start "installed"
     assert_stops_after(append(2, 4, 4))
-    local function recover()
-      return require "dqlite.node".recover { dir = follower.dir, address = follower.address,
-        id = follower.id, members = { { id = follower.id, address = follower.address } } }
-    end
     os.execute(("cd %s && mkdir ../aside && cp metadata* ../aside && truncate -s 9 metadata*")
       :format(follower.dir))
-    assert.matches("damaged", select(2, recover()).message)
+    assert.matches("damaged", recover())
     os.execute(("cd %s && mv ../aside/* . && rmdir ../aside"):format(follower.dir))
     assert.error_matches(function() follower:restart() end, "damaged: the leader lacks writes")
-    assert(recover())
+    assert.equal("", recover())
     follower:restart()
   end)
 
@@ -245,11 +250,7 @@ describe("a follower that has restarted", function()
 
   it("can be recovered with them", function()
     assert_stops_after(append(last - 1, last, last))
-    assert.same({ "", 0 }, { subprocess.run([[
-      local dir, id, address = ...
-      assert(require "dqlite.node".recover { dir = dir, id = id, address = address,
-        members = { { id = id, address = address } } })]], follower.dir, follower.id,
-      follower.address) })
+    assert.equal("", recover())
     follower:restart()
     local conn = follower:connect { database = "d" }
     assert.equal(3, conn:fetchval "PRAGMA user_version")
