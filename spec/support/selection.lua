@@ -10,7 +10,7 @@ local KINDS = {
   quick = "tier", slow = "tier", chromium = "tier",
   blocking = "loop", concurrent = "loop", luv = "loop", host = "loop",
   luajit = "lua", ["lua5.4"] = "lua",
-  starts_loop = "trait", waits = "trait",
+  starts_loop = "trait", waits = "trait", idle_machine = "trait",
   node = "rock", tls = "rock",
 }
 
@@ -119,9 +119,12 @@ function selection.print_suites(lua, loop, tags)
     local its_lua = lua == "own" and (tags_of[path].lua or "lua5.4") or lua
     local its_loop = loop == "own" and first_loop(path) or loop
     local is_for_others = selection.live_path(path) and reason_against(path, its_lua, its_loop)
-    if has_tags(path, tags) and not is_for_others then
-      local key = ("%s %s %s"):format(folder_of(path):match "^unit" or folder_of(path), its_lua,
-        its_loop)
+    local is_wanted = has_tags(path, tags) and not is_for_others
+    local key = ("%s %s %s"):format(folder_of(path):match "^unit" or folder_of(path), its_lua,
+      its_loop)
+    if is_wanted and tags_of[path].idle_machine then
+      io.write(key, " alone ", path, "\n")
+    elseif is_wanted then
       if not groups[key] then groups[key], keys[#keys + 1] = {}, key end
       table.insert(groups[key], path)
     end

@@ -1,5 +1,6 @@
 -- More TLS connections open at once than a node shakes hands with, as after a start or a failover.
--- Tags: #waits
+-- A node gives a handshake 5 seconds, which a crowd with a twentieth of a core cannot meet.
+-- Tags: #waits #idle_machine
 local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local leashed = require "spec.support.leashed"
