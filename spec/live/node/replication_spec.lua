@@ -165,7 +165,7 @@ describe("a follower with a snapshot", function()
   end
 end)
 
--- Returns the error, or "". In this process, libdqlite would leave libuv's signal pipes open.
+-- Returns the error, or "". In this process, libdqlite would leave descriptors open.
 local function recover()
   return subprocess.succeed(subprocess.lua_command("-e", ([[
     local member = { id = %q, address = %q }
