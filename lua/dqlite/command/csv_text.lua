@@ -184,13 +184,20 @@ local function read_day(text, shift)
   return day, day
 end
 
+local HOURS_OF = {} -- the offsets from -09 to +09
+for digit = 0, 9 do
+  for _, offset in ipairs { "+0" .. digit, "-0" .. digit } do
+    HOURS_OF[offset] = math.floor(times.offset_of(offset) / 3600)
+  end
+end
+
 --- A shortcut for most of PostgreSQL's timestamps: those whose offset does not change the day.
 ---@param text string
 ---@return string?
 function csv_text.timestamp(text)
   local day, hour, rest, offset = text:match "^([%d-]+ )(%d%d)(:%d%d:[%d.]+)([+-]0%d)$"
   if not day or hour > "23" then return nil end
-  hour = tonumber(hour) - tonumber(offset)
+  hour = tonumber(hour) - HOURS_OF[offset]
   local result = ("%s%02d%s"):format(day, hour, rest)
   return hour < 24 and is_date(result) and result or nil
 end
