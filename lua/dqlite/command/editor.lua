@@ -65,6 +65,11 @@ local function read_plain(prompt)
   return terminal.wait_for_input() and io.read "*l" or nil
 end
 
+--- True if more input is waiting in the terminal, as in the middle of a paste.
+function editor.has_input()
+  return core.poll_fds({ 0 }, { core.POLL_READ }, 1, 0, {}) == 1
+end
+
 --- Reads a line. Pasted or recalled text may contain several lines.
 -- @tparam string prompt
 -- @tparam function complete gets a word and the line up to the cursor, and returns the matches

@@ -48,6 +48,7 @@ local function handle_sql(self, line)
   self.splitter:add(line, function(text) ended[#ended + 1] = text end)
   if self.splitter:is_blank() then end_input(self) end
   for _, text in ipairs(ended) do
+    self.has_more = cancel.is_requested() or editor.has_input() or not self.splitter:is_blank()
     if not cancel.is_requested() then self.session:run(text) end
   end
 end
@@ -60,9 +61,14 @@ end
 
 local function handle_lines(self, text)
   for line in (text .. "\n"):gmatch "(.-)\n" do
-    if self.is_done or cancel.is_requested() then return end
-    local is_command = self.splitter:is_blank() and dot_commands.is_command(line)
-    if is_command then handle_command(self, line) else handle_sql(self, line) end
+    if self.is_done then return end
+    if cancel.is_requested() then
+      self.has_more = self.has_more or line:find "%S" ~= nil
+    elseif self.splitter:is_blank() and dot_commands.is_command(line) then
+      handle_command(self, line)
+    else
+      handle_sql(self, line)
+    end
   end
 end
 
@@ -77,11 +83,13 @@ local function read_and_run(self)
   local function complete_word(word, line) return complete(self, word, line) end
   while not self.is_done do
     self.session:report_losses()
+    self.has_more = editor.has_input()
     local text = self.editor:read(prompt_text(self), complete_word)
     if text then handle_lines(self, text) elseif not cancel.is_requested() then handle_eof(self) end
     if cancel.is_requested() then
       cancel.reset()
       drop_input(self)
+      if self.has_more then self.session:roll_back() end
     end
   end
 end
@@ -97,6 +105,7 @@ return function(context, args, format)
     editor = editor.new(),
     splitter = new_splitter(), -- has the incomplete statement typed so far
     lines = {}, -- the lines of the next history entry
+    has_more = false, -- Ctrl-C would drop input, which may be a part of the open transaction
     is_done = false,
   }
   if context.is_terminal then output.write "Enter .help for help.\n" end

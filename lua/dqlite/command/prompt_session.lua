@@ -13,7 +13,8 @@ local shell_statement = require "dqlite.command.statement"
 local sql_text = require "dqlite.client.sql_text"
 local statement_info = require "dqlite.client.statement_info"
 
-local error, pcall, select, setmetatable = error, pcall, select, setmetatable
+local math, table, error, pcall = math, table, error, pcall
+local select, setmetatable = select, setmetatable
 
 local ROLLED_BACK = "The transaction was rolled back."
 local UNTIL_ROLLBACK = "Writes are refused until you enter ROLLBACK."
@@ -37,6 +38,11 @@ local function show_cancelling(self)
   self.context:progress "cancelling; press Ctrl-C again to disconnect"
 end
 
+--- Rolls back an open transaction, of which a part has failed or was dropped.
+function Session:roll_back()
+  if self.conn:in_transaction() and not self.conn:execute "ROLLBACK" then self.conn:close() end
+end
+
 --- Prints an error, and rolls back an open transaction, so that a pasted COMMIT cannot store a part
 -- of it. That includes a query's error: without its semicolon, a query swallows the next write.
 -- If standard output has failed, raises the error again instead, which ends the prompt.
@@ -47,7 +53,7 @@ function Session:report(err)
     return self:say "Cancelled."
   end
   self:say(output.describe(self.context:diagnose(err)))
-  if self.conn:in_transaction() and not self.conn:execute "ROLLBACK" then self.conn:close() end
+  self:roll_back()
 end
 
 local function connect(self, is_quiet)
@@ -109,12 +115,16 @@ function Session:report_losses()
   end
 end
 
+local function first_word(text)
+  return (select(2, core.tokens(text)()))
+end
+
 -- After a transaction has failed, holds back its remaining writes, which would otherwise run in
--- autocommit mode, until the user enters COMMIT or ROLLBACK. Returns true if the statement must not
--- be sent.
+-- autocommit mode, until the user enters COMMIT or ROLLBACK. END may be the rest of a malformed
+-- trigger. Returns true if the statement must not be sent.
 local function intercept(self, info)
-  if self.transaction ~= "failed" or info.kind == "begin" then return false end
-  if info.ends then
+  if self.transaction ~= "failed" then return false end
+  if info.ends and first_word(info.text) ~= "end" then
     self.transaction = nil
     if info.commits then self:say "Nothing was committed: the transaction had failed." end
   elseif info.writes or info.control then
@@ -123,9 +133,33 @@ local function intercept(self, info)
   return info.writes or info.control
 end
 
--- True for BEGIN, and for the START TRANSACTION of other databases, which SQLite rejects.
-local function tries_to_begin(info)
-  return info.kind == "begin" or select(2, core.tokens(info.text)()) == "start"
+-- SQLite rejects the START TRANSACTION of other databases.
+local BEGINNINGS = { begin = true, savepoint = true, start = true }
+
+local BEGIN_LINES = { begin = true, ["begin deferred"] = true, ["begin immediate"] = true,
+  ["begin exclusive"] = true, start = true }
+
+-- True if a statement's last line would begin a transaction, but for a missing semicolon before it.
+-- SQLite may even accept that: in a query, BEGIN becomes an alias.
+local function swallows_begin(text)
+  local line, before, previous, previous_end = nil, nil, nil, math.huge
+  for kind, token, first, last in core.tokens(text) do
+    if kind == ";" then break end
+    if first >= previous_end and text:sub(previous_end, first - 1):find "\n" then
+      line, before = {}, previous
+    end
+    previous, previous_end = kind == "word" and token or "?", last + 1
+    if line and #line < 4 then line[#line + 1] = previous end
+  end
+  if not line then return false end
+  if line[1] == "savepoint" then return #line == 2 and before ~= "to" and before ~= "release" end
+  local words, count = table.concat(line, " "):gsub(" transaction$", "")
+  return BEGIN_LINES[words] and (words ~= "start" or count == 1)
+end
+
+local function fail_to_begin(self)
+  self.transaction = "failed"
+  self:say("No transaction was started. ", UNTIL_ROLLBACK)
 end
 
 -- Updates self.transaction after a statement, and tells the user if the transaction has failed.
@@ -135,9 +169,8 @@ local function follow_transaction(self, info, job, err)
   local was_open = self.transaction == "open"
   if self.conn:in_transaction() then
     self.transaction = "open"
-  elseif err and not was_open and tries_to_begin(info) then
-    self.transaction = "failed"
-    self:say("No transaction was started. ", UNTIL_ROLLBACK)
+  elseif err and not was_open and BEGINNINGS[first_word(info.text)] then
+    fail_to_begin(self)
   elseif was_open and (info.ends or info.releases and job.is_applied and self.conn:is_open()) then
     self.transaction = nil
     if not (job.is_applied or job.is_in_doubt) then self:say(ROLLED_BACK) end
@@ -238,6 +271,10 @@ end
 function Session:run(text)
   local info, job = statement_info.examine(text), { is_applied = false, is_in_doubt = false }
   self:report_losses()
+  if swallows_begin(text) then
+    self:report "Not run: a semicolon is missing before the line that begins a transaction."
+    return fail_to_begin(self)
+  end
   if intercept(self, info) then return end
   local began, ok, err = core.now(), pcall(connect, self)
   if ok then

@@ -175,7 +175,7 @@ describe("the prompt", function()
   it("shows a transaction, and refuses the rest of one that has failed", function()
     local screen = open()
     enter(screen, "SAVEPOINT s;", "shop*> ")
-    enter(screen, "RELEASE s;", "shop> ")
+    enter(screen, "ROLLBACK TO\rSAVEPOINT s; RELEASE\rSAVEPOINT s; SELECT 6 * 7;", "42\n", "shop> ")
     enter(screen, "BEGIN; INSERT INTO t VALUES (1);", "shop*> ")
     enter(screen, "INSERT OR ROLLBACK INTO t VALUES (1); INSERT INTO t VALUES (2);",
       "The transaction was rolled back", "Not run", "shop!> ")
@@ -200,13 +200,19 @@ describe("the prompt", function()
       ["ROLLBACK TO s;"] = "no such savepoint",
       ["BEGIN;"] = "within a transaction",
       [".import a.csv t"] = "--insert-into",
+      ["CREATE OR REPLACE TRIGGER g AFTER INSERT ON t BEGIN\rSELECT 1;\rEND;"] = "syntax error",
+      ["DELETE FROM u;\rBEGIN;"] = "no such table",
+      ["COMMIT\rBEGIN;"] = "semicolon is missing",
     } do
       paste("BEGIN;\rINSERT INTO t VALUES (1);\r" .. line, message)
     end
     paste("SAVEPOINT s;\rINSERT INTO t VALUES (1);\rDELETE FROM u;\rRELEASE s;", "no such table")
-    for _, line in ipairs { "START TRANSACTION;", "BEGIN WORK;", "BEGIN TRANSACTION '\233';" } do
+    for _, line in ipairs { "START TRANSACTION;", "BEGIN WORK;", "BEGIN TRANSACTION '\233';",
+      "PRAGMA foreign_keys = ON\rBEGIN;", "SELECT 1\r  begin; -- an alias", "# fix\rSAVEPOINT s;",
+      "SELECT 1\rBEGIN IMMEDIATE TRANSACTION;", "SAVEPOINT s\rDELETE FROM t;" } do
       paste(line, "No transaction was started")
     end
+    enter(screen, "SELECT 'a\rBEGIN;' AS\rbegin_at, 7 * 7 AS begin;", "49\n")
     enter(screen, "SELEC 1; BEGIN; INSERT INTO t VALUES (1); COMMIT; SELECT 6 * 7;", "42\n")
     assert.equal(1, committed_rows())
   end)
@@ -230,18 +236,42 @@ describe("the prompt", function()
     end)
   end
 
-  it("cancels a query and the rest of its line, and keeps the transaction", function()
+  it("keeps a transaction if Ctrl-C follows the end of a paste", function()
+    local screen = open()
+    enter(screen, "BEGIN;\r-- the end", "the end\n", "shop*> ")
+    assert.matches("shop%*> $", screen:type(CTRL_C):expect("\nshop", "> "))
+  end)
+
+  it("cancels a query, and keeps the transaction", function()
     local screen
     attempts.until_undisturbed(function() -- the node has three seconds to respond
       terminal.close_all()
       screen = open()
       enter(screen, "BEGIN; INSERT INTO t VALUES (1);", "shop*> ")
-      interrupt(screen, ENDLESS_READ .. " INSERT INTO t VALUES (2);")
+      interrupt(screen, ENDLESS_READ)
       assert.matches("shop%*> $", screen:expect("Cancelled.\n", "> "))
     end)
     enter(screen, "COMMIT;", "shop> ")
     assert.equal(1, committed_rows())
   end)
+
+  local INSERT = "INSERT INTO t VALUES (2);"
+  for name, paste in pairs {
+    ["the rest of a line"] = { ENDLESS_READ .. INSERT },
+    ["an incomplete statement"] = { ENDLESS_READ .. "INSERT" },
+    ["a bracketed paste"] = { "\27[200~" .. ENDLESS_READ .. "\r\r" .. INSERT .. "\27[201~" },
+    ["a plain paste"] = { ENDLESS_READ .. "\r" .. INSERT },
+    ["a paste without readline"] = { ENDLESS_READ .. "\r" .. INSERT, NO_EDITOR },
+  } do
+    it("rolls back a transaction if Ctrl-C drops " .. name, function()
+      local screen = open(nil, paste[2])
+      enter(screen, "BEGIN; INSERT INTO t VALUES (1);", "shop*> ")
+      interrupt(screen, paste[1])
+      assert.matches("rolled back.*shop!> $", screen:expect("Cancelled.\n", "> "))
+      enter(screen, "COMMIT;", "Nothing was committed")
+      assert.equal(0, committed_rows())
+    end)
+  end
 
   it("cancels a query whose rows are being printed", function()
     local screen = open()
