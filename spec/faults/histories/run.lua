@@ -12,7 +12,6 @@ local scale = require "spec.support.scale"
 local scratch = require "spec.support.scratch"
 local start_nodes = require "spec.faults.histories.nodes"
 local start_workload = require "spec.faults.histories.workload"
-local watchdog = require "spec.support.watchdog"
 
 local DIRECTORY = assert(arg[1], "usage: run.lua DIRECTORY")
 local PATH = DIRECTORY .. "/history.jsonl"
@@ -81,22 +80,6 @@ local function excuse_errors(ops, period)
   if count > 0 then print(("SKIP %d errors in a handover: the machine paused"):format(count)) end
 end
 
--- On a slow machine, calls arrive faster than the pool with one connection serves them. Once one
--- has waited for half of its timeout, that pool rightly refuses others.
-local function excuse_overload(ops)
-  local began, count = math.huge, 0
-  for _, op in ipairs(ops) do
-    local late_at = op.began + watchdog.SECONDS / 2
-    if op.ended >= late_at then began = math.min(began, late_at) end
-  end
-  for _, op in ipairs(ops) do
-    if op.is_planned and op.ended >= began and (op.error or ""):find "pool is overloaded" then
-      op.is_planned, count = false, count + 1
-    end
-  end
-  if count > 0 then print(("SKIP %d refusals in a handover: the machine is slow"):format(count)) end
-end
-
 local function print_outcomes(ops, title, pattern)
   local counts = { ok = 0, failed = 0, ambiguous = 0 }
   for _, op in ipairs(ops) do
@@ -142,7 +125,6 @@ local function check(final)
   print_outcomes(run.ops, "of which atomic", "atomic")
   print_outcomes(run.ops, "of which optimistic", "^optimistic")
   for _, period in ipairs(disturbed) do excuse_errors(run.ops, period) end
-  excuse_overload(run.ops)
   for _, entry in ipairs(checker) do
     if run_check(entry, run) then passed = passed + 1 end
   end
