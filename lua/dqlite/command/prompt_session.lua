@@ -139,6 +139,9 @@ local BEGINNINGS = { begin = true, savepoint = true, start = true }
 local BEGIN_LINES = { begin = true, ["begin deferred"] = true, ["begin immediate"] = true,
   ["begin exclusive"] = true, start = true }
 
+-- No statement ends with these, so the next line continues it, as with a column named begin.
+local UNFINISHED = { as = true, by = true, release = true, to = true, [","] = true }
+
 -- True if a statement's last line would begin a transaction, but for a missing semicolon before it.
 -- SQLite may even accept that: in a query, BEGIN becomes an alias.
 local function swallows_begin(text)
@@ -148,11 +151,11 @@ local function swallows_begin(text)
     if first >= previous_end and text:sub(previous_end, first - 1):find "\n" then
       line, before = {}, previous
     end
-    previous, previous_end = kind == "word" and token or "?", last + 1
+    previous, previous_end = kind == "word" and token or kind, last + 1
     if line and #line < 4 then line[#line + 1] = previous end
   end
-  if not line then return false end
-  if line[1] == "savepoint" then return #line == 2 and before ~= "to" and before ~= "release" end
+  if not line or UNFINISHED[before] then return false end
+  if line[1] == "savepoint" then return #line == 2 end
   local words, count = table.concat(line, " "):gsub(" transaction$", "")
   return BEGIN_LINES[words] and (words ~= "start" or count == 1)
 end
@@ -273,6 +276,7 @@ function Session:run(text)
   self:report_losses()
   if swallows_begin(text) then
     self:report "Not run: a semicolon is missing before the line that begins a transaction."
+    if self.transaction == "open" then return self:report_losses() end
     return fail_to_begin(self)
   end
   if intercept(self, info) then return end

@@ -202,7 +202,7 @@ describe("the prompt", function()
       [".import a.csv t"] = "--insert-into",
       ["CREATE OR REPLACE TRIGGER g AFTER INSERT ON t BEGIN\rSELECT 1;\rEND;"] = "syntax error",
       ["DELETE FROM u;\rBEGIN;"] = "no such table",
-      ["COMMIT\rBEGIN;"] = "semicolon is missing",
+      ["COMMIT\rBEGIN;"] = "begins a transaction.\nThe transaction was rolled back",
     } do
       paste("BEGIN;\rINSERT INTO t VALUES (1);\r" .. line, message)
     end
@@ -213,6 +213,8 @@ describe("the prompt", function()
       paste(line, "No transaction was started")
     end
     enter(screen, "SELECT 'a\rBEGIN;' AS\rbegin_at, 7 * 7 AS begin;", "49\n")
+    enter(screen, "SELECT 8 * 8 AS\rbegin; SELECT 9 * 9 AS begin ORDER BY\rbegin;", "64\n", "81\n")
+    enter(screen, "SELECT 11 * 11 AS begin ORDER BY 1,\rbegin;", "121\n")
     enter(screen, "SELEC 1; BEGIN; INSERT INTO t VALUES (1); COMMIT; SELECT 6 * 7;", "42\n")
     assert.equal(1, committed_rows())
   end)
