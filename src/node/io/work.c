@@ -60,7 +60,8 @@ struct dqn_work *dqn_work_new(uv_work_t *request, uv_work_cb run,
   work->run = run;
   work->after = after;
   work->surround = NULL;
-  work->may_use_disk = work->node && dqn_work_kinds(run) <= DQN_WORK_HAS_RUN;
+  unsigned others = DQN_WORK_DIALS | DQN_WORK_RUNS_SQL;
+  work->may_use_disk = work->node && !(dqn_work_kinds(run) & others);
   if (work->may_use_disk) work->node->workers->n_disk_work++;
   return work;
 }

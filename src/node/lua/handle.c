@@ -144,6 +144,7 @@ void dqn_handle_init(struct dqn_handle *handle, uint64_t id,
       .granted_until = dqn_now() + DQN_GRANT_MS(DQC_MAX_LEASE_MS)};
   handle->progress = (struct dqn_progress){0};
   dqn_disk_init(&handle->disk, handle->lock);
+  handle->node.is_on_tmpfs = dqn_is_on_tmpfs(handle->lock);
 }
 
 /* The sizes of the databases come from the state machine, which is found

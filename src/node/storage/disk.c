@@ -6,8 +6,10 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <linux/magic.h>
 #include <poll.h>
 #include <sys/stat.h>
+#include <sys/statfs.h>
 #include <sys/statvfs.h>
 #include <unistd.h>
 
@@ -139,6 +141,12 @@ bool dqn_is_deleted(int fd)
 #endif
   struct stat file;
   return fstat(fd, &file) == 0 && file.st_nlink == 0;
+}
+
+bool dqn_is_on_tmpfs(int fd)
+{
+  struct statfs system;
+  return fstatfs(fd, &system) == 0 && system.f_type == TMPFS_MAGIC;
 }
 
 /* A deleted segment still accepts writes, which no restart would find. Another
