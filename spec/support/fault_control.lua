@@ -14,7 +14,8 @@ end
 
 --- Switches a fault on or off.
 -- @tparam string dir
--- @tparam string what "disk", "vote", "clock", "pause", "hold", "plan" or "victims"
+-- @tparam string what "disk", "vote", "clock", "pause", "hold", "layout", "plan" or
+-- "victims"
 -- @tparam[opt] number|string value nil ends the fault
 function fault_control.set(dir, what, value)
   local path = ("%s.%s"):format(dir, what)
