@@ -378,7 +378,7 @@ end
 -- `faulty`: nodes of the kind "node" can have full disks and wrong clocks;
 -- `guarded = false`: harmful statements end them, as they end those of others;
 -- `snapshot_entries`: the number of log entries between two snapshots, and kept after one;
--- `memory_limit`, a string; `extension`, a path
+-- `memory_limit`, a string; `extension`, a path; `parent`, the directory for the nodes' files
 -- @tparam[opt=3] number tries for demos, which rarely fail to form a cluster on a busy machine
 -- @treturn table `nodes`, a list; each has `address`, `id`, `pid`, `dir`, `role` and `proxy`
 function cluster.start(opts, tries)
@@ -394,7 +394,7 @@ function cluster.start(opts, tries)
     snapshot_entries = opts.snapshot_entries,
     memory_limit = opts.memory_limit,
     extension = opts.extension,
-    scratch = scratch.new(),
+    scratch = scratch.new(opts.parent),
   }, Cluster)
   running[self] = true
   local ids, roles = opts.ids or {}, opts.roles or {}

@@ -85,11 +85,24 @@ static void run_work(struct dqn_work *work)
   record_kinds(work->run, noted_kinds);
 }
 
+static __thread struct dqn_work *finishing;
+
+bool dqn_follow_statement(dqn_surround_cb *follow)
+{
+  bool is_statement =
+      finishing && dqn_work_kinds(finishing->run) & DQN_WORK_RUNS_SQL;
+  if (!is_statement || finishing->surround) return false;
+  finishing->surround = follow;
+  return true;
+}
+
 void dqn_work_finish(struct dqn_work *work)
 {
   if (work->may_use_disk) work->node->workers->n_disk_work--;
   if (work->surround) work->surround(work->node, true);
+  finishing = work;
   work->after(work->request, 0);
+  finishing = nullptr;
   if (work->surround) work->surround(work->node, false);
   free(work);
 }
