@@ -52,3 +52,16 @@ describe("a leader with its log on a disk", function()
     assert.is_string(faults.first_hit(leader.dir))
   end)
 end)
+
+describe("a node with its log on tmpfs", function()
+  if not is_tmpfs "/dev/shm" then return pending "/dev/shm is not a tmpfs" end
+
+  it("writes it in the thread that has run the statement", function()
+    start(1, "/dev/shm")
+    leader:set_fault("hold", "log 1")
+    eventually("a statement was short enough for the loop thread", function()
+      assert(conn:execute "UPDATE /* held */ t SET v = random()")
+      return faults.first_hit(leader.dir)
+    end)
+  end)
+end)
