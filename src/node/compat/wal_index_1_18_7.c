@@ -20,6 +20,7 @@
 static constexpr int WRITE_LOCK = 0;
 static constexpr int FIRST_READ_LOCK = 3;
 static constexpr unsigned WRITE_LOCK_BIT = 1 << WRITE_LOCK;
+static constexpr unsigned ALL_LOCKS = (1 << SQLITE_SHM_NLOCK) - 1;
 static constexpr uint32_t INDEX_VERSION = 3007000;
 
 /* Region 0 begins with two copies. A writer stores the second, calls
@@ -101,7 +102,8 @@ static int lock_and_test(struct main_file *file, int flags)
 {
   last_mutex = nullptr;
   int rc = original.xShmLock(&file->base, WRITE_LOCK, 1, flags);
-  if (rc || !last_mutex || !dqn_thread_node) return rc;
+  bool is_our_node = dqn_thread_node && dqn_thread_node->vfs;
+  if (rc || !last_mutex || !is_our_node) return rc;
   bool is_writer = file->shared_locks != 0;
   if (!has_expected_layout(file) || (is_writer && !has_expected_regions(file)))
     end_self_test(FAILED);
@@ -135,18 +137,22 @@ static bool is_writing(const struct main_file *file)
   return has_hidden_regions(file) && file->exclusive_locks == WRITE_LOCK_BIT;
 }
 
-/* With an exclusive lock, libdqlite would make a private mapping. */
+/* With an exclusive lock, libdqlite would make a private mapping. After a
+ * checkpoint, it would leave that to the next write to replace. */
 static int map_region(sqlite3_file *base, int region, int size, int extend,
                       volatile void **memory)
 {
   struct main_file *file = (struct main_file *)base;
-  if (!has_hidden_regions(file))
+  bool is_hidden = has_hidden_regions(file);
+  bool is_checkpoint =
+      self_test == PASSED && file->exclusive_locks == ALL_LOCKS;
+  if (!is_hidden && !is_checkpoint)
     return original.xShmMap(base, region, size, extend, memory);
   uint16_t locks = file->exclusive_locks;
   file->exclusive_locks = 0;
   show_regions(file);
   int rc = original.xShmMap(base, region, size, extend, memory);
-  hide_regions(file);
+  if (is_hidden) hide_regions(file);
   file->exclusive_locks = locks;
   return rc;
 }
@@ -216,6 +222,14 @@ static int lock_index(sqlite3_file *base, int lock, int n, int flags)
                             : begin_rebuild(file, flags);
 }
 
+static void enlarge_files(sqlite3_vfs *vfs)
+{
+  if (vfs->szOsFile > (int)offsetof(struct main_file, n_hidden))
+    end_self_test(FAILED);
+  else
+    vfs->szOsFile = sizeof(struct main_file);
+}
+
 static void override_methods(sqlite3_io_methods *methods)
 {
   original = *methods;
@@ -269,21 +283,17 @@ static int apply(struct fsm *fsm, const struct fsm_buffer *entry,
 }
 
 /* Nodes are created one at a time (lua/handle.c). */
-static void attach(struct dqn_node *node)
+static void wrap_fsm(struct dqn_node *node)
 {
-  if (!dqn_is_guarded) return;
-  if (node->vfs->szOsFile > (int)offsetof(struct main_file, n_hidden))
-    end_self_test(FAILED);
-  else
-    node->vfs->szOsFile = sizeof(struct main_file);
-  if (!node->raft_io) return;
+  if (!dqn_is_guarded || !node->raft_io) return;
   struct fsm *fsm = node->raft_io->raft->start.fsm;
   if (!original_apply) original_apply = fsm->apply;
   fsm->apply = apply;
 }
 
 const struct dqn_compat dqn_wal_index_1_18_7 = {
-    .on_create = attach,
+    .on_create = wrap_fsm,
+    .on_vfs = enlarge_files,
     .override_file_methods = override_methods,
     .on_file = note_writer,
     .before_unlock = before_unlock,
