@@ -62,6 +62,60 @@ live.each("pool:once", function(server)
     end
   end)
 
+  for _, mode in ipairs { "immediate", "optimistic" } do
+    it("reads a new value back only if storing it may change it, in the mode " .. mode, function()
+      local reads
+      local requests = 0
+      open(server.address, { on_event = function(event)
+        if reads and event.name == "query_end" and event.sql:find "FROM dqlite_once" then
+          reads = reads + 1
+        end
+      end })
+      assert(pool:once("creates the table", insert(1)))
+      local function count_reads(value)
+        requests, reads = requests + 1, 0
+        local id = "request " .. requests
+        local first = assert(pool:once(id, function() return value end, { mode = mode }))
+        local count = reads
+        assert.same({ value = first.value, repeated = true }, pool:once(id, error, { mode = mode }))
+        return count
+      end
+      for _, value in ipairs { 7, 2.5, 2 ^ 53 - 1, "text", "", true, false } do
+        assert.equal(1, count_reads(value))
+      end
+      assert.equal(1, count_reads(nil))
+      for _, value in ipairs { 2 ^ 53, -2 ^ 53, "\255", dqlite.blob "a", dqlite.real(3) } do
+        assert.equal(2, count_reads(value))
+      end
+    end)
+  end
+
+  it("returns the same text each time from a database in UTF-16", function()
+    local conn = server:connect()
+    assert(conn:script "PRAGMA encoding = 'UTF-16'; CREATE TABLE IF NOT EXISTS t (a)")
+    open(server.address)
+    local first = assert(pool:once("a", insert(1, "\255\200")))
+    assert.equal(pool:once("a", error).value, first.value)
+  end)
+
+  it("succeeds only if the pool's limits let a later call read the value", function()
+    local outcomes, long = {}, ("x"):rep(8000)
+    for bytes = 32, 112, 8 do
+      for i, case in ipairs { { { max_result_bytes = bytes }, 7 },
+        { { max_result_bytes = #long + bytes }, long },
+        { { max_message_size = #long + bytes }, long } } do
+        open(server.address, case[1])
+        local id = i .. " " .. bytes
+        for n = 1, 3 do pool:once(id .. " " .. n, insert(1)) end -- a prepared request is smaller
+        local first = pool:once(id, insert(1, case[2]))
+        if first then assert.equal(case[2], assert(pool:once(id, error)).value) end
+        outcomes[first and "applied" or "refused"] = true
+        pool:close(0)
+      end
+    end
+    assert.same({ applied = true, refused = true }, outcomes)
+  end)
+
   it("stores nothing if the function fails or raises", function()
     open(server.address)
     assert.same({ nil, "no" }, { pool:once("a", function(conn)
