@@ -12,6 +12,7 @@ local preflight = require "dqlite.client.preflight"
 local request = require "dqlite.client.request"
 local savepoints = require "dqlite.client.savepoint"
 local window = require "dqlite.client.window"
+local write_run = require "dqlite.client.write_run"
 
 local ipairs, setmetatable = ipairs, setmetatable
 
@@ -19,6 +20,7 @@ local fallback = {}
 
 local CONSTRAINT_REQUIRED = extensions.CONSTRAINT_REQUIRED
 local BEGIN, FUNCTION_WRITES = "BEGIN", extensions.FUNCTION_WRITES
+local MIN_STATEMENTS_TO_ASK = 100 -- fewer do not pay for the round trip of window.is_safe
 
 --- Gives an error the index of its entry, unless it concerns the connection. Returns the error.
 function fallback.blame(err, index)
@@ -79,14 +81,25 @@ end
 
 -- A statement can end the transaction, as with SQLITE_FULL or ON CONFLICT ROLLBACK, and the
 -- writes already sent would then commit one by one. So BEGIN precedes each of them. It normally
--- fails without effect, and otherwise opens another transaction, which is rolled back.
-function Run:pipelined()
-  local steps = {} -- indexes of entries, and BEGIN
-  for i, info in ipairs(self.plan.infos) do
-    if i > 1 and info.writes then steps[#steps + 1] = BEGIN end
+-- fails without effect, and otherwise opens another transaction, which is rolled back. With
+-- `trusts_writes`, the node refuses what follows such a write, unless its text asks for ROLLBACK.
+local function steps_of(infos, trusts_writes)
+  local steps, may_have_ended = {}, false -- indexes of entries, and BEGIN
+  for i, info in ipairs(infos) do
+    if may_have_ended and info.writes then steps[#steps + 1] = BEGIN end
     steps[#steps + 1] = i
+    may_have_ended = info.rollback or not (trusts_writes and info.writes)
   end
-  self.steps = steps
+  return steps
+end
+
+function Run:pipelined()
+  local infos, trusts_writes = self.plan.infos, false
+  if #infos >= MIN_STATEMENTS_TO_ASK and write_run.is_possible(self.conn) then
+    trusts_writes, self.err = window.is_safe(self.conn)
+    if self.err then return end
+  end
+  self.steps = steps_of(infos, trusts_writes)
   last_insert_id.defer_checks(self.conn)
   self.err = window.run(self.conn, "an atomic list", nil, self) or self.err
   last_insert_id.check_ids(self.conn, request)

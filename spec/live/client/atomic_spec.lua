@@ -71,6 +71,29 @@ live.each("atomic", function(server)
     fails_in_the_middle("SQLITE_FULL", { INSERT, ("x"):rep(60000) })
   end)
 
+  it("runs no statement of a long list after its transaction has ended", function()
+    local function fails_in_long_list(name, ...)
+      local list = { { INSERT, 1 }, ... }
+      for a = 3, 300 do list[#list + 1] = { INSERT, a } end
+      local _, err = conn:atomic(list)
+      assert.same({ name, 2, false }, { err.name, err.index, err.ambiguous })
+      live.left(conn, other, {})
+    end
+    assert(conn:script [[CREATE TABLE u (id INTEGER PRIMARY KEY AUTOINCREMENT);
+      INSERT INTO u VALUES (9223372036854775807)]])
+    for _, read in ipairs { {}, { { ALL } } } do
+      fails_in_long_list("SQLITE_FULL", { "INSERT INTO u VALUES (NULL)" }, read[1])
+      fails_in_long_list("SQLITE_CONSTRAINT_UNIQUE", { INSERT, 1 }, read[1])
+      fails_in_long_list("SQLITE_CONSTRAINT_UNIQUE", { "INSERT OR ROLLBACK INTO t VALUES (1)" },
+        read[1])
+    end
+    for _, kind in ipairs { "TEMP TABLE", "TABLE" } do
+      assert(conn:execute("CREATE " .. kind .. " v (a NOT NULL ON CONFLICT ROLLBACK)"))
+      fails_in_long_list("SQLITE_CONSTRAINT_NOTNULL", { "INSERT INTO v VALUES (NULL)" })
+      assert(conn:execute "DROP TABLE v")
+    end
+  end)
+
   it("checks deferred foreign keys at its end", function()
     assert(conn:execute "CREATE TABLE child (a REFERENCES t (a) DEFERRABLE INITIALLY DEFERRED)")
     local orphan = { "INSERT INTO child VALUES (2)" }
