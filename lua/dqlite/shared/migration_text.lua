@@ -65,8 +65,10 @@ end
 -- positions. Checksums depend on the result, so what counts as a down section must never change.
 local function remove_down_sections(text)
   text = "\n" .. text
+  local comments = find_comments(text)
+  if not comments[1] then return text end
   local markers, has_up = {}, {}
-  for _, comment in ipairs(find_comments(text)) do
+  for _, comment in ipairs(comments) do
     local direction, style
     if comment.is_alone then direction, style = read_marker(comment.text) end
     markers[#markers + 1] = style and { at = comment.at, direction = direction, style = style }
