@@ -87,8 +87,8 @@ end
 
 -- ---- running a statement, wrapped in a transaction if necessary ----
 
--- True if a limit is stricter than the default. A result never has more rows than bytes.
-local function has_result_limit(settings)
+--- True if a limit is stricter than the default. A result never has more rows than bytes.
+function calls.has_result_limit(settings)
   local default = options.DEFAULTS.max_result_bytes
   return settings.max_rows < default or settings.max_result_bytes < default
 end
@@ -107,7 +107,7 @@ function calls.must_wrap(conn, info)
   if info.fails then return "OR FAIL" end
   if not info.returning then return false end
   if info.returns_star then return "RETURNING *" end
-  if has_result_limit(conn.configured) then return "RETURNING with a result limit" end
+  if calls.has_result_limit(conn.configured) then return "RETURNING with a result limit" end
   local can, err = server_features.returning(conn)
   if err then return nil, err end
   return not can and not server_features.group_commit(conn) and "RETURNING on this server"
