@@ -22,8 +22,10 @@ function entries.sql(text)
 end
 
 -- The body of the triggers that make each write delete up to 20 expired entries. The 20 that
--- expired most recently are kept, so that `get_stale` can still return them.
-local PURGE = [[ ON dqlite_dict BEGIN
+-- expired most recently are kept, so that `get_stale` can still return them. The condition
+-- changes no result, but saves most writes the temporary table of IN.
+local PURGE = [[ ON dqlite_dict
+WHEN (SELECT 1 FROM dqlite_dict WHERE expires <= NOW LIMIT 1 OFFSET 20) BEGIN
   DELETE FROM dqlite_dict WHERE (dict, key) IN (SELECT dict, key FROM dqlite_dict
     WHERE expires <= NOW ORDER BY expires DESC LIMIT 20 OFFSET 20);
 END;]]
