@@ -8,6 +8,7 @@ local errors = require "dqlite.error"
 local quoting = require "dqlite.nginx.quoting"
 
 local table, pairs, rawset, tonumber, type = table, pairs, rawset, tonumber, type
+local setmetatable = setmetatable
 
 local statement_info = {}
 
@@ -311,9 +312,28 @@ local function check_text(text)
   end
 end
 
+-- True if nothing that `examine` finds by reading the text itself applies.
+local function is_told_by_scanner(text)
+  return not (text:find("\0", 1, true) or quoting.find_escaped_quote(text))
+end
+
+-- Programs that put values into their SQL send a new text each time. Statements of one shape
+-- (src/lua/sql/scan.c) therefore inherit all fields but `text` from a shared info.
+local metatables = {}
+
+local function inherit(text, shape, statement)
+  if not metatables[shape] then
+    local shared = examine(text, core.scan(text, 1))
+    shared.text = nil
+    metatables[shape] = { __index = shared }
+  end
+  return setmetatable({ text = statement }, metatables[shape])
+end
+
 local function examine_one(text)
   check_text(text)
-  local scanned = core.scan(text, 1)
+  local scanned, statement = core.scan(text, 1, is_told_by_scanner(text))
+  if statement then return inherit(text, scanned, statement) end
   local info = examine(text, scanned)
   if scanned.more and not info.problem then
     info.problem = "value"

@@ -112,11 +112,10 @@ static void set_operands(lua_State *L, const struct dqc_sql *sql)
   }
 }
 
-/* Sets the fields `text` (the scanned statement) and `next` (the position
- * where the following one starts). If the statement is the whole string at
- * index 1, that string is reused instead of copied. */
-static void set_text(lua_State *L, const struct dqc_sql *sql,
-                     struct dqc_bytes text, size_t skipped)
+/* If the statement is the whole string at index 1, that string is reused
+ * instead of copied. */
+static void push_text(lua_State *L, const struct dqc_sql *sql,
+                      struct dqc_bytes text, size_t skipped)
 {
   if (skipped == 0 && sql->begin == 0 && sql->end == text.len) {
     lua_pushvalue(L, 1);
@@ -124,8 +123,27 @@ static void set_text(lua_State *L, const struct dqc_sql *sql,
     lua_pushlstring(L, (const char *)text.ptr + sql->begin,
                     sql->end - sql->begin);
   }
-  lua_setfield(L, -2, "text");
-  set_size(L, "next", skipped + sql->next + 1);
+}
+
+/* The flags that Lua sees. Each is also a part of a statement's shape. */
+/* clang-format off */
+#define FLAGS(X) X(explain) X(with) X(returning) X(star) X(wide) X(rollback)  \
+  X(fails) X(reads_rowid) X(reads_changes) X(setter) X(temporary)             \
+  X(temporary_object) X(more) X(misnumbered)
+/* clang-format on */
+#define SET_FLAG(name) dql_setflag(L, #name, sql->name);
+#define ADD_FLAG(name) shape = shape * 2 + sql->name;
+
+/* Returns a number that two statements share only if their tables would differ
+ * in nothing but `text` and `next`. It is 0 for all but single reads and
+ * changes without parameters. Their verbs have different initials. */
+static lua_Number shape_of(const struct dqc_sql *sql)
+{
+  if (sql->kind != DQC_SQL_READ && sql->kind != DQC_SQL_CHANGE) return 0;
+  if (sql->params || sql->refusal || sql->returning || sql->more) return 0;
+  int64_t shape = *sql->verb;
+  FLAGS(ADD_FLAG)
+  return (lua_Number)shape;
 }
 
 static void push_scanned(lua_State *L, const struct dqc_sql *sql,
@@ -135,31 +153,21 @@ static void push_scanned(lua_State *L, const struct dqc_sql *sql,
   set_string(L, "kind", kind_name((enum dqc_sql_kind)sql->kind));
   set_string(L, "verb", sql->verb);
   set_string(L, "refusal", sql->refusal);
-  dql_setflag(L, "explain", sql->explain);
-  dql_setflag(L, "with", sql->with);
-  dql_setflag(L, "returning", sql->returning);
+  FLAGS(SET_FLAG)
   if (sql->returning)
     set_size(L, "returning_at", sql->returning_end - sql->begin + 1);
-  dql_setflag(L, "star", sql->star);
-  dql_setflag(L, "wide", sql->wide);
-  dql_setflag(L, "rollback", sql->rollback);
-  dql_setflag(L, "fails", sql->fails);
-  dql_setflag(L, "reads_rowid", sql->reads_rowid);
-  dql_setflag(L, "reads_changes", sql->reads_changes);
-  dql_setflag(L, "setter", sql->setter);
-  dql_setflag(L, "temporary", sql->temporary);
-  dql_setflag(L, "temporary_object", sql->temporary_object);
-  dql_setflag(L, "more", sql->more);
-  dql_setflag(L, "misnumbered", sql->misnumbered);
   set_size(L, "params", sql->params);
   set_operands(L, sql);
   dql_push_numbering(L, sql, text);
   lua_setfield(L, -2, "numbering");
-  set_text(L, sql, text, skipped);
+  push_text(L, sql, text, skipped);
+  lua_setfield(L, -2, "text");
+  set_size(L, "next", skipped + sql->next + 1);
 }
 
-/* scan(text, init) -> a table that describes the first statement from byte
- * init on (1 by default). Raises an error for a text of 4 GiB or more. */
+/* scan(text, init, wants_shape) -> a table that describes the first statement
+ * from byte init on (1 by default) | its shape and its text, if it has a shape
+ * and that is wanted. Raises an error for a text of 4 GiB or more. */
 static int scan(lua_State *L)
 {
   struct dqc_bytes text = dql_check_bytes(L, 1);
@@ -168,13 +176,20 @@ static int scan(lua_State *L)
   size_t skipped = (size_t)init - 1;
   text.ptr += skipped;
   text.len -= skipped;
+  bool wants_shape = lua_toboolean(L, 3);
   struct dqc_sql *sql = new_sql(L);
   int rc = dqc_sql_scan(sql, text);
   if (rc == DQC_ENOMEM) return luaL_error(L, "not enough memory");
   if (rc) return luaL_error(L, "a statement must be shorter than 4 GiB");
-  push_scanned(L, sql, text, skipped);
+  lua_Number shape = wants_shape ? shape_of(sql) : 0;
+  if (shape > 0) {
+    lua_pushnumber(L, shape);
+    push_text(L, sql, text, skipped);
+  } else {
+    push_scanned(L, sql, text, skipped);
+  }
   dqc_sql_free(sql);
-  return 1;
+  return shape > 0 ? 2 : 1;
 }
 
 static bool is_string(struct dqc_token token)
