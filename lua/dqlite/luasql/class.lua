@@ -13,7 +13,7 @@ local object = {}
 local metatable_of = debug.getmetatable
 
 local function show(self)
-  local place = self.closed and "closed" or self.address
+  local place = self.closed and "closed" or self.address:match ": (.*)"
   return ("%s (%s)"):format(metatable_of(self).__name, place)
 end
 
@@ -35,7 +35,7 @@ end
 -- @treturn table `fields`
 function object.new(class, fields)
   fields.closed = false
-  fields.address = tostring(fields):match ": (.*)" -- identifies the object in `tostring`
+  fields.address = tostring(fields) -- identifies the object in `tostring`
   return setmetatable(fields, class)
 end
 
