@@ -55,20 +55,17 @@ function calls.check_reads_only(conn, info)
   return calls.refuse("policy", info.verb .. " cannot run in a read-only transaction", info)
 end
 
-local function outcome_of_check(info, size, kind, reason)
-  if size then return nil, size end
+--- Returns the error for parameters that core.check_params or core.append_params has rejected.
+function calls.refuse_params(info, kind, reason)
   if kind == "misuse" then return lifecycle.mistake(reason) end
   return calls.refuse(kind, errors.visible(reason), info)
 end
 
 --- Validates the parameters. Returns an error, or nil and the total bytes of their texts and blobs.
 function calls.check_params(info, ...)
-  return outcome_of_check(info, core.check_params(info.numbering, info.text, ...))
-end
-
---- Like `check_params` for a table, but also stores its values in `list`, after the first `length`.
-function calls.append_params(info, set, list, length)
-  return outcome_of_check(info, core.append_params(info.numbering, info.text, set, list, length))
+  local size, kind, reason = core.check_params(info.numbering, info.text, ...)
+  if size then return nil, size end
+  return calls.refuse_params(info, kind, reason)
 end
 
 --- Runs all the checks that need no request to the server.

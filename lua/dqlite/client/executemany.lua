@@ -172,15 +172,18 @@ end
 -- number of sets. Values are copied because an iterator may reuse its table.
 local function read_sets(self, max_rows)
   local values, width, unit, rows, size = {}, self.insert.params, self.unit_rows, 0, 0
-  local round = 1
+  local round, append, numbering, text = 1, core.append_params, self.info.numbering, self.info.text
   while rows < max_rows and size < (rows == round and BATCH_BYTES or MAX_BATCH_BYTES) do
     if rows == round then round = rows < unit and math.min(2 * rows, unit) or rows + unit end
     local set, wrong = self:next()
-    local bytes
-    if set then wrong, bytes = calls.append_params(self.info, set, values, rows * width) end
-    if wrong then self.failure = with_index(self.sets_read, wrong) end
-    self.ended = not set or wrong ~= nil
-    if self.ended then break end
+    local bytes, kind, reason
+    if set then bytes, kind, reason = append(numbering, text, set, values, rows * width) end
+    if not bytes then
+      if set then wrong = calls.refuse_params(self.info, kind, reason) end
+      if wrong then self.failure = with_index(self.sets_read, wrong) end
+      self.ended = true
+      break
+    end
     rows, size = rows + 1, size + bytes
   end
   values.n = rows * width
