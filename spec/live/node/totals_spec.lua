@@ -112,6 +112,8 @@ describe("the text of a total", function()
       "SELECT CAST(? AS DECIMAL(10, 2)), likelihood(?, 0.5), ?" },
     { "SELECT a FROM t WHERE a IN (1, -2, NULL, ?, abs(?2)) AND 7 IN (id, a, 8) AND id IN ()",
       "SELECT a FROM t WHERE a IN (?) AND ? IN (id, a) AND id IN ()" },
+    { "SELECT a FROM t WHERE a IN (1, 'a,)', 2, 3 , id, 4, 5, 't'.'a', 6, 7, 8 /* , */ - a, 9)",
+      "SELECT a FROM t WHERE a IN (? , id, 't'.'a', ? - a)" },
     { "SELECT 7 WHERE (7, 8) IN (SELECT 7, 8) OR (7, 8) IN (VALUES (1, 2), (3, 4))",
       "SELECT ? WHERE (?, ?) IN (SELECT ?, ?) OR (?, ?) IN (VALUES (?, ?))" },
     { 'INSERT INTO "u" ("id", "d") VALUES (1, "secret")' .. (", (NULL, random())"):rep(9000) .. ";",

@@ -9,6 +9,7 @@
 #include "node/os/thread.h"
 
 #define MAX_DEPTH 128 /* deeper parentheses have no clause */
+#define MAX_FAILED_SKIPS 16 /* each reads an element twice */
 #define MAX_POSITION_DIGITS 4
 #define NAME_SLOTS 16384
 #define LITERAL (DQC_TOKEN_OTHER + 1) /* a kind of token: a number or a blob */
@@ -42,7 +43,7 @@ struct scan {
   size_t words; /* written so far, without the names of functions */
   bool has_unknown_name, needs_second_pass;
   bool may_be_invalid; /* or cut short, or several statements */
-  size_t depth;
+  size_t depth, failed_skips;
   struct level *level, *levels;
 };
 
@@ -274,6 +275,57 @@ static void shorten_list(struct scan *s)
   level->words = s->words;
 }
 
+/* True if the token cannot be a name, given the kind of the one before it. */
+static bool is_plain_value(struct dqc_token token, uint8_t previous,
+                           bool is_nested)
+{
+  if (token.kind == DQC_TOKEN_OTHER)
+    return is_digit(token.bytes, 0) || *token.bytes.ptr == '-';
+  if (previous != DQC_TOKEN_COMMA && previous != DQC_TOKEN_OPEN) return false;
+  if (token.kind == DQC_TOKEN_QUOTED) return *token.bytes.ptr == '\'';
+  return token.kind == DQC_TOKEN_OPEN || (is_nested && IS(token, "NULL"));
+}
+
+/* Returns the start of the last of the leading elements of a list that have
+ * only plain values and end with a comma; `at` if there are none. */
+static const uint8_t *last_plain_element(const uint8_t *at, const uint8_t *end)
+{
+  const uint8_t *last = at, *current = at;
+  uint8_t previous = DQC_TOKEN_COMMA;
+  for (size_t depth = 0;;) {
+    struct dqc_token token =
+        dqc_token_first((struct dqc_bytes){at, (size_t)(end - at)});
+    at += token.bytes.len;
+    if (token.kind == DQC_TOKEN_SPACE) continue;
+    if (token.kind == DQC_TOKEN_COMMA && depth == 0) {
+      if (previous == DQC_TOKEN_COMMA) return last;
+      last = current;
+      current = at;
+    } else if (token.kind == DQC_TOKEN_CLOSE && depth > 0) {
+      depth--;
+    } else if (token.kind != DQC_TOKEN_COMMA) {
+      if (!is_plain_value(token, previous, depth > 0)) return last;
+      depth += token.kind == DQC_TOKEN_OPEN;
+    }
+    previous = token.kind;
+  }
+}
+
+/* After a list's comma, passes over elements that shorten_list would drop. It
+ * leaves the last one, which determines the space before the next comma. */
+static void skip_plain_elements(struct scan *s)
+{
+  const uint8_t *end = s->rest.ptr + s->rest.len;
+  const uint8_t *last = last_plain_element(s->next.bytes.ptr, end);
+  if (last == s->next.bytes.ptr) {
+    s->failed_skips++;
+    return;
+  }
+  s->rest = (struct dqc_bytes){last, (size_t)(end - last)};
+  s->next = s->token;
+  advance(s);
+}
+
 /* ---- the text ---- */
 
 static void put(struct scan *s, const void *bytes, size_t n)
@@ -327,6 +379,9 @@ static void put_tokens(struct scan *s)
          (!s->length || s->next.kind == DQC_TOKEN_END)))
       continue;
     put_token(s);
+    if (kind == DQC_TOKEN_COMMA && s->level->clause >= LIST &&
+        !has_free_text && s->failed_skips < MAX_FAILED_SKIPS)
+      skip_plain_elements(s);
     has_free_text |= precedes_free_text(s);
     if (has_free_text && (kind == DQC_TOKEN_EQ || kind == DQC_TOKEN_OPEN)) {
       const char *rest = kind == DQC_TOKEN_EQ ? " ?" : "?)";
