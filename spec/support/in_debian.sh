@@ -18,7 +18,7 @@ inside() {
     mount -t tmpfs none "$0/src/build"
     [ -z "${DEBIAN_BUILD:-}" ] || mount --bind "$DEBIAN_BUILD" "$0/src/build"
     cd "$0" && pivot_root . old && umount -l /old && cd /src
-    unset BUILD BYTECODE CC TMPDIR MAKEFLAGS "${!LUA_@}"
+    unset BUILD CC TMPDIR MAKEFLAGS "${!LUA_@}"
     PATH=/usr/sbin:/usr/bin:/sbin:/bin exec "$@"' "$root" "$@"
 }
 

@@ -16,7 +16,7 @@
 #include "core/random.h"
 #include "core/status.h"
 
-#define READ_CHUNK_BYTES ((size_t)4096)
+#define READ_CHUNK_BYTES ((size_t)16384)
 
 /* Closes the descriptor without overwriting the errno of an earlier
  * failure. */

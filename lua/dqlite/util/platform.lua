@@ -23,6 +23,7 @@ return {
   dofile = optional(_G, "dofile"),
   newproxy = _VERSION == "Lua 5.1" and optional(_G, "newproxy"),
   is_luajit = type(jit) == "table" and (rawget(_G, "jit") or rawget(jit, "version")) ~= nil,
+  jit_version = type(jit) == "table" and rawget(jit, "version"),
   ngx = ngx, -- nginx's API; nil anywhere else
   subsystem = ngx and ngx.config.subsystem, -- "http" or "stream"
 }

@@ -93,6 +93,29 @@ hosted_with_node() (
   hosted "$@"
 )
 
+# loads_bytecode COMMAND...: true if the interpreter that the command starts compiles no later module
+loads_bytecode() {
+  "$@" -e 'local core = require "dqlite.util.native".load "dqlite.core"
+    local load_bytecode, used, missed = core.load_bytecode, 0, ""
+    function core.load_bytecode(compiler, path, file)
+      local chunk = load_bytecode(compiler, path, file)
+      if chunk then used = used + 1 else missed = missed .. " " .. file end
+      return chunk
+    end
+    require "dqlite"
+    assert(not package.searchpath or used > 0 and missed == "", missed)'
+}
+
+in_checkout() (
+  eval "$(run_make env "$lua" -s)" && "$@"
+)
+
+# Whatever the umask is, everybody can read the bytecode, and only its owner can change it.
+protects_bytecode() (
+  umask "$1" && run_make install "$lua" PREFIX="$prefix" &&
+    ! find "$prefix" -path '*/bytecode*' ! -perm 644 ! -perm 755 | grep .
+)
+
 same_version() {
   [ "$(PKG_CONFIG_PATH=$prefix/lib/pkgconfig pkg-config --modversion "$1")" = \
     "$(installed "$lua" "$prefix" "$lua" -e 'print(require "dqlite"._VERSION)')" ]
@@ -125,6 +148,9 @@ step 'make install' run_make install "$lua" PREFIX="$prefix"
 cp "$scratch/log" "$scratch/said"
 step 'it says how C programs find it' grep -F "PKG_CONFIG_PATH='$prefix/lib/pkgconfig'" "$scratch/said"
 step 'the quick start' quick_start "$lua" "$prefix"
+step 'it loads bytecode' loads_bytecode installed "$lua" "$prefix" "$lua"
+step 'so does the checkout' loads_bytecode in_checkout "$lua"
+for mask in 000 077; do step "its permissions with the umask $mask" protects_bytecode $mask; done
 step 'with the embedded node' quick_start_with_node "$lua" "$prefix"
 step 'the command' shows_node "$lua" "$prefix"
 step 'with TLS' requires "$lua" "$prefix" dqlite.tls_core
