@@ -54,26 +54,36 @@ static void format_real(dqc_decimal_text text, double real)
   if (isinf(real)) snprintf(text, size, "%s9e999", real < 0 ? "-" : "");
 }
 
-/* Before Lua 5.3, a whole number up to 2^53 counts as an integer. */
-static bool to_integer(lua_State *L, int index, int64_t *integer)
+struct dqc_value dql_to_number(lua_State *L, int index)
 {
 #if DQL_INTEGERS
-  if (!lua_isinteger(L, index)) return false;
-  *integer = lua_tointeger(L, index);
-  return true;
-#else
-  double number = lua_tonumber(L, index);
-  if (!(fabs(number) <= 9007199254740992.0)) return false;
-  *integer = (int64_t)number;
-  return (double)*integer == number;
+  if (lua_isinteger(L, index)) {
+    return (struct dqc_value){.type = DQC_INTEGER,
+                              .as.integer = lua_tointeger(L, index)};
+  }
 #endif
+  return (struct dqc_value){.type = DQC_FLOAT,
+                            .as.real = lua_tonumber(L, index)};
 }
 
-bool dql_format_number(lua_State *L, int index, dqc_decimal_text text)
+/* Before Lua 5.3, a whole number up to 2^53 counts as an integer. */
+static bool to_integer(const struct dqc_value *number, int64_t *integer)
+{
+  if (number->type != DQC_FLOAT) {
+    *integer = number->as.integer;
+    return true;
+  }
+  double real = number->as.real;
+  if (DQL_INTEGERS || !(fabs(real) <= 9007199254740992.0)) return false;
+  *integer = (int64_t)real;
+  return (double)*integer == real;
+}
+
+bool dql_format_number(const struct dqc_value *number, dqc_decimal_text text)
 {
   int64_t integer;
-  if (!to_integer(L, index, &integer)) {
-    format_real(text, lua_tonumber(L, index));
+  if (!to_integer(number, &integer)) {
+    format_real(text, number->as.real);
     return false;
   }
   uint64_t bits = (uint64_t)integer;

@@ -14,7 +14,11 @@ local request = require "dqlite.client.request"
 
 local error, setmetatable = error, setmetatable
 
-local rows = {}
+-- Given this argument, an iterator may return several rows at once, as a string in the format of
+-- the protocol.
+local ENCODED = {}
+
+local rows = { ENCODED = ENCODED }
 
 local next_row = core.session_methods.next_row
 
@@ -85,12 +89,12 @@ local function iterator_of(self)
   local session, columns, into, settings = self.conn.core, self.columns, self.into, self.settings
   local null = settings.null_by_position
   if columns then null = settings.null_by_name end
-  local function step()
+  local function step(form)
     local frame_id = self.frame_id
     if not frame_id then return nil end
-    local row, kind, reason = next_row(session, frame_id, null, columns, into)
+    local row, kind, reason = next_row(session, frame_id, null, columns, into, form == ENCODED)
     if row then return row end
-    if row ~= false and next_frame(self, kind, reason) then return step() end
+    if row ~= false and next_frame(self, kind, reason) then return step(form) end
     finish(self)
     return nil
   end

@@ -23,8 +23,9 @@ local GAP = "  "
 ---@class dqlite.command.Writer
 ---@field row fun(self, row: any[])
 ---@field finish fun(self)
+---@field accepts_encoded? true `row` also accepts a string of rows, see dqlite.client.rows.ENCODED
 ---@field columns string[]
----@field keys? string[] the text around the values, except in a table; set by the first row
+---@field keys? string[] the text around the values, and at 0 between rows; set by the first row
 ---@field indent? string for the continuation lines of a value in the vertical format
 ---@field width_of fun(text: string): integer
 ---@field max_width integer|false
@@ -33,7 +34,7 @@ local GAP = "  "
 ---@field truncates boolean values are truncated to the column widths
 
 ---@class dqlite.command.JSONWriter: dqlite.command.Writer
-local JSON = {}
+local JSON = { accepts_encoded = true }
 JSON.__index = JSON
 
 -- Returns the text around the values, with the column names as keys. A repeated name gets a number,
@@ -41,7 +42,7 @@ JSON.__index = JSON
 ---@param columns string[]
 ---@return string[]
 local function keys_of(columns)
-  local keys, used = {}, {}
+  local keys, used = { [0] = ",\n" }, {}
   for i, name in ipairs(columns) do
     local key, n = json.encode(name), 0
     while used[key] do
@@ -54,9 +55,9 @@ local function keys_of(columns)
   return keys
 end
 
----@param row any[]
+---@param row any[]|string
 function JSON:row(row)
-  local before = self.keys and ",\n" or "["
+  local before = self.keys and self.keys[0] or "["
   self.keys = self.keys or keys_of(self.columns)
   write(before, terminal.json_row(row, self.keys, json.encode))
 end
@@ -75,17 +76,17 @@ end
 
 ---@param self dqlite.command.Writer
 local function write_header(self)
-  self.keys = {}
+  self.keys = { [0] = "" }
   for i = 1, #self.columns do self.keys[i] = i > 1 and "," or "" end
   self.keys[#self.keys + 1] = "\n"
   self:row(self.columns)
 end
 
 ---@class dqlite.command.CSVWriter: dqlite.command.Writer
-local CSV = {}
+local CSV = { accepts_encoded = true }
 CSV.__index = CSV
 
----@param row any[]
+---@param row any[]|string
 function CSV:row(row)
   if not self.keys then write_header(self) end
   write(terminal.csv_row(row, self.keys, values.text, needs_quotes))

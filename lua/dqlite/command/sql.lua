@@ -8,6 +8,7 @@ local errors = require "dqlite.error"
 local formats = require "dqlite.command.formats"
 local output = require "dqlite.command.output"
 local prompt_session = require "dqlite.command.prompt_session"
+local rows = require "dqlite.client.rows"
 local shell_statement = require "dqlite.command.statement"
 local sql_input = require "dqlite.command.sql_input"
 local sql_text = require "dqlite.client.sql_text"
@@ -50,7 +51,7 @@ local function run_statement(self, text)
   local result = shell_statement.execute(self.conn, text, self.params)
   if not result.columns then return end
   local writer = formats.writer(self.format, result.columns)
-  for row in result.next_row do writer:row(row) end
+  for row in result.next_row, writer.accepts_encoded and rows.ENCODED do writer:row(row) end
   writer:finish()
 end
 

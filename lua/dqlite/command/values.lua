@@ -10,9 +10,6 @@ local number_text, null = terminal.number_text, core.null
 ---@class dqlite.command.values
 local values = {}
 
-local HEX = {}
-for byte = 0, 255 do HEX[string.char(byte)] = ("%02x"):format(byte) end
-
 --- Converts a text to a number if the command would print that number as exactly this text. Any
 -- other text, such as 007, is returned unchanged.
 ---@param text string
@@ -49,7 +46,7 @@ function values.text(value)
   if kind == "string" then return value end
   if values.is_null(value) then return "" end
   if kind == "number" then return (number_text(value)) end
-  if values.is_blob(value) then return "x'" .. tostring(value):gsub(".", HEX) .. "'" end
+  if values.is_blob(value) then return terminal.blob_text(tostring(value)) end
   return kind == "cdata" and tostring(value):match "^-?%d+" or tostring(value)
 end
 

@@ -104,6 +104,34 @@ int dql_count_rows(struct dqc_rows *rows, size_t *count)
   return DQC_DONE;
 }
 
+/* Reads a row, and returns true if each value means what its type says. */
+static bool take_plain_row(struct dqc_tuple *tuple, size_t columns,
+                           const struct dql_conversion *conversion)
+{
+  struct dqc_value value;
+  if (dqc_row_begin(tuple, tuple->input, columns)) return false;
+  while (tuple->next < columns) {
+    if (dqc_tuple_next(tuple, &value)) return false;
+    if (value.type == DQC_ISO8601 &&
+        dql_is_null_date(value.as.bytes, conversion))
+      return false;
+  }
+  return true;
+}
+
+bool dql_push_encoded_rows(lua_State *L, struct dqc_rows *rows,
+                           const struct dql_conversion *conversion)
+{
+  struct dqc_bytes all = rows->rows, rest = all;
+  struct dqc_tuple tuple = {.input = all};
+  while (rest.len && take_plain_row(&tuple, rows->columns, conversion))
+    rest = tuple.input;
+  if (rest.len == all.len) return false;
+  dql_push_bytes(L, (struct dqc_bytes){all.ptr, all.len - rest.len});
+  rows->rows = rest;
+  return true;
+}
+
 /* Pushes the table to fill: the caller's, or a new one presized for this many
  * array and hash entries. */
 static void push_table(lua_State *L, const struct dql_row_format *format,
