@@ -2,9 +2,15 @@
 -- parameters.
 -- @module dqlite.cluster.bulk_insert
 
+local classes = require "dqlite.util.class"
+local core = require "dqlite.core"
+local errors = require "dqlite.error"
+local server_features = require "dqlite.client.server_features"
+
 local math, table, unpack, ipairs, tostring = math, table, table.unpack or unpack, ipairs, tostring
 
 local MAX_PARAMS = 255 -- per statement, in libdqlite before 1.12
+local BATCH_PARAMS = 1000 -- a longer statement takes more time to compile than it saves
 
 -- The protocol cannot carry a NUL in a text, so it is escaped. A CAST from a blob would depend on
 -- the encoding of the database.
@@ -75,4 +81,53 @@ local function insert(conn, target, rows, texts)
   end)
 end
 
-return { MAX_PARAMS = MAX_PARAMS, escape = escape, insert = insert, tuple = tuple }
+-- ---- encoded rows ----
+
+-- Returns the number of rows for one INSERT. executemany accepts encoded sets only for two or more.
+local function batch_rows(conn, width)
+  if server_features.announces_params_32bit(classes.state_of(conn)) then
+    return math.max(math.floor(BATCH_PARAMS / width), 2)
+  end
+  return math.floor(MAX_PARAMS / width)
+end
+
+-- Inserts all full batches, or none. Returns the number of their rows, and the offset after them.
+-- No trigger or foreign key is active in a restore, so a batch has the same effect as its rows.
+local function insert_batches(conn, target, encoded)
+  local rows, width, done, offset = batch_rows(conn, encoded.width), encoded.width, 0, 0
+  if rows < 2 or encoded.count < rows then return 0, 0 end
+  local text = statement(target, width, {})
+  local function next_batch()
+    if done + rows > encoded.count then return nil end
+    local set
+    set, offset = core.encoded_params(encoded.bytes, offset, width, rows)
+    done = done + rows
+    return set
+  end
+  local _, err = conn:transaction(function()
+    return conn:executemany(text .. ("," .. tuple(width, {})):rep(rows - 1), next_batch)
+  end)
+  if not err then return done, offset end
+  if classes.state_of(conn).core:transaction() and conn:is_open() then return 0, 0 end
+  return nil, errors.at_index(errors.with(err, { sql = errors.shown_sql(text) }), nil)
+end
+
+--- Inserts the rows from `encoded_rows` of dqlite.cluster.restore_source. Encoded rows that fill no
+-- batch take the way of the others. So do all of them if a batch fails, to find the row at fault.
+local function insert_all(conn, target, rows)
+  local encoded, done, offset = rows.encoded, 0, nil
+  if encoded then
+    done, offset = insert_batches(conn, target, encoded)
+    if not done then return nil, offset end
+    local rest = core.decode_rows(encoded.bytes, offset, encoded.width)
+    for _, row in ipairs(rows) do rest[#rest + 1] = row end
+    rows = rest
+  end
+  if not rows[1] then return true end
+  local result, err = insert(conn, target, rows, {})
+  if result or not err.index then return result, err end
+  return nil, errors.at_index(err, done + err.index)
+end
+
+return { MAX_PARAMS = MAX_PARAMS, escape = escape, insert = insert, insert_all = insert_all,
+  tuple = tuple }

@@ -63,6 +63,13 @@ void dql_push_int64(lua_State *L, int64_t integer)
   boxed->value.as.integer = integer;
 }
 
+void dql_push_real(lua_State *L, double real)
+{
+  struct boxed *boxed = new_boxed(L, 0);
+  boxed->value.type = DQC_FLOAT;
+  boxed->value.as.real = real;
+}
+
 /* ---- constructors ---- */
 
 static int new_blob(lua_State *L)
@@ -77,9 +84,7 @@ static int new_blob(lua_State *L)
 static int new_real(lua_State *L)
 {
   luaL_checktype(L, 1, LUA_TNUMBER);
-  struct boxed *boxed = new_boxed(L, 0);
-  boxed->value.type = DQC_FLOAT;
-  boxed->value.as.real = lua_tonumber(L, 1);
+  dql_push_real(L, lua_tonumber(L, 1));
   return 1;
 }
 

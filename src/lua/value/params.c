@@ -7,6 +7,7 @@
 #include "core/in_list.h"
 #include "core/status.h"
 #include "lua/alloc.h"
+#include "lua/value/encoded.h"
 #include "lua/value/keys.h"
 #include "lua/value/numbering.h"
 #include "lua/value/value.h"
@@ -367,6 +368,9 @@ const char *dql_params_of(lua_State *L, int first, int last,
                           struct dql_params *params)
 {
   struct source from = {signature.count, NULL, 0, first, false};
+  bool may_be_encoded = signature.count > DQL_INLINE_PARAMS && first == last;
+  if (may_be_encoded && dql_encoded_params(L, first, signature.count, params))
+    return NULL;
   return read_params(L, &from, last, signature, params);
 }
 
