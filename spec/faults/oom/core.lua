@@ -108,6 +108,10 @@ return {
     local first, columns = session:next_row(ticket, dqlite.null), session:columns()
     return first, columns, session:next_row(ticket, nil, columns)
   end, { { 1, "x" }, { "a", "b" }, NAMED[2] }),
+  scenario("encoded rows", with_rows, function(session, ticket)
+    local rows = session:next_row(ticket, nil, nil, nil, true)
+    return select(2, core.encoded_params(rows, 0, 2, 2)), core.decode_rows(rows, 0, 2)
+  end, { 48, { { 1, "x" }, { 2, "y" } } }),
   scenario("a session's message", with_rows, function(session)
     local message = session:message()
     return message.name, message.rows[2][2]

@@ -223,6 +223,13 @@ describe("reading rows", function()
     assert.equal(1, session:outstanding())
   end)
 
+  it("returns the encoded rows up to one that cannot be read", function()
+    local session, ticket = reading(malformed())
+    assert.equal(malformed():sub(25, 40), session:next_row(ticket, null, nil, nil, true))
+    assert.same({ nil, "protocol", "the server sent a row that cannot be read" },
+      { session:next_row(ticket, null, nil, nil, true) })
+  end)
+
   it("ends the session at a row that cannot be read", function()
     for _, how in ipairs { { null }, { null, nil, {} }, { nil, { "a" } } } do
       local session, ticket = reading(malformed())

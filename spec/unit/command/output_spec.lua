@@ -1,4 +1,5 @@
 -- How the command prints the values of a result.
+local client_rows = require "dqlite.client.rows"
 local fake = require "spec.support.fake"
 local row_formats = require "dqlite.command.formats"
 local json = require "dqlite.command.json"
@@ -6,16 +7,19 @@ local output = require "dqlite.command.output"
 local statement = require "dqlite.command.statement"
 local values = require "dqlite.command.values"
 
--- Returns a value of the server as the command receives it.
-local function received(value, kind)
-  local rows = fake.rows { columns = { "a" }, { value, types = { kind } } }
+-- Returns the command's connection to a server that answers with these rows.
+local function connect(rows)
   local cluster = {}
   function cluster.connect(_, opts)
     local formats = { int64 = opts.int64, blobs = opts.blobs }
     return (fake.open_scripted({ QUERY_SQL = { rows } }, formats))
   end
-  local conn = statement.connect({ cluster = function() return cluster end }, "db")
-  return conn:fetchval "SELECT a"
+  return statement.connect({ cluster = function() return cluster end }, "db")
+end
+
+-- Returns a value of the server as the command receives it.
+local function received(value, kind)
+  return connect(fake.rows { columns = { "a" }, { value, types = { kind } } }):fetchval "SELECT a"
 end
 
 describe("the command", function()
@@ -56,6 +60,54 @@ describe("a number", function()
       assert.same({ "-9223372036854775808", "100.0", "-0.0", "100000000000000.0", "1e+15" },
         { values.text(math.mininteger), values.text(100.0), values.text(-0.0), values.text(1e14),
           values.text(1e15) })
+    end
+  end)
+end)
+
+describe("CSV and JSON", function()
+  local CELLS = { -- a value, its type, its CSV, and its JSON if that differs
+    { 7, "INTEGER", "7" }, { "-9223372036854775808", "INTEGER", "-9223372036854775808" },
+    { 5, "UNIXTIME", "5" }, { -0.25, "FLOAT", "-0.25" }, { 1 / 0, "FLOAT", "9e999" },
+    { 0 / 0, "FLOAT", "", "null" }, { 0, "NULL", "", "null" }, { "", "ISO8601", "", "null" },
+    { 0, "BOOLEAN", "false" }, { 1, "BOOLEAN", "true" }, { 2, "BOOLEAN", "2" },
+    { "\0\255", "BLOB", "x'00ff'", [["x'00ff'"]] }, { "", "BLOB", "x''", [["x''"]] },
+    { "2024-01-02", "ISO8601", "2024-01-02", '"2024-01-02"' }, { "007", "TEXT", "007", '"007"' },
+    { "", "TEXT", '""' }, { "true", "TEXT", '"true"' }, { "false", "TEXT", '"false"' },
+    { "-1.5", "TEXT", '"-1.5"' }, { "1e+100", "TEXT", '"1e+100"' },
+    { "x'ab'", "TEXT", [["x'ab'"]] },
+    { 'a"b', "TEXT", '"a""b"', [["a\"b"]] }, { "é\n", "TEXT", '"é\n"', [["é\n"]] },
+  }
+
+  -- Returns the output for a result with these cells, and the number of calls of the writer.
+  local function print_cells(format, form)
+    local result = { columns = { "a", "b" } }
+    for i, cell in ipairs(CELLS) do result[i] = { i, cell[1], types = { "INTEGER", cell[2] } } end
+    local next_row = statement.execute(connect(fake.rows(result)), "SELECT a, b", {}).next_row
+    local saved, parts, calls = io.write, {}, 0
+    rawset(io, "write", function(...) return table.insert(parts, table.concat { ... }) or true end)
+    local ok, err = pcall(function()
+      local writer = row_formats.writer(format, result.columns)
+      for row in next_row, form do
+        writer:row(row)
+        calls = calls + 1
+      end
+      writer:finish()
+    end)
+    rawset(io, "write", saved)
+    assert(ok, err)
+    return table.concat(parts), calls
+  end
+
+  it("are the same for encoded rows as for lists", function()
+    local lines, objects = {}, {}
+    for i, cell in ipairs(CELLS) do
+      lines[i] = ("%d,%s\n"):format(i, cell[3])
+      objects[i] = ('{"a":%d,"b":%s}'):format(i, cell[4] or cell[3])
+    end
+    for format, text in pairs { csv = "a,b\n" .. table.concat(lines),
+      json = "[" .. table.concat(objects, ",\n") .. "]\n" } do
+      assert.same({ text, #CELLS }, { print_cells(format) })
+      assert.same({ text, 3 }, { print_cells(format, client_rows.ENCODED) }) -- split at the date
     end
   end)
 end)
