@@ -83,6 +83,8 @@ end
 
 -- ---- encoded rows ----
 
+local NONE = { rows = 0, bytes = 0 }
+
 -- Returns the number of rows for one INSERT. executemany accepts encoded sets only for two or more.
 local function batch_rows(conn, width)
   if server_features.announces_params_32bit(classes.state_of(conn)) then
@@ -91,42 +93,39 @@ local function batch_rows(conn, width)
   return math.floor(MAX_PARAMS / width)
 end
 
--- Inserts all full batches, or none. Returns the number of their rows, and the offset after them.
--- No trigger or foreign key is active in a restore, so a batch has the same effect as its rows.
+-- Inserts all full batches, or none. Returns the number of their `rows` and `bytes`. No trigger or
+-- foreign key is active in a restore, so a batch has the same effect as its rows one by one.
 local function insert_batches(conn, target, encoded)
-  local rows, width, done, offset = batch_rows(conn, encoded.width), encoded.width, 0, 0
-  if rows < 2 or encoded.count < rows then return 0, 0 end
-  local text = statement(target, width, {})
+  local width, done = encoded.width, { rows = 0, bytes = 0 }
+  local rows = batch_rows(conn, width)
+  if rows < 2 or encoded.count < rows then return NONE end
   local function next_batch()
-    if done + rows > encoded.count then return nil end
-    local set
-    set, offset = core.encoded_params(encoded.bytes, offset, width, rows)
-    done = done + rows
+    if done.rows + rows > encoded.count then return nil end
+    local set, offset = core.encoded_params(encoded.bytes, done.bytes, width, rows)
+    done.rows, done.bytes = done.rows + rows, offset
     return set
   end
+  local text = statement(target, width, {})
   local _, err = conn:transaction(function()
     return conn:executemany(text .. ("," .. tuple(width, {})):rep(rows - 1), next_batch)
   end)
-  if not err then return done, offset end
-  if classes.state_of(conn).core:transaction() and conn:is_open() then return 0, 0 end
+  if not err then return done end
+  if conn:is_open() and classes.state_of(conn).core:transaction() then return NONE end
   return nil, errors.at_index(errors.with(err, { sql = errors.shown_sql(text) }), nil)
 end
 
 --- Inserts the rows from `encoded_rows` of dqlite.cluster.restore_source. Encoded rows that fill no
 -- batch take the way of the others. So do all of them if a batch fails, to find the row at fault.
 local function insert_all(conn, target, rows)
-  local encoded, done, offset = rows.encoded, 0, nil
-  if encoded then
-    done, offset = insert_batches(conn, target, encoded)
-    if not done then return nil, offset end
-    local rest = core.decode_rows(encoded.bytes, offset, encoded.width)
-    for _, row in ipairs(rows) do rest[#rest + 1] = row end
-    rows = rest
-  end
-  if not rows[1] then return true end
-  local result, err = insert(conn, target, rows, {})
-  if result or not err.index then return result, err end
-  return nil, errors.at_index(err, done + err.index)
+  local encoded, done, err = rows.encoded, NONE, nil
+  if encoded then done, err = insert_batches(conn, target, encoded) end
+  if not done then return nil, err end
+  local rest = encoded and core.decode_rows(encoded.bytes, done.bytes, encoded.width) or {}
+  for _, row in ipairs(rows) do rest[#rest + 1] = row end
+  if not rest[1] then return true end
+  local result, failed = insert(conn, target, rest, {})
+  if result or not failed.index then return result, failed end
+  return nil, errors.at_index(failed, done.rows + failed.index)
 end
 
 return { MAX_PARAMS = MAX_PARAMS, escape = escape, insert = insert, insert_all = insert_all,

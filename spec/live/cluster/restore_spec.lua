@@ -67,6 +67,43 @@ describe("cluster:restore", function()
     assert.same({ { 7 } }, run(copy_of(second), "SELECT * FROM t"))
   end)
 
+  local NUMBERS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < %d) "
+
+  it("keeps each type in batches, in their remainder, and after a row that ends them", function()
+    local fill = NUMBERS .. [[SELECT CASE i %% 8 WHEN 0 THEN 3.0 WHEN 1 THEN 9007199254740993
+      WHEN 2 THEN x'' WHEN 3 THEN x'00ff' WHEN 4 THEN '' WHEN 5 THEN CAST(x'ff' AS TEXT)
+      WHEN 6 THEN 9e999 END AS v FROM n]]
+    local wide = {}
+    for i = 1, 600 do wide[i] = ("i * 0.5 + %d AS c%d"):format(i, i) end
+    local path = new_file("CREATE TABLE a AS " .. fill:format(1100),
+      "CREATE TABLE b AS SELECT * FROM a", "UPDATE b SET v = char(97, 0, 98) WHERE rowid = 600",
+      "CREATE TABLE c AS SELECT * FROM a", "UPDATE c SET v = randomblob(70000) WHERE rowid = 600",
+      ("CREATE TABLE d AS %sSELECT %s FROM n"):format(NUMBERS:format(5), table.concat(wide, ",")))
+    local database = new_name()
+    assert.is_true(object:restore(database, path))
+    local copy = copy_of(database)
+    for _, query in ipairs { "typeof(v), hex(v) FROM a", "typeof(v), hex(v) FROM b",
+      "typeof(v), hex(v) FROM c", "quote(c1), quote(c600) FROM d" } do
+      assert.same(run(path, "SELECT rowid, " .. query), run(copy, "SELECT rowid, " .. query))
+    end
+  end)
+
+  it("names the row that a node refuses, in a batch or after one", function()
+    for _, case in ipairs { { 700, "" }, { 1050, "" }, { 700, "ON CONFLICT ROLLBACK" } } do
+      local row, clause = case[1], case[2]
+      -- The column's new affinity makes a duplicate of the text when it is inserted.
+      local path = new_file(("CREATE TABLE t (v UNIQUE %s, w)"):format(clause),
+        "INSERT INTO t " .. NUMBERS:format(1100) .. "SELECT i, 0 FROM n",
+        ("UPDATE t SET v = '1' WHERE rowid = %d"):format(row), "PRAGMA writable_schema = ON",
+        "UPDATE sqlite_schema SET sql = replace(sql, 'v UNIQUE', 'v INTEGER UNIQUE')")
+      local database = new_name()
+      local err = live.fails("constraint", object:restore(database, path))
+      assert.equal('INSERT INTO "t" (rowid, "v", "w") VALUES (?, ?, ?)', err.sql)
+      assert.equal(row, err.index)
+      assert.equal("DQLITE_NOTFOUND", live.fails("sql", object:dump(database)).name)
+    end
+  end)
+
   it("refuses a database that has tables, and what is no database", function()
     local database, path = new_name(), new_file("CREATE TABLE t (a)", "CREATE VIEW v AS SELECT 1")
     assert(object:restore(database, path))
