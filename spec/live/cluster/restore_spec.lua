@@ -420,6 +420,25 @@ describe("cluster:restore", function()
     conn:close()
   end)
 
+  it("repeats a step whose connection is lost among its batches", function()
+    local front, lost = proxy.start(three:leader().address), nil
+    finally(function() front:stop() end)
+    local lossy = assert(dqlite.cluster(front.address, patient {
+      translate = function() return front.address end,
+      on_event = function(event)
+        if lost or not (event.sql or ""):find("),(", 1, true) then return end
+        if event.name == "query_start" then return front:cut_after(20000) end
+        lost = event
+        front:cut_after(1e9)
+      end,
+    }))
+    local rows = NUMBERS:format(5000) .. "SELECT i AS id, 2 AS text FROM n"
+    local database, path = new_name(), new_file("CREATE TABLE t AS " .. rows)
+    assert.is_true(lossy:restore(database, path))
+    assert.is_true(lost.error.fatal)
+    assert.same(run(path, SUM), run(copy_of(database), SUM))
+  end)
+
   it("repeats no step whose COMMIT was applied but not answered", function()
     local front, steps, is_losing = proxy.start(three:leader().address), 0, false
     finally(function() front:stop() end)
