@@ -116,8 +116,8 @@ end
 
 --- Inserts the rows from `encoded_rows` of dqlite.cluster.restore_source. Encoded rows that fill no
 -- batch take the way of the others. So do all of them if a batch fails, to find the row at fault.
-local function insert_all(conn, target, rows)
-  local encoded, done, err = rows.encoded, NONE, nil
+local function insert_all(conn, target, encoded, rows)
+  local done, err = NONE, nil
   if encoded then done, err = insert_batches(conn, target, encoded) end
   if not done then return nil, err end
   local rest = encoded and core.decode_rows(encoded.bytes, done.bytes, encoded.width) or {}
