@@ -68,7 +68,8 @@ local function assert_databases(node, named)
   local is_recent = node_core.identify() >= 11803 -- the command's test write then does no harm
   local is_allowed = { app = true, [named or "app"] = true, [".luadqlite"] = is_recent }
   pages.with_log(node.dir, false, function(log)
-    pages.read(log, function(name) assert(is_allowed[name], "an unwanted database: " .. name) end)
+    pages.read(log, function(name) assert(is_allowed[name], "an unwanted database: " .. name) end,
+      function() return true end)
   end)
 end
 
