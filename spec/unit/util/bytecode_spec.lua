@@ -3,9 +3,10 @@ local core = require "dqlite.core"
 local scratch = require "spec.support.scratch"
 local subprocess = require "spec.support.subprocess"
 
-local search = rawget(package, "searchpath")
-if not search then return pending "Lua 5.1 loads no bytecode" end
+-- Under busted, Penlight gives Lua 5.1 a package.searchpath too.
+if bytecode.COMPILER == "Lua 5.1" then return pending "Lua 5.1 loads no bytecode" end
 
+local search = rawget(package, "searchpath")
 local TEXT, CODE = "return 'source'", string.dump(assert(load "return 'bytecode'"))
 
 describe("a module with bytecode", function()
