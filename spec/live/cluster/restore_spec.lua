@@ -100,7 +100,12 @@ describe("cluster:restore", function()
       local err = live.fails("constraint", object:restore(database, path))
       assert.equal('INSERT INTO "t" (rowid, "v", "w") VALUES (?, ?, ?)', err.sql)
       assert.equal(row, err.index)
-      assert.equal("DQLITE_NOTFOUND", live.fails("sql", object:dump(database)).name)
+      local files, missing = object:dump(database)
+      if files and node_core.identify() < 11803 then -- it keeps the first page of a new database
+        assert.same({}, run(copy_of(database), SCHEMA))
+      else
+        assert.equal("DQLITE_NOTFOUND", live.fails("sql", files, missing).name)
+      end
     end
   end)
 
