@@ -104,6 +104,7 @@ after_each(cluster.stop_all)
 describe("a follower", function()
   it("acknowledges only the entries that a message has matched", function()
     start()
+    assert.equal(1, acknowledged(append(0, 0))) -- every log has the same first entry
     assert.equal(last - 2, acknowledged(append(last - 2, last - 2)))
     assert.equal(last - 1, acknowledged(append(last - 3, last - 1)))
     assert.equal(last + 1, acknowledged(append(last - 1, last + 1)))

@@ -154,7 +154,7 @@ static void track_log(struct dqn_node *node,
                       const struct dqn_raft_message *message)
 {
   node->log.offered_term = message->last.term;
-  node->log.offered_index = message->last.index;
+  node->log.offered_index = MAX(message->last.index, 1); /* all logs have 1 */
   if (message->term < node->log.leader_term) return;
   node->leader_heard_at = dqn_now();
   if (node->log.leader_term > 0 &&
