@@ -16,6 +16,7 @@ local EXCEPTIONS = {
   { "lua/dqlite/session.lua", "rows", "C makes the messages" },
   { "lua/dqlite/session.lua", "response.rows", "likewise" },
   { "lua/dqlite/shared/dict.lua", "row", "C makes the rows" },
+  { "lua/dqlite/shared/feed_tables.lua", "row", "likewise" },
   { "lua/dqlite/shared/migration_history.lua", "record", "likewise" },
   { "lua/dqlite/loop/", "wait", "the parts of a scheduler share what stands for a coroutine" },
   { "lua/dqlite/loop/", "last", "a wait" },

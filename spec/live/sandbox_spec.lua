@@ -37,6 +37,8 @@ local PROGRAM = [[
     assert(assert(pool:lock "l"):unlock())
     assert(pool:watch "SELECT 1 AS one"()[1].one == 1)
     assert(dqlite.migrate(pool, { "CREATE TABLE u (a)" }, { baseline = "none" }) == 1)
+    assert(pool:feed("f", { "dqlite_once" }, function() end, { timeout = 0.001 }))
+    assert(pool:drop_feed "f")
     local cluster = assert(dqlite.cluster(address, opts))
     assert(cluster:nodes() and cluster:health())
     _G.io = io -- grants access to files

@@ -41,6 +41,7 @@ local function tables()
     ["dqlite.DictOptions"] = option("OPTIONS", "dqlite.shared.dict"),
     ["dqlite.LockOptions"] = option("OPTIONS", "dqlite.shared.lock"),
     ["dqlite.WatchOptions"] = option("OPTIONS", "dqlite.shared.watch"),
+    ["dqlite.FeedOptions"] = option("OPTIONS", "dqlite.shared.feed"),
     ["dqlite.MigrateOptions"] = option("MIGRATE", OF_POOL),
     ["dqlite.RestoreOptions"] = option("RESTORE"),
     ["dqlite.RetryOptions"] = option("RETRY"),

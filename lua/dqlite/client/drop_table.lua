@@ -5,6 +5,7 @@
 local classes = require "dqlite.util.class"
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
+local statement_info = require "dqlite.client.statement_info"
 
 local ipairs, tonumber = ipairs, tonumber
 local unpack = table.unpack or unpack
@@ -24,7 +25,8 @@ FROM SCHEMA AS parent, SCHEMA AS child, temp.pragma_foreign_key_list(child.name,
 WHERE parent.type = 'table' AND parent.name = ?1 COLLATE NOCASE AND child.type = 'table'
   AND fk."table" = ?1 COLLATE NOCASE AND fk.on_delete NOT IN ('NO ACTION', 'RESTRICT')
   AND (child.name <> parent.name
-    OR EXISTS (SELECT 1 FROM SCHEMA WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE))
+    OR EXISTS (SELECT 1 FROM SCHEMA WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE
+      AND NOT ]] .. statement_info.IS_FEED_TRIGGER .. [[))
 GROUP BY child.name, fk.id]]
 
 local REFUSAL = "dropping '%s' would run ON DELETE actions on '%s', because dqlite enforces foreign"

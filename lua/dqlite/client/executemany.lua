@@ -30,19 +30,21 @@ local executemany = {}
 --   parent that is inserted later;
 -- * for the same reason, a key in another table would accept a parent that is replaced and then
 --   restored (?2 is true if the statement replaces or updates rows).
--- To be safe, any trigger disables the rewrite, as does a temporary table of the same name, or a
--- table that hides the function pragma_foreign_key_list. The latter may also make the query fail.
-local multi_row_hazards_sql = window.about_schema [[
+-- To be safe, any trigger but a feed's disables the rewrite, as does a temporary table of the same
+-- name, or a table that hides the function pragma_foreign_key_list. The latter may also make the
+-- query fail.
+local multi_row_hazards_sql = window.about_schema([[
 SELECT 1 WHERE (
   SELECT count(*) <> 1 OR max(lower(sql) GLOB '*changes*'
     OR lower(sql) GLOB '*last_insert_rowid*'
     OR lower(sql) GLOB '*conflict*'
     OR lower(sql) GLOB 'create virtual*')
   FROM %s
-  WHERE tbl_name COLLATE NOCASE IN (?1, 'pragma_foreign_key_list') AND type <> 'index')
+  WHERE tbl_name COLLATE NOCASE IN (?1, 'pragma_foreign_key_list') AND type <> 'index'
+    AND NOT ]] .. statement_info.IS_FEED_TRIGGER .. [[)
 OR EXISTS (SELECT 1 FROM pragma_foreign_key_list(?1) WHERE "table" = ?1 COLLATE NOCASE)
 OR ?2 AND EXISTS (SELECT 1 FROM sqlite_schema AS s, pragma_foreign_key_list(s.name) AS f
-  WHERE f."table" = ?1 COLLATE NOCASE)]]
+  WHERE f."table" = ?1 COLLATE NOCASE)]])
 
 -- A multi-row INSERT ends at the next round number of rows once its texts and blobs reach the first
 -- size, and at once if they reach the second.

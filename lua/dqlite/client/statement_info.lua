@@ -18,6 +18,10 @@ statement_info.MAX_PORTABLE_PARAMS = 255
 -- A longer text is neither cached nor prepared automatically (src/lua/call/statement_cache.c).
 statement_info.MAX_CACHED_SQL_BYTES = 4096
 
+-- An SQL condition for the rows of sqlite_schema that are triggers of feeds. Those write only to
+-- the feeds' own tables.
+statement_info.IS_FEED_TRIGGER = "name GLOB 'dqlite_feed [0-9]*'"
+
 local CONTROL = {
   begin = true, commit = true, rollback = true,
   rollback_to = true, savepoint = true, release = true,

@@ -15,8 +15,8 @@ local REFILL_AT = 128 -- sending resumes when the number in flight drops to this
 local REQUESTS_PER_WRITE = 16
 local MAX_PENDING_BYTES = 256 * 1024 -- encoded, but not yet written to the socket
 
-local BOTH_SCHEMAS = "(SELECT type, tbl_name, sql FROM sqlite_schema"
-  .. " UNION ALL SELECT type, tbl_name, sql FROM sqlite_temp_schema)"
+local BOTH_SCHEMAS = "(SELECT type, name, tbl_name, sql FROM sqlite_schema"
+  .. " UNION ALL SELECT type, name, tbl_name, sql FROM sqlite_temp_schema)"
 
 --- Builds a schema query that covers temporary tables only if the connection may have some.
 -- Querying sqlite_temp_schema creates the temporary database, after which a transaction can no

@@ -3,6 +3,7 @@
 -- @module dqlite.command.row_plan
 
 local contains = require "dqlite.client.statement_info".contains
+local IS_FEED_TRIGGER = require "dqlite.client.statement_info".IS_FEED_TRIGGER
 local errors = require "dqlite.error"
 local expect = require "dqlite.command.backup_files".expect
 local quote = require "dqlite".quote_name
@@ -11,7 +12,7 @@ local concat, insert = table.concat, table.insert
 local error, ipairs, next, setmetatable = error, ipairs, next, setmetatable
 
 local OBJECTS = [[SELECT name, sql FROM main.sqlite_schema
-  WHERE type = ? AND tbl_name = ? COLLATE NOCASE ORDER BY rowid]]
+  WHERE type = ? AND tbl_name = ? COLLATE NOCASE AND NOT ]] .. IS_FEED_TRIGGER .. " ORDER BY rowid"
 
 ---@class dqlite.command.row_plan
 local row_plan = {}

@@ -6,6 +6,7 @@ local migration_checks = require "dqlite.shared.migration_checks"
 local classes = require "dqlite.util.class"
 local errors = require "dqlite.error"
 local exactly_once = require "dqlite.shared.exactly_once"
+local feed_triggers = require "dqlite.shared.feed_triggers"
 local histories = require "dqlite.shared.migration_history"
 local migration_list = require "dqlite.shared.migration_list"
 local migration_text = require "dqlite.shared.migration_text"
@@ -230,6 +231,9 @@ function Step:apply(conn, history)
   if not pending[1] or pending[1] ~= self.migration then return history end
   local references, failed = self:count_references(conn, history)
   if not references then return nil, failed end
+  -- The triggers of feeds would make the migration larger, and could keep a column from a DROP.
+  if not self.is_unchanged then done, err = feed_triggers.drop_all(conn) end
+  if not done then return nil, err end
   self.is_applying = true
   done, err = self:run_body(conn, self.migration.body)
   if not done then return nil, err end

@@ -66,6 +66,34 @@ local function optimistic(name, fn, want)
   end)
 end
 
+-- A pool whose database has a feed with one change. The other queries get the default answer, 1.
+local function open_with_feed()
+  local pool, server = opener()()
+  local function row(columns, values) return { fake.rows { columns = columns, values } } end
+  local batch = 0
+  local answers = {
+    ["dqlite_restoring'$"] = row({ "count" }, { 0 }),
+    ["pragma_table_list"] = row({ "name", "sql" }, { "t", "t" }),
+    ["pragma_table_xinfo"] = row({ "name", "sql", "collate", "pk" }, { "a", "a", "", 1 }),
+    ["pragma_index_list"] = row { "name" },
+    ["^SELECT DISTINCT value"] = row { "value" },
+    ["^SELECT printf"] = row { "text" },
+    ["^SELECT id, op"] = row({ "id", "tbl" }, { 1, "t" }),
+    ["^SELECT b.id"] = row({ "dqlite_id", "dqlite_k1" }, { 1, 7 }),
+    ["SET batch = %?2"] = function(request) batch = request.params[2] end,
+    ["^SELECT tables"] = function()
+      return row({ "tables", "batch", "position", "head", "has_batch", "is_current" },
+        { 1, batch, 0, 0, 1, 1 })
+    end,
+  }
+  setmetatable(server.planned, { __index = function(_, text)
+    for pattern, answer in pairs(answers) do
+      if text:find(pattern) then return answer end
+    end
+  end })
+  return pool, server
+end
+
 local quiet_report = function() end
 
 return {
@@ -117,6 +145,13 @@ return {
     return lock:transaction(insert)
   end, { 1 }),
   pools("watch", function(pool) return pool:watch "SELECT alive"() end, { { { alive = 7 } } }),
+  scenario("feed", open_with_feed, function(pool)
+    return pool:feed("f", { "t" }, function(changes) return nil, changes end)
+  end, calls.gives(nil, { { op = "delete", table = "t", key = { a = 7 } } }), function(_, ...)
+    return after(false, ...) -- a lock hides a failure of its release
+  end),
+  scenario("drop_feed", open_with_feed, function(pool) return pool:drop_feed "f" end, { true },
+    after),
   pools("stats", function(pool) return pool:stats().size end, { 1 }),
   pools("metrics", function(pool) return #metrics.text(pool:stats()) > 100 end, { true }),
   pools("on_event", function(pool) return pool:fetchval "SELECT alive" end, { 7 },

@@ -1,0 +1,376 @@
+--- The consumer of a feed; see Pool:feed and docs/internals/feeds.md.
+-- @module dqlite.shared.feed
+
+local check = require "dqlite.util.check"
+local classes = require "dqlite.util.class"
+local core = require "dqlite.core"
+local coroutines = require "dqlite.util.coroutine"
+local errors = require "dqlite.error"
+local feed_tables = require "dqlite.shared.feed_tables"
+local feed_triggers = require "dqlite.shared.feed_triggers"
+local limits = require "dqlite.shared.limits"
+local loops = require "dqlite.loop"
+local report = require "dqlite.loop.suspend".report
+local restore_mark = require "dqlite.shared.restore_mark"
+local strict = require "dqlite.client.strict"
+
+local math, error, ipairs, type = math, error, ipairs, type
+
+---@class dqlite.shared.feed
+local feeds = {}
+
+---@class dqlite.feed.Consumer one call of pool:feed
+---@field pool table
+---@field name string
+---@field names string[]
+---@field fn function
+---@field timeout number
+---@field deadline number when the call returns, unless a change arrives
+---@field tables dqlite.feed.Table[]
+---@field max_rows integer for a batch, and for one call of `fn`
+---@field batch number the one that it holds
+---@field next_batch number the one that it is taking
+---@field after integer the id of the last entry of its batch that it has delivered
+---@field has_called boolean `fn` has received some of its batch
+---@field position integer the latest that it has seen
+---@field goal integer? the head of the log when the deadline had passed
+---@field read_at number
+---@field taken_at number when it last took entries from the log
+---@field repeat_at number when it sends the doubts again
+---@field repeat_seconds number
+---@field is_far_behind boolean?
+
+local OPTIONS = { ttl = check.seconds, timeout = check.seconds }
+local IDEMPOTENT, READ = { idempotent = true }, { mode = "read" }
+local MAX_ROWS, SHRINK_FACTOR = 500, 8
+local MIN_INTERVAL_SECONDS, BACKLOG_BYTES = 0.05, 16000 -- between batches, unless so much waits
+local RETRY_SECONDS = 0.5
+local FIRST_REPEAT_SECONDS, REPEAT_FACTOR = 1, 4
+local MAX_MISSING_SECONDS = 300 -- how long a feed that has worked waits for a missing table
+
+local FIND_NULL = "SELECT 1 FROM main.%s AS new WHERE %s LIMIT 1"
+local UNSUITABLE = "a feed needs '%s' to be an ordinary table with a PRIMARY KEY of up to "
+  .. feed_triggers.MAX_KEY_COLUMNS .. " columns"
+local HAS_NULL = "a row of '%s' has NULL in its primary key, so a feed cannot tell it from others:"
+  .. " update or delete such rows"
+
+---@param self dqlite.feed.Consumer
+---@return boolean
+local function must_end(self)
+  return not self.pool:is_open() or self.pool.loop.is_ending()
+end
+
+---@param self dqlite.feed.Consumer
+---@param time number
+local function sleep_until(self, time)
+  local seconds = time - self.pool.loop.now()
+  local broken = seconds > 0 and loops.pause(self.pool.loop, seconds)
+  if broken then errors.misuse(broken) end
+end
+
+-- Repeats an attempt until the cluster answers, with fewer rows if it was too large.
+---@param self dqlite.feed.Consumer
+---@param attempt fun(): any, any
+---@return any result
+---@return any err
+local function persist(self, attempt)
+  while true do
+    local result, err = attempt()
+    if result or not errors.is_error(err) or must_end(self) then return result, err end
+    local now = self.pool.loop.now()
+    local is_too_large = err.kind == "policy" or errors.cause_of(err) == "oversized"
+      or limits.is_too_large(err)
+    if is_too_large then
+      if self.max_rows == 1 then return nil, err end
+      self.max_rows = math.ceil(self.max_rows / SHRINK_FACTOR)
+    elseif (err.retryable or err.ambiguous) and now < self.deadline then
+      sleep_until(self, math.min(now + RETRY_SECONDS, self.deadline))
+    else
+      return nil, err
+    end
+  end
+end
+
+-- Each recovery of a cluster starts a new generation. Only a guarded node reports it.
+---@param conn table a strict connection
+---@return integer?
+local function generation_of(conn)
+  local identity = classes.state_of(strict.unwrap(conn)).channel.identity
+  return identity and identity.is_guarded and identity.generation or nil
+end
+
+-- ---- becoming the consumer ----
+
+-- Sets `tables`, and returns their names as a JSON array.
+---@param self dqlite.feed.Consumer
+---@param conn table
+---@return string
+local function describe_tables(self, conn)
+  local tables, is_listed, list = {}, {}, "[]"
+  for _, name in ipairs(self.names) do
+    local info = feed_triggers.describe(conn, name)
+    if not info then
+      errors.raise(errors.new { kind = "value", message = UNSUITABLE:format(errors.visible(name)),
+        retryable = self.pool.loop.now() < self.read_at + MAX_MISSING_SECONDS })
+    elseif not is_listed[info.name] then
+      tables[#tables + 1], is_listed[info.name] = info, true
+      list = conn:fetchval("SELECT json_insert(?, '$[#]', ?)", { list, info.name })
+    end
+  end
+  self.tables = tables
+  return list
+end
+
+---@param self dqlite.feed.Consumer
+---@param conn table
+local function check_keys(self, conn)
+  for _, info in ipairs(self.tables) do
+    if info.has_null and conn:fetchall(FIND_NULL:format(info.sql, info.has_null))[1] then
+      errors.raise(errors.new { kind = "value",
+        message = HAS_NULL:format(errors.visible(info.name)) })
+    end
+  end
+end
+
+-- Makes this caller the consumer. Returns whether the feed continues where it was.
+---@param self dqlite.feed.Consumer
+---@param conn table
+---@return { is_resumed: boolean, has_new_doubts: boolean }?
+---@return dqlite.Error?
+local function claim(self, conn)
+  local is_complete, err = restore_mark.check(strict.unwrap(conn))
+  if not is_complete then return nil, err end
+  local generation = generation_of(conn)
+  local state = feed_tables.check(conn, generation)
+    and feed_tables.read_state(conn, generation, self.name)
+  local list = describe_tables(self, conn)
+  local is_resumed = state and state.position and state.tables == list or false
+  if not is_resumed then
+    check_keys(self, conn)
+    feed_tables.start(conn, generation, self.name, list)
+  end
+  self.next_batch = core.random()
+  return { is_resumed = is_resumed,
+    has_new_doubts = feed_tables.take_over(conn, self.name, self.next_batch, is_resumed) }
+end
+
+-- ---- delivering ----
+
+---@param self dqlite.feed.Consumer
+local function begin_batch(self)
+  self.batch = self.next_batch
+  self.after = 0
+  self.has_called = false
+end
+
+-- Returns the `state`, the next `changes` and their `last` id; none if the feed must be claimed.
+---@param self dqlite.feed.Consumer
+---@param conn table
+---@return table
+local function read(self, conn)
+  local state = feed_tables.read_state(conn, generation_of(conn), self.name)
+  if not (state and state.is_current == 1 and state.position and state.batch == self.batch) then
+    return {}
+  end
+  if state.has_batch == 0 then return { state = state } end
+  local changes, last = feed_tables.read_changes(conn, self)
+  return { state = state, changes = changes, last = last }
+end
+
+---@param self dqlite.feed.Consumer
+---@param state dqlite.feed.State
+---@return boolean
+local function must_repeat(self, state)
+  return state.has_expired == 1 or state.has_expired == 0 and self.read_at >= self.repeat_at
+end
+
+-- Confirms the batch, and takes the next, which stays empty unless `fills` is true.
+---@param self dqlite.feed.Consumer
+---@param state dqlite.feed.State
+---@param fills boolean
+---@return any done
+---@return any err
+local function advance(self, state, fills)
+  local is_copying = state.copied < #self.tables
+  local repeats = not is_copying and must_repeat(self, state)
+  self.next_batch = core.random()
+  local done, err = persist(self, function()
+    local list = feed_tables.advance(self, state, fills and self.max_rows or 0)
+    if is_copying then feed_tables.add_page(list, self, state) end
+    if repeats then feed_tables.add_doubts(list, self) end
+    return self.pool:atomic(list, IDEMPOTENT)
+  end)
+  if not done then return nil, err end
+  begin_batch(self)
+  if fills then self.taken_at = self.pool.loop.now() end
+  if repeats then
+    self.repeat_seconds = self.repeat_seconds * REPEAT_FACTOR
+    self.repeat_at = self.pool.loop.now() + self.repeat_seconds
+  end
+  self.max_rows = math.min(self.max_rows + math.ceil(self.max_rows / SHRINK_FACTOR), MAX_ROWS)
+  return true
+end
+
+---@param self dqlite.feed.Consumer
+---@param lag_bytes integer
+local function warn_of_lag(self, lag_bytes)
+  local lag = feed_tables.describe_lag(lag_bytes)
+  if lag and not self.is_far_behind then
+    report(("the feed '%s' %s"):format(errors.visible(self.name), lag))
+  end
+  self.is_far_behind = lag ~= nil
+end
+
+-- Calls the application's function. Returns its reason if it has failed.
+---@param self dqlite.feed.Consumer
+---@param changes dqlite.Change[]?
+---@return any
+local function deliver(self, changes)
+  if not (changes and changes[1]) then return nil end
+  self.has_called = true
+  local done, reason = self.fn(changes)
+  if errors.is_failure(done, reason) then return reason end
+  self.deadline, self.goal = self.pool.loop.now() + self.timeout, nil
+end
+
+-- Does what follows a read and its delivery. Others may never stop writing to the log, so after the
+-- deadline it is enough to reach what was then its head.
+---@param self dqlite.feed.Consumer
+---@param found table from `read`
+---@param notifications integer the listener's count before that read
+---@return any outcome "ended" if the call is over; nil after an error
+---@return any err
+local function proceed(self, found, notifications)
+  local state = found.state
+  local has_work = state.copied < #self.tables or must_repeat(self, state)
+  local has_backlog = has_work or state.head - state.position > BACKLOG_BYTES
+  if self.read_at >= self.deadline then self.goal = self.goal or state.head end
+  if found.last then
+    self.after = found.last
+  elseif found.changes then
+    return advance(self, state, has_backlog)
+  elseif self.goal and state.position >= self.goal and not has_work then
+    return "ended"
+  elseif has_work or state.head > state.position then
+    if not has_backlog then sleep_until(self, self.taken_at + MIN_INTERVAL_SECONDS) end
+    return advance(self, state, true)
+  else
+    self.pool.listener:wait(notifications, self.deadline)
+    sleep_until(self, math.min(self.read_at + MIN_INTERVAL_SECONDS, self.deadline))
+  end
+  return true
+end
+
+-- Delivers batches.
+---@param self dqlite.feed.Consumer
+---@return "ended"|"failed"|"stale" outcome the function has failed; the feed must be claimed again
+---@return any err
+local function follow(self)
+  local pool, reader = self.pool, strict.callback(function(conn) return read(self, conn) end)
+  while not must_end(self) do
+    local notifications, began = pool.listener.generation, pool.loop.now()
+    local found, err = persist(self, function() return pool:transaction(reader, READ) end)
+    local state = found and found.state
+    if not state then return "stale", err end
+    self.position, self.read_at = state.position, began
+    warn_of_lag(self, state.head - state.position)
+    local reason = deliver(self, found.changes)
+    if reason ~= nil then return "failed", reason end
+    local outcome, failure = proceed(self, found, notifications)
+    if outcome ~= true then return outcome or "stale", failure end
+  end
+  return "ended"
+end
+
+-- Runs with the lock. A schema change makes statements fail, so an error in SQL counts only if the
+-- feed then turns out to be intact.
+---@param self dqlite.feed.Consumer
+---@param lock table
+---@return true? has_ended nil without an error if the lock was lost
+---@return any err
+local function consume(self, lock)
+  local claimer, suspect = strict.callback(function(conn) return claim(self, conn) end), nil
+  while true do
+    local claimed, refusal = persist(self, function() return lock:transaction(claimer) end)
+    if not claimed and must_end(self) then return true end
+    if not claimed then return nil, errors.is_error(refusal) and refusal or nil end
+    begin_batch(self)
+    self.position, self.goal = 0, nil
+    if claimed.has_new_doubts then
+      self.repeat_seconds = FIRST_REPEAT_SECONDS
+      self.repeat_at = self.pool.loop.now() + FIRST_REPEAT_SECONDS
+    end
+    local ok, outcome, err = true, "failed", suspect
+    local is_confirmed = suspect and claimed.is_resumed
+    if not is_confirmed then ok, outcome, err = coroutines.pcall(follow, self) end
+    self.pool:atomic(feed_tables.release(self), IDEMPOTENT)
+    if not ok then error(outcome, 0) end
+    if outcome == "failed" then return nil, err end
+    if outcome == "ended" or must_end(self) then return true end
+    suspect = err and err.kind == "sql" and err
+    if err and not suspect and err.name ~= "DQLITE_CONSTRAINT_REQUIRED" then return nil, err end
+  end
+end
+
+---@param name any
+---@param tables any
+---@param fn any
+---@return string[] names a copy of `tables`
+local function check_arguments(name, tables, fn)
+  local names, is_valid = {}, type(name) == "string" and type(fn) == "function"
+  if type(tables) == "table" then check.list(tables, "a list of tables") else tables = {} end
+  for i, each in ipairs(tables) do
+    names[i], is_valid = each, is_valid and type(each) == "string"
+  end
+  if not (is_valid and names[1]) then
+    errors.misuse "feed takes a name, a list of table names, a function, and options"
+  end
+  return names
+end
+
+--- See Pool:feed. A caller that stands by does not queue for the lock, since that takes commits.
+---@param pool table
+---@param name string
+---@param tables string[]
+---@param fn function
+---@param opts? table
+---@return true?
+---@return any err
+function feeds.run(pool, name, tables, fn, opts)
+  local names, settings = check_arguments(name, tables, fn), check.options(opts, OPTIONS)
+  local timeout, now = settings.timeout or math.huge, pool.loop.now
+  ---@type dqlite.feed.Consumer
+  local self = { pool = pool, name = name, names = names, fn = fn, timeout = timeout, tables = {},
+    deadline = now() + timeout, max_rows = MAX_ROWS, batch = 0, next_batch = 0, after = 0,
+    has_called = false, position = 0, read_at = -math.huge, taken_at = -math.huge,
+    repeat_at = -math.huge, repeat_seconds = FIRST_REPEAT_SECONDS }
+  local has_ended, failure
+  local function run(lock) has_ended, failure = consume(self, lock) end
+  local function try()
+    return pool:lock(feed_tables.LOCK_PREFIX .. name, run, { ttl = settings.ttl, timeout = 0 })
+  end
+  while not must_end(self) do
+    local _, err = persist(self, try)
+    if failure ~= nil then return nil, failure end
+    if has_ended or must_end(self) then break end
+    if errors.is_error(err) and err.kind ~= "lost" then return nil, err end
+    if err == "timeout" and now() >= self.deadline then return nil, err end
+    if err == "timeout" then sleep_until(self, math.min(now() + RETRY_SECONDS, self.deadline)) end
+  end
+  return true
+end
+
+--- See Pool:drop_feed.
+---@param pool table
+---@param name string
+---@return true?
+---@return dqlite.Error?
+function feeds.drop(pool, name)
+  if type(name) ~= "string" then errors.misuse "drop_feed takes the name of a feed" end
+  return pool:transaction(strict.callback(function(conn)
+    feed_tables.drop(conn, generation_of(conn), name)
+    return true
+  end), IDEMPOTENT)
+end
+
+return feeds

@@ -1,0 +1,327 @@
+--- The tables that store the feeds of a database, and the statements that change them
+-- (docs/internals/feeds.md). Unless noted, `conn` is a strict connection in a transaction.
+-- @module dqlite.shared.feed_tables
+
+local core = require "dqlite.core"
+local dict_table = require "dqlite.shared.dict_table"
+local errors = require "dqlite.error"
+local feed_triggers = require "dqlite.shared.feed_triggers"
+local limits = require "dqlite.shared.limits"
+
+local concat, insert, ipairs, math = table.concat, table.insert, ipairs, math
+local each, READ_OPTIONS = feed_triggers.each, feed_triggers.READ_OPTIONS
+local with_reserve = limits.with_reserve
+
+---@class dqlite.shared.feed_tables
+local feed_tables = { LOCK_PREFIX = "dqlite.feed." }
+
+---@class dqlite.feed.State a feed's row, and what else decides its next step
+---@field tables string a JSON array of names
+---@field batch number identifies the current batch
+---@field position integer|false the last entry of the log that it has taken; false to start over
+---@field head integer the last entry of the log
+---@field copied integer how many of its tables have been copied
+---@field has_cursor integer 1 if the copy of the next table has begun
+---@field has_batch integer 1 if the current batch is not empty
+---@field has_expired integer|false 1 if a doubt has expired; false if there are no doubts
+---@field is_current integer 1 if the log has every write since the triggers were created
+
+local FORMAT = 1
+local MAX_LOG_BYTES = 4000000
+local DOUBT_SECONDS, MAX_DOUBTS = 3600, 10000
+local TRIM_BYTES = 250000 -- the most that a batch deletes from the log, and what a full log drops
+local KEYS = "k1, k2, k3, k4, k5, k6, k7, k8"
+
+---@param text string
+---@return string
+local function sql(text)
+  return (dict_table.sql(text):gsub("KEYS", KEYS))
+end
+
+-- The newest entry of the log is never deleted, so `seq` only grows.
+local CREATE = sql(with_reserve [[
+CREATE TABLE IF NOT EXISTS main.dqlite_feeds (name TEXT PRIMARY KEY, tables TEXT NOT NULL,
+  batch REAL, position INTEGER, copied INTEGER, KEYS) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS main.dqlite_feed_batches (id INTEGER PRIMARY KEY, feed TEXT NOT NULL,
+  batch REAL, expires REAL, op TEXT, tbl TEXT, KEYS);
+CREATE TABLE IF NOT EXISTS main.dqlite_feed_log (seq INTEGER PRIMARY KEY, tbl TEXT, KEYS);
+INSERT INTO dqlite_feed_log (seq) SELECT 0 WHERE NOT EXISTS (SELECT 1 FROM dqlite_feed_log);
+DROP TABLE IF EXISTS main.dqlite_feed_meta]])
+local LIMIT_LOG = ([[CREATE TRIGGER main."dqlite_feed 1" AFTER INSERT ON dqlite_feed_log
+WHEN new.seq - %d > (SELECT seq FROM dqlite_feed_log ORDER BY seq) BEGIN
+  UPDATE dqlite_feeds SET position = NULL WHERE position < OLDEST;
+  DELETE FROM dqlite_feed_log WHERE seq < OLDEST;
+END]]):format(MAX_LOG_BYTES):gsub("OLDEST", "new.seq - " .. MAX_LOG_BYTES - TRIM_BYTES)
+local CREATE_META = [[CREATE TABLE main.dqlite_feed_meta (format INTEGER NOT NULL,
+  schema_version INTEGER, generation INTEGER)]]
+local FILL_META = "INSERT INTO dqlite_feed_meta SELECT ?, *, ? FROM temp.pragma_schema_version"
+local DROP = "DROP TABLE dqlite_feeds; DROP TABLE dqlite_feed_batches; DROP TABLE dqlite_feed_log"
+local COUNT_TABLES = [[SELECT count(*) FROM main.sqlite_schema WHERE type = 'table'
+  AND name IN ('dqlite_feeds', 'dqlite_feed_batches', 'dqlite_feed_log', 'dqlite_feed_meta')
+  AND name GLOB ?]]
+local FOLLOWED = "SELECT DISTINCT value FROM dqlite_feeds, temp.json_each(tables) ORDER BY 1"
+
+-- A restore or a VACUUM creates triggers after tables, so dqlite_feed_meta is then no longer last.
+local IS_CURRENT = ([[EXISTS (SELECT 1 FROM dqlite_feed_meta WHERE format = %d
+  AND schema_version = (SELECT * FROM temp.pragma_schema_version)
+  AND (?1 IS NULL OR generation = ?1)
+  AND (SELECT name FROM main.sqlite_schema ORDER BY rowid DESC) = 'dqlite_feed_meta')]])
+  :format(FORMAT)
+local STATE = sql([[SELECT tables, batch, position, copied, k1 NOTNULL AS has_cursor,
+  (SELECT max(seq) FROM dqlite_feed_log) AS head,
+  EXISTS (SELECT 1 FROM dqlite_feed_batches WHERE batch = f.batch) AS has_batch,
+  (SELECT min(expires) <= NOW FROM dqlite_feed_batches WHERE feed = name) AS has_expired,
+  ]] .. IS_CURRENT .. " AS is_current FROM dqlite_feeds AS f WHERE name = ?2")
+local NEWER = "the feeds of this database have format %d, which needs a newer lua-dqlite"
+
+-- ---- the schema ----
+
+--- Raises if a newer release has stored the feeds. Returns true if their log can be relied on.
+---@param conn table
+---@param generation integer? that of the cluster, if the leader tells it
+---@return boolean
+function feed_tables.check(conn, generation)
+  if conn:fetchval(COUNT_TABLES, "*meta") == 0 then return false end
+  local format = conn:fetchval "SELECT ifnull(max(format), 0) FROM dqlite_feed_meta"
+  if format > FORMAT then
+    errors.raise(errors.new { kind = "unsupported", message = NEWER:format(format) })
+  end
+  return conn:fetchval("SELECT " .. IS_CURRENT, { generation, n = 1 }) == 1
+end
+
+-- Runs statements on the list of feeds, and then gives that list its triggers.
+---@param conn table
+---@param generation integer?
+---@param list table[] for `atomic`
+local function rebuild(conn, generation, list)
+  local is_current, texts = feed_tables.check(conn, generation), { LIMIT_LOG }
+  feed_triggers.drop_all(conn)
+  conn:script(CREATE)
+  if not is_current then conn:execute "UPDATE dqlite_feeds SET position = NULL" end
+  conn:atomic(list)
+  local names = conn:fetchcol(FOLLOWED, {}, READ_OPTIONS)
+  if not names[1] then return conn:script(DROP) end
+  for _, name in ipairs(names) do
+    local info = feed_triggers.describe(conn, name)
+    if info then feed_triggers.append(info, texts) end
+  end
+  conn:script(concat(texts, ";\n") .. ";\n" .. CREATE_META)
+  conn:execute(FILL_META, { FORMAT, generation, n = 2 })
+end
+
+local START_OVER = sql [[INSERT INTO dqlite_feeds (name, tables, position, copied)
+  VALUES (?1, ?2, (SELECT max(seq) FROM dqlite_feed_log), 0) ON CONFLICT DO UPDATE
+  SET (tables, position, copied, k1) = (?2, excluded.position, 0, NULL)]]
+
+--- Creates a feed, or makes it start over.
+---@param conn table
+---@param generation integer?
+---@param name string
+---@param tables string a JSON array of names
+function feed_tables.start(conn, generation, name, tables)
+  rebuild(conn, generation, { { START_OVER, name, tables } })
+end
+
+---@param conn table
+---@param generation integer?
+---@param name string
+function feed_tables.drop(conn, generation, name)
+  if conn:fetchval(COUNT_TABLES, "*") == 0 then return end
+  rebuild(conn, generation, { { "DELETE FROM dqlite_feeds WHERE name = ?", name },
+    { "DELETE FROM dqlite_feed_batches WHERE feed = ?", name } })
+end
+
+-- ---- reading ----
+
+---@param conn table
+---@param generation integer?
+---@param name string
+---@return dqlite.feed.State?
+function feed_tables.read_state(conn, generation, name)
+  return conn:fetchone(STATE, { generation, name, n = 2 }, READ_OPTIONS)
+end
+
+local SUMMARY = sql [[SELECT name, (SELECT max(seq) FROM dqlite_feed_log) - position AS lag_bytes,
+  EXISTS (SELECT 1 FROM dqlite_dict WHERE dict = 'dqlite.locks' AND key = ? || name AND LIVE)
+  AS has_consumer FROM dqlite_feeds]]
+
+--- Lists the feeds, or returns nil if there are none. One that must start over has no `lag_bytes`.
+---@param conn table any connection that is not strict
+---@return { name: string, lag_bytes: integer?, has_consumer: boolean }[]?
+function feed_tables.list(conn)
+  local has_feeds = conn:fetchval(COUNT_TABLES, "dqlite_feeds") == 1
+  local rows = has_feeds and conn:fetch(SUMMARY, feed_tables.LOCK_PREFIX) or nil
+  for _, row in ipairs(rows or {}) do row.has_consumer = row.has_consumer == 1 end
+  return rows
+end
+
+--- Returns the end of a sentence about a feed that is far behind; nil if it is not.
+---@param bytes integer?
+---@return string?
+function feed_tables.describe_lag(bytes)
+  if not bytes then return "has to send all rows again" end
+  if bytes <= MAX_LOG_BYTES / 2 then return nil end
+  return ("is %s behind; at %s, it has to send all rows again"):format(core.format_size(bytes),
+    core.format_size(MAX_LOG_BYTES))
+end
+
+local ENTRIES = [[SELECT id, op, tbl FROM dqlite_feed_batches WHERE batch = ? AND id > ?
+  ORDER BY id LIMIT ?]]
+local ROWS = [[SELECT b.id AS dqlite_id, t.%s NOTNULL AS dqlite_found, %s, t.*
+  FROM dqlite_feed_batches AS b LEFT JOIN main.%s AS t ON %s
+  WHERE b.batch = ? AND b.id > ? AND b.id <= ? AND b.tbl = ? AND %s]]
+
+-- Adds the changes of one table to `found`, by the ids of their entries.
+---@param conn table
+---@param info dqlite.feed.Table
+---@param params any[]
+---@param found table<integer, dqlite.Change>
+local function read_rows(conn, info, params, found)
+  local text = ROWS:format(info.key[1].sql, each(info.key, "b.k$i AS dqlite_k$i"), info.sql,
+    each(info.key, "t.$sql IS b.k$i$collate AND t.$sql IS b.k$i COLLATE BINARY", " AND "),
+    each(info.key, "b.k$i NOTNULL", " AND "))
+  for _, row in ipairs(conn:fetch(text, params)) do
+    local change = { op = "delete", table = info.name, key = {} }
+    for i, column in ipairs(info.key) do
+      change.key[column.name], row["dqlite_k" .. i] = row["dqlite_k" .. i], nil
+    end
+    if row.dqlite_found == 1 then change.op, change.row = "set", row end
+    found[row.dqlite_id] = change
+    row.dqlite_id, row.dqlite_found = nil, nil
+  end
+end
+
+--- Reads a part of a consumer's batch, with the rows as they are now.
+---@param conn table
+---@param consumer dqlite.feed.Consumer
+---@return dqlite.Change[]
+---@return integer? last the id of its last entry, if more follow
+function feed_tables.read_changes(conn, consumer)
+  local batch, after, limit = consumer.batch, consumer.after, consumer.max_rows
+  local entries = conn:fetch(ENTRIES, { batch, after, limit + 1 }, READ_OPTIONS)
+  local last = entries[limit + 1] and entries[limit].id
+  entries[limit + 1] = nil
+  local changes, found, has_keys = {}, {}, {}
+  for _, entry in ipairs(entries) do
+    if entry.op then found[entry.id] = { op = entry.op, table = entry.tbl } end
+    has_keys[entry.tbl] = has_keys[entry.tbl] or not entry.op
+  end
+  for _, info in ipairs(consumer.tables) do
+    if has_keys[info.name] then
+      read_rows(conn, info, { batch, after, entries[#entries].id, info.name }, found)
+    end
+  end
+  for _, entry in ipairs(entries) do changes[#changes + 1] = found[entry.id] end
+  return changes, last
+end
+
+-- ---- batches ----
+
+local INTO_BATCH = sql "INSERT INTO dqlite_feed_batches (feed, batch, op, tbl, KEYS) "
+local PREVIOUS = " batch = (SELECT batch FROM dqlite_feeds WHERE name = ?1)"
+local INHERIT = INTO_BATCH .. sql "SELECT feed, ?2, op, tbl, KEYS FROM dqlite_feed_batches WHERE"
+  .. PREVIOUS .. " ORDER BY id"
+local FORGET = "DELETE FROM dqlite_feed_batches WHERE (expires = 0 OR op = 'ready') AND" .. PREVIOUS
+local DOUBT = sql "UPDATE dqlite_feed_batches SET expires = NOW + ?2 WHERE" .. PREVIOUS
+local COUNT_DOUBTS = "SELECT count(expires) FROM dqlite_feed_batches WHERE feed = ?"
+local DELETE_DOUBTS = "DELETE FROM dqlite_feed_batches WHERE feed = ? AND expires NOTNULL"
+local DOUBT_ALL =
+  sql "INSERT INTO dqlite_feed_batches (feed, expires, op) VALUES (?, NOW + ?, 'reset')"
+local SET_BATCH = with_reserve "UPDATE dqlite_feeds SET batch = ?2 WHERE name = ?1"
+
+--- Replaces a feed's batch. Unless its consumer has released it, that may still deliver it, so its
+--- entries become doubts.
+---@param conn table
+---@param name string
+---@param batch number the new one
+---@param inherits boolean it gets the entries of the old one
+---@return boolean has_new_doubts
+function feed_tables.take_over(conn, name, batch, inherits)
+  if inherits then conn:execute(INHERIT, { name, batch }) end
+  conn:execute(FORGET, name)
+  local has_new_doubts = conn:execute(DOUBT, { name, DOUBT_SECONDS }).rows_affected > 0
+  if has_new_doubts and conn:fetchval(COUNT_DOUBTS, name) > MAX_DOUBTS then
+    conn:atomic { { DELETE_DOUBTS, name }, { DOUBT_ALL, name, DOUBT_SECONDS } }
+  end
+  conn:execute(SET_BATCH, { name, batch })
+  return has_new_doubts
+end
+
+local ADVANCE = with_reserve [[UPDATE dqlite_feeds SET batch = ?1, position = ifnull((SELECT
+  max(seq) FROM (SELECT seq FROM dqlite_feed_log WHERE seq > ?3 ORDER BY seq LIMIT ?4)), ?3)
+  WHERE batch = ?2 AND position = ?3]]
+local TAKE = INTO_BATCH .. sql [[SELECT ?1, ?2, NULL, tbl, KEYS FROM dqlite_feed_log
+  WHERE seq > ?3 AND seq <= (SELECT position FROM dqlite_feeds WHERE name = ?1)
+  AND tbl IN (SELECT value FROM temp.json_each(?4) WHERE key < ?5) ORDER BY seq]]
+local TRIM = ([[DELETE FROM dqlite_feed_log WHERE seq < min((SELECT min(position)
+  FROM dqlite_feeds), (SELECT min(seq) FROM dqlite_feed_log) + %d)]]):format(TRIM_BYTES)
+
+--- Returns a list for `atomic` that confirms a consumer's batch, and fills the next from the log.
+--- It fails if the feed is no longer as in `state`.
+---@param consumer dqlite.feed.Consumer
+---@param state dqlite.feed.State
+---@param count integer the most entries to take
+---@return table[]
+function feed_tables.advance(consumer, state, count)
+  local name, batch = consumer.name, consumer.next_batch
+  return { { ADVANCE, batch, state.batch, state.position, count, required = true },
+    { "DELETE FROM dqlite_feed_batches WHERE batch = ?", state.batch },
+    { TAKE, name, batch, state.position, state.tables, state.copied + state.has_cursor }, { TRIM } }
+end
+
+local MARK = [[INSERT INTO dqlite_feed_batches (feed, batch, op, tbl)
+  SELECT name, batch, ?2, ?3 FROM dqlite_feeds WHERE name = ?1 AND k1 IS NULL]]
+local TAKE_PAGE = "INSERT INTO dqlite_feed_batches (feed, batch, tbl, %s) SELECT ?1, ?2, ?3, %s ?4"
+local MOVE_CURSOR = "UPDATE dqlite_feeds SET (%s) = (SELECT %s 1 OFFSET ?2) WHERE name = ?1"
+local END_COPY = "UPDATE dqlite_feeds SET copied = copied + 1 WHERE name = ? AND k1 IS NULL"
+
+--- Adds the next keys of a table to such a list, with "reset" and "ready" where they are due.
+---@param list table[]
+---@param consumer dqlite.feed.Consumer
+---@param state dqlite.feed.State
+function feed_tables.add_page(list, consumer, state)
+  local name, info = consumer.name, consumer.tables[state.copied + 1]
+  local count = math.max(consumer.max_rows - 2, 1)
+  local key, columns = each(info.key, "$sql"), each(info.key, "k$i")
+  local cursor = each(info.key, "(SELECT +k$i FROM dqlite_feeds WHERE name = ?1)$collate")
+  local page = ("%s FROM main.%s WHERE %s ORDER BY %s LIMIT"):format(key, info.sql,
+    state.has_cursor == 1 and ("(%s) > (%s)"):format(key, cursor) or "1",
+    each(info.key, "$sql$collate"))
+  insert(list, { MARK, name, "reset", info.name })
+  insert(list, { TAKE_PAGE:format(columns, page), name, consumer.next_batch, info.name, count })
+  insert(list, { MOVE_CURSOR:format(columns, page), name, count - 1 })
+  insert(list, { MARK, name, "ready", info.name })
+  insert(list, { END_COPY, name })
+end
+
+local REPEAT_KEYS = INTO_BATCH .. sql [[SELECT DISTINCT feed, ?2, op, tbl, KEYS
+  FROM dqlite_feed_batches WHERE feed = ?1 AND expires NOTNULL AND op IS NULL]]
+local REPEAT_COPY = [[UPDATE dqlite_feeds SET copied = 0 WHERE name = ?1 AND EXISTS
+  (SELECT 1 FROM dqlite_feed_batches WHERE feed = ?1 AND expires NOTNULL AND op = 'reset')]]
+local DELETE_EXPIRED = sql "DELETE FROM dqlite_feed_batches WHERE feed = ? AND expires <= NOW"
+
+--- Adds what a replaced consumer may have overwritten to such a list.
+---@param list table[]
+---@param consumer dqlite.feed.Consumer
+function feed_tables.add_doubts(list, consumer)
+  insert(list, { REPEAT_KEYS, consumer.name, consumer.next_batch })
+  insert(list, { REPEAT_COPY, consumer.name })
+  insert(list, { DELETE_EXPIRED, consumer.name })
+end
+
+local INVALIDATE = with_reserve [[UPDATE dqlite_feeds SET position = NULL WHERE name = ?1
+  AND (position < ?4 OR ?5 AND batch IS NOT ?3
+    AND NOT EXISTS (SELECT 1 FROM dqlite_feed_batches WHERE batch = ?2))]]
+local RELEASE = "UPDATE dqlite_feed_batches SET expires = 0 WHERE batch IN (?, ?)"
+
+--- Returns a list for `atomic` which records that a consumer delivers its batch no more. The feed
+--- starts over if the database has forgotten something that this consumer has delivered.
+---@param consumer dqlite.feed.Consumer
+---@return table[]
+function feed_tables.release(consumer)
+  local batch, next_batch = consumer.batch, consumer.next_batch
+  return { { INVALIDATE, consumer.name, batch, next_batch, consumer.position, consumer.has_called },
+    { RELEASE, batch, next_batch } }
+end
+
+return feed_tables

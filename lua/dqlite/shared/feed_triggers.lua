@@ -1,0 +1,239 @@
+--- Writes the triggers that log the keys of a table's changed rows (docs/internals/feeds.md).
+-- @module dqlite.shared.feed_triggers
+
+local core = require "dqlite.core"
+local options = require "dqlite.config.options"
+local statement_info = require "dqlite.client.statement_info"
+
+local concat, insert, ipairs = table.concat, table.insert, ipairs
+
+---@class dqlite.shared.feed_triggers
+local triggers = {
+  MAX_KEY_COLUMNS = 8,
+  READ_OPTIONS = options.new { null = false, max_rows = 2 ^ 30,
+    max_result_bytes = options.DEFAULTS.max_result_bytes },
+}
+
+---@class dqlite.feed.Column a column, or a term of an index
+---@field id string|false the name in lower case; false for an expression
+---@field sql string
+---@field collate string a COLLATE clause, or ""
+---@field name? string
+---@field pk? integer its position in the primary key, or 0
+---@field is_generated? integer
+---@field is_nullable? integer
+---@field has_fallback? integer REPLACE stores the default instead of NULL
+
+---@class dqlite.feed.Table
+---@field name string
+---@field sql string the name in double quotes
+---@field literal string the name in single quotes
+---@field has_rowid boolean
+---@field columns dqlite.feed.Column[]
+---@field key dqlite.feed.Column[]
+---@field has_null string? the condition for a NULL in the key, if there can be one
+---@field indexes table[] the unique indexes in which a row can displace one with another key
+
+local READ_OPTIONS = triggers.READ_OPTIONS
+local ENTRY_BYTES, INTEGER_BYTES = 24, 8 -- the former without the table's name and the key
+local IS_DIRECTION = { asc = true, desc = true }
+
+-- The prefix "temp." keeps a table of the same name from hiding a function.
+local TABLE = [[SELECT name, printf('"%w"', name) AS sql, quote(name) AS literal, wr
+  FROM temp.pragma_table_list(?)
+  WHERE schema = 'main' AND type = 'table' AND name NOT GLOB 'dqlite_feed*']]
+local COLUMNS = [[SELECT lower(name) AS id, name, printf('"%w"', name) AS sql, '' AS "collate", pk,
+  hidden > 0 AS is_generated, NOT "notnull" AS is_nullable,
+  "notnull" AND dflt_value NOTNULL AS has_fallback FROM temp.pragma_table_xinfo(?, 'main')]]
+local INDEXES = [[SELECT i.name, i.origin, s.sql,
+  printf('(SELECT sql FROM sqlite_master WHERE rowid = %d) = %Q', s.rowid, s.sql) AS still_exists
+  FROM temp.pragma_index_list(?, 'main') AS i LEFT JOIN main.sqlite_schema AS s ON s.name = i.name
+    AND s.type = 'index' WHERE i."unique"]]
+local TERMS = [[SELECT lower(name) AS id, printf('"%w"', name) AS sql,
+  printf(' COLLATE "%w"', upper(coll)) AS "collate" FROM temp.pragma_index_xinfo(?, 'main')
+  WHERE key]]
+local DROPS = [[SELECT printf('DROP TRIGGER main."%w"', name) FROM main.sqlite_schema
+  WHERE type = 'trigger' AND ]] .. statement_info.IS_FEED_TRIGGER
+
+--- Fills in a template for each item of a list. $i is the item's position, and any other $name a
+--- field of the item or of `shared`.
+---@param list table[]
+---@param template string
+---@param separator? string
+---@param shared? table<string, string>
+---@return string
+function triggers.each(list, template, separator, shared)
+  local parts = {}
+  for i, item in ipairs(list) do
+    parts[i] = template:gsub("%$(%a+)", function(name)
+      return item[name] or shared and shared[name] or i
+    end)
+  end
+  return concat(parts, separator or ", ")
+end
+
+local each = triggers.each
+
+-- A primary key with an index of its own has collations, may be NULL, and is not the rowid.
+---@param info dqlite.feed.Table
+---@param index table
+local function add_key_index(info, index)
+  local is_binary, is_nullable, is_taken = true, false, {}
+  for i, column in ipairs(info.key) do
+    column.collate = index.terms[i].collate
+    is_binary = is_binary and column.collate == ' COLLATE "BINARY"'
+    is_nullable = is_nullable or column.is_nullable == 1
+  end
+  if is_nullable then info.has_null = each(info.key, "new.$sql IS NULL", " OR ") end
+  if not is_binary then insert(info.indexes, index) end
+  if not info.has_rowid then return end
+  for _, column in ipairs(info.columns) do is_taken[column.id] = true end
+  for _, alias in ipairs { "_rowid_", "rowid", "oid" } do
+    if not is_taken[alias] then
+      local rowid = { id = alias, sql = alias, collate = "" }
+      insert(info.columns, rowid)
+      return insert(info.indexes, { terms = { rowid } })
+    end
+  end
+end
+
+--- Returns nil unless there is such an ordinary table with a suitable primary key.
+---@param conn table a strict connection
+---@param name string
+---@return dqlite.feed.Table?
+function triggers.describe(conn, name)
+  local row = conn:fetchone(TABLE, { name }, READ_OPTIONS)
+  if not row then return nil end
+  local info = { name = row.name, sql = row.sql, literal = row.literal, has_rowid = row.wr == 0,
+    columns = conn:fetch(COLUMNS, { name }, READ_OPTIONS), key = {}, indexes = {} }
+  for _, column in ipairs(info.columns) do
+    if column.pk > 0 then info.key[column.pk] = column end
+  end
+  if not info.key[1] or info.key[triggers.MAX_KEY_COLUMNS + 1] then return nil end
+  for _, index in ipairs(conn:fetch(INDEXES, { name }, READ_OPTIONS)) do
+    index.terms = conn:fetch(TERMS, { index.name }, READ_OPTIONS)
+    if index.origin == "pk" then add_key_index(info, index) else insert(info.indexes, index) end
+  end
+  return info
+end
+
+-- Takes from CREATE INDEX what no PRAGMA tells: the text of its expressions, which it stores in the
+-- terms, and its WHERE clause. Returns that clause, and the set of the names in the index.
+---@param index table
+---@return string
+---@return table<string, true>
+local function parse_index(index)
+  local text, names, depth, i, from, to = index.sql or "", {}, 0, 1, nil, nil
+  for kind, value, first, last in core.tokens(text) do
+    names[value:lower()] = true
+    if kind == ")" then depth = depth - 1 end
+    local term = index.terms[i]
+    if term and from and (depth == 0 or depth == 1 and kind == ",") then
+      if not term.id then term.sql = "(" .. text:sub(from, to) .. ")" end
+      i, from = i + 1, nil
+    elseif not term or depth > 0 and not (kind == "word" and IS_DIRECTION[value]) then
+      from, to = from or first, last
+    end
+    if kind == "(" then depth = depth + 1 end
+  end
+  for _, term in ipairs(index.terms) do names[term.id or ""] = true end
+  return from and "(" .. text:sub(from + #"WHERE", to) .. ")" or "1", names
+end
+
+-- Returns the columns on which an index may depend. A BEFORE UPDATE trigger computes a generated
+-- column only from those that the trigger names.
+---@param info dqlite.feed.Table
+---@param names table<string, true>
+---@return dqlite.feed.Column[]
+local function columns_of(info, names)
+  local used = {}
+  for _, column in ipairs(info.columns) do
+    if names[column.id] and column.is_generated == 1 then return info.columns end
+    if names[column.id] or column.pk == 1 then insert(used, column) end
+  end
+  return used
+end
+
+-- Returns a statement that logs a key. Its `seq` counts bytes. ORDER BY is faster than max().
+---@param info dqlite.feed.Table
+---@param template string for the value of a column of the key
+---@param shared? table<string, string>
+---@return string
+local function log_key(info, template, shared)
+  local bytes = info.key[1].collate == "" and INTEGER_BYTES
+    or each(info.key, "length(CAST(" .. template .. " AS BLOB))", " + ", shared)
+  return ("INSERT INTO dqlite_feed_log (seq, tbl, %s) VALUES ((SELECT seq FROM dqlite_feed_log"
+    .. " ORDER BY seq DESC) + %d + %s, %s, %s);"):format(each(info.key, "k$i"),
+    ENTRY_BYTES + #info.name, bytes, info.literal, each(info.key, template, ", ", shared))
+end
+
+---@param info dqlite.feed.Table
+---@param prefix string
+---@return string condition true if that key is not exactly the one of the old row
+local function differs_from_old(info, prefix)
+  return ("(%s) IS NOT (SELECT %s)"):format(each(info.key, prefix .. "$sql COLLATE BINARY"),
+    each(info.key, "old.$sql"))
+end
+
+-- REPLACE fires no trigger for the rows that it deletes, so these log the row that is in the way.
+-- SQLite refuses to drop a column that a trigger needs. The outer query, named `new`, supplies the
+-- columns that no longer exist.
+---@param info dqlite.feed.Table
+---@param index table
+---@param add fun(event: string, condition: string?, body: string)
+local function add_displaced(info, index, add)
+  local where, names = parse_index(index)
+  local used, fallbacks = columns_of(info, names), {}
+  local outer = ("FROM (SELECT %s) AS new"):format(each(used, "NULL AS $sql"))
+  -- JSON functions raise errors, which the index avoids for rows that its WHERE clause excludes.
+  local may_raise = (index.sql or ""):lower():find "json" or (index.sql or ""):find "%->"
+  local row = ("FROM (SELECT %s) AS %s WHERE %s"):format(each(used, "new.$sql AS $sql"), info.sql,
+    may_raise and where or "1")
+  local equals = each(index.terms, "$sql = (SELECT $sql $row)$collate", " AND ", { row = row })
+  for _, column in ipairs(used) do
+    if column.has_fallback == 1 then insert(fallbacks, column) end
+  end
+  for _, event in ipairs { "BEFORE INSERT", "BEFORE UPDATE" } do
+    local match = ("FROM %s WHERE %s AND %s AND %s"):format(info.sql, where, equals,
+      event == "BEFORE UPDATE" and differs_from_old(info, "") or "1")
+    add(event, ("(SELECT CASE WHEN %s THEN EXISTS (SELECT 1 %s) END %s)")
+      :format(index.sql and index.still_exists or "1", match, outer),
+      log_key(info, "(SELECT (SELECT $sql $match) $outer)", { match = match, outer = outer }))
+    if fallbacks[1] then -- the trigger cannot see the value that is stored
+      add(event, ("(SELECT %s %s)"):format(each(fallbacks, "(SELECT new.$sql) IS NULL", " OR "),
+        outer), "UPDATE dqlite_feeds SET position = NULL;")
+    end
+  end
+end
+
+--- Appends the CREATE TRIGGER statements for a table to a list.
+---@param info dqlite.feed.Table
+---@param texts string[]
+function triggers.append(info, texts)
+  local function add(event, condition, body)
+    insert(texts, ('CREATE TRIGGER main."dqlite_feed %d" %s ON %s%s BEGIN %s END'):format(
+      #texts + 1, event, info.sql, condition and " WHEN " .. condition or "", body))
+  end
+  for _, index in ipairs(info.indexes) do add_displaced(info, index, add) end
+  local log_new = log_key(info, "new.$sql")
+  if info.has_null then
+    log_new = ("SELECT RAISE(ABORT, 'a feed follows ''%s'', so its primary key cannot be NULL')"
+      .. " WHERE %s; %s"):format(info.literal:sub(2, -2), info.has_null, log_new)
+  end
+  add("BEFORE UPDATE", differs_from_old(info, "new."), log_key(info, "old.$sql"))
+  add("AFTER INSERT", nil, log_new)
+  add("AFTER UPDATE", nil, log_new)
+  add("AFTER DELETE", nil, log_key(info, "old.$sql"))
+end
+
+--- Drops the triggers of all feeds. That changes the schema, so the feeds start over.
+---@param conn table a connection in a transaction, strict or not
+---@return any done
+---@return dqlite.Error?
+function triggers.drop_all(conn)
+  local texts, err = conn:fetchcol(DROPS, {}, READ_OPTIONS)
+  if not (texts and texts[1]) then return texts, err end
+  return conn:script(concat(texts, ";"))
+end
+
+return triggers
