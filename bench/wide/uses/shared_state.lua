@@ -1,4 +1,4 @@
--- Dictionaries, locks and watches, compared with Redis.
+-- Dictionaries, locks, watches and feeds, compared with Redis.
 local connect_to_redis = require "bench.wide.redis"
 local data = require "bench.wide.data"
 local dqlite = require "dqlite"
@@ -81,6 +81,28 @@ local function watch(_, count, server)
   end
 end
 
+local followed = use.lazy(function()
+  local pool = assert(dqlite.create_pool(servers.node().address, { database = "followed" }))
+  assert(pool:execute "CREATE TABLE items (id INTEGER PRIMARY KEY, name TEXT)")
+  return pool
+end)
+
+---@return integer count of the changes
+local function catch_up()
+  local count = 0
+  assert(followed():feed("copy", { "items" }, function(changes) count = count + #changes end,
+    { timeout = 0.001 }))
+  return count
+end
+
+---@type bench.wide.Side
+local function feed(_, count)
+  local sets = {}
+  for i = 1, count do sets[i] = { i, "item " .. i } end
+  assert(followed():executemany("REPLACE INTO items VALUES (?, ?)", sets))
+  assert(catch_up() == count)
+end
+
 ---@type bench.wide.Use[]
 return {
   set("40 bytes", 40, 1000),
@@ -108,4 +130,6 @@ return {
       return call("SET", "watched", i) and call("PUBLISH", "changes", i) and receive()
         and call("GET", "watched")
     end) } },
+  { title = "pool:feed, executemany and its changes", per = "row", count = 5000, is_extra = true,
+    before = catch_up, ours = feed, peers = {} },
 }
