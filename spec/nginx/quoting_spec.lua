@@ -117,3 +117,27 @@ describe("in nginx, a backslash before a quote", function()
     ]]):format(server.dir)))
   end)
 end)
+
+describe("in nginx, an unknown name in double quotes", function()
+  after_each(nginx_cluster.stop_all)
+
+  it("is a string only for other drivers' interfaces, even on a kept connection", function()
+    local server = nginx_cluster.start_inside(cluster.start { nodes = 1 }, { workers = 1 })
+    assert.equal("sql text text sql text text", nginx_cluster.inside(server) [[
+      local SQL, seen = 'SELECT "text" AS a', {}
+      for _ = 1, 2 do
+        local conn = dqlite.connect(where, { database = "default" })
+        seen[#seen + 1] = select(2, conn:fetch(SQL)).kind
+        conn:set_keepalive()
+        local luasql = require "dqlite.luasql".dqlite(where):connect "default"
+        seen[#seen + 1] = luasql:execute(SQL):fetch()
+        luasql:close()
+        local db = require "resty.dqlite":new()
+        local host, port = where[1]:match "^(.*):(%d+)$"
+        assert(db:connect { host = host, port = tonumber(port) })
+        seen[#seen + 1] = db:query(SQL)[1].a
+        db:set_keepalive()
+      end
+      return table.concat(seen, " ")]])
+  end)
+end)

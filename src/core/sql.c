@@ -21,7 +21,6 @@ struct scan {
   uint8_t trigger; /* enum trigger */
   bool virtual_table;
   bool creates_table;
-  bool fills_table; /* past the AS of CREATE TABLE ... AS SELECT */
   bool in_body; /* past the name of the object that is defined */
   /* The next token could be a table name in a FROM or JOIN clause. */
   bool at_table;
@@ -165,7 +164,7 @@ static void track_counters(struct scan *scan)
   struct dqc_sql *sql = scan->sql;
   struct dqc_token name = scan->before[1];
   uint8_t kind = scan->token.kind;
-  if (sql->kind == DQC_SQL_DEFINE && !scan->fills_table) return;
+  if (sql->kind == DQC_SQL_DEFINE && !sql->fills_table) return;
   if (kind != DQC_TOKEN_CLOSE && kind != DQC_TOKEN_STAR && !is(scan, "ALL") &&
       !is(scan, "DISTINCT"))
     return;
@@ -179,7 +178,7 @@ static void track_definition(struct scan *scan)
 {
   if (scan->sql->kind != DQC_SQL_DEFINE || scan->in_body) return;
   scan->sql->temporary_object = scan->sql->temporary;
-  scan->fills_table = scan->creates_table && is(scan, "AS");
+  scan->sql->fills_table = scan->creates_table && is(scan, "AS");
   scan->in_body = scan->depth > 0 || is(scan, "AS") || is(scan, "WHEN") ||
                   is(scan, "BEGIN");
 }

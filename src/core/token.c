@@ -233,3 +233,25 @@ bool dqc_token_names(struct dqc_token token, const char *name)
   }
   return *name == 0;
 }
+
+size_t dqc_token_mark(struct dqc_token token, const uint8_t *end)
+{
+  constexpr size_t len = sizeof DQC_QUOTE_MARK - 1;
+  if (token.kind != DQC_TOKEN_QUOTED || *token.bytes.ptr != '`') return 0;
+  const uint8_t *next = token.bytes.ptr + token.bytes.len;
+  if ((size_t)(end - next) < len) return 0;
+  return memcmp(next, DQC_QUOTE_MARK, len) == 0 ? len : 0;
+}
+
+void dqc_token_requote(struct dqc_token token, char quote,
+                       void (*put)(void *, char), void *out)
+{
+  const char *text = (const char *)token.bytes.ptr;
+  put(out, quote);
+  for (size_t i = 1; i < token.bytes.len - 1; i++) {
+    if (text[i] == text[0]) i++; /* a doubled quote */
+    if (text[i] == quote) put(out, quote);
+    put(out, text[i]);
+  }
+  put(out, quote);
+}

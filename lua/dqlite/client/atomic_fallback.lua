@@ -109,6 +109,7 @@ function Run:one_by_one()
   for i, info in ipairs(self.plan.infos) do
     local result, err = preflight.check(self.conn, info, self:params(i))
     if result then result, err = own_rowid.check(self.conn, request, info) end
+    if result then result, err = preflight.check_names(self.conn, info) end
     if result then result, err = self:request(request.run, i) end
     if not self:record(i, result, err) then return end
   end

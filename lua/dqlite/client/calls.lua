@@ -119,7 +119,9 @@ function calls.may_refuse_names(conn, name, info)
     and not conn.settings.allows_equal_names
 end
 
-local function run_wrapped(conn, _, ...)
+local function run_wrapped(conn, _, info, ...)
+  local ready, err = preflight.check_names(conn, info)
+  if not ready then return nil, err end
   return request.run(conn, ...)
 end
 
@@ -144,7 +146,7 @@ function calls.run(conn, name, info, ...)
   local wrap, err = calls.must_wrap(conn, info)
   if wrap == nil then return nil, err end
   local may_undo = info.returning and calls.may_refuse_names(conn, name, info)
-  if not (wrap or may_undo) then
+  if not (wrap or may_undo or info.needs_name_check and not conn.settings.allows_strings) then
     local answer, failed = (info.commits and commit_hooks or request).run(conn, name, ...)
     if info.begins then write_lock.track(conn) end
     -- The server does not report whether a RELEASE has ended the transaction.
@@ -156,7 +158,7 @@ function calls.run(conn, name, info, ...)
   end
   local mode = { begin = "BEGIN IMMEDIATE", inside = may_undo and "savepoint" or "join",
     keeps_partial = info.fails }
-  return savepoints.run(conn, mode, run_wrapped, name, ...)
+  return savepoints.run(conn, mode, run_wrapped, info, name, ...)
 end
 
 --- Lets the application begin anew if a failure has ended the transaction of its BEGIN statement.

@@ -28,7 +28,6 @@ local levels = {}
 ---@field owner thread? the coroutine that has called that method
 ---@field read_only boolean
 ---@field inspect? function|false see set_inspector
----@field is_exempt? function
 ---@field counts_failures boolean false with `on_error = "commit"`
 ---@field ends_on_failure boolean any failed statement rolls back the whole transaction
 ---@field failed? dqlite.Error the first error at this level that still counts
@@ -205,22 +204,13 @@ end
 
 -- ---- migrations ----
 
---- Has a function approve each later statement of this level and of those inside it.
+--- Has a function approve each later statement of this level and of those inside it, except for
+--- the simple writes of a script.
 ---@param inspect function|false called with the connection and the statement's info, within the
 ---call; returns true, or nil and the statement's error
----@param is_exempt? function called with the text of a script's simple write; returns true if
----`inspect` would approve it
-function Level:set_inspector(inspect, is_exempt)
-  self.inspect, self.is_exempt = inspect, is_exempt
+function Level:set_inspector(inspect)
+  self.inspect = inspect
   if self.conn.level == self then self.conn:set_level(self) end
-end
-
---- True if a script's simple write has to go through the inspector.
----@param text string
----@return boolean
-function Level:must_inspect(text)
-  if not self.inspect then return false end
-  return not (self.is_exempt and self.is_exempt(text))
 end
 
 return levels

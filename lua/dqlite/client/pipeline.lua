@@ -34,6 +34,7 @@ local params_of = entries.params_of
 local TRAITS = {
   "writes", "fails", "needs_guard", "returning", "rollback", "temporary",
   "disables_foreign_keys", "suspected", "is_read", "limits_pages", "reads_rowid",
+  "needs_name_check",
 }
 
 -- Adds a statement that is new to the batch. Records `i` as the first entry with each of its TRAITS
@@ -123,18 +124,19 @@ local function call_name(self, info)
   return info.yields_rows and self.fetch_call or "execute"
 end
 
--- Queues a statement. A write that may have to be undone runs at once, with nothing in flight.
+-- Queues a statement. A write that may need a transaction runs at once, with nothing in flight.
 function Run:enqueue(i, info)
   local conn = self.conn
   local inspect = conn.level and conn.level.inspect
   local runs_alone = info.returning and calls.may_refuse_names(conn, self.fetch_call, info)
+    or info.needs_name_check
   if inspect or runs_alone or info.reads_rowid and self.checks_rowid then
     request.end_pipeline(conn)
     local err = inspect and select(2, inspect(conn, info))
       or select(2, own_rowid.check(conn, request, info))
     if err then own_rowid.note_insert(conn, info.text, true) end
     if runs_alone and not err then
-      self.results[i], err = calls.run(conn, self.fetch_call, info, info.text,
+      self.results[i], err = calls.run(conn, call_name(self, info), info, info.text,
         params_of(info, self.entries[i], self.counts[i]))
       self.stopped = not conn.channel.stream
     end
@@ -231,7 +233,8 @@ local function run(conn, batch)
     checks_rowid = batch.first.reads_rowid and conn.core:own_rowid() ~= nil,
     stopped = false,
   }, Run)
-  if self.checks_rowid or batch.first.returning and has_lone_write(self) then max_in_flight = 1 end
+  local has_lone = batch.first.needs_name_check or batch.first.returning and has_lone_write(self)
+  if self.checks_rowid or has_lone then max_in_flight = 1 end
   local is_autocommit = not conn.core:transaction()
   last_insert_id.defer_checks(conn)
   -- After "not leader", the later responses show which writes were not applied. A transaction is

@@ -13,7 +13,7 @@ local server_features = require "dqlite.client.server_features"
 local statement_info = require "dqlite.client.statement_info"
 local typed_columns = require "dqlite.client.typed_columns"
 
-local tonumber = tonumber
+local setmetatable, tonumber = setmetatable, tonumber
 
 local preflight = {}
 
@@ -135,6 +135,23 @@ function preflight.check_foreign_keys(conn, info)
       .. " pool, in its `init` option)",
     sql = info.text,
   }
+end
+
+--- Rejects a CREATE TABLE ... AS SELECT with an unknown name in double quotes, by preparing it with
+-- backticks. PREPARE does not notice that the schema has changed, so a query reloads that first.
+-- @tparam table conn a connection with a call in progress, in the statement's transaction
+-- @tparam table info from dqlite.client.statement_info
+-- @treturn true|nil
+-- @treturn table|nil the error
+function preflight.check_names(conn, info)
+  if not info.needs_name_check or conn.settings.allows_strings then return true end
+  local ready, err = request.run_internal(conn, "fetchall", "SELECT 1 FROM sqlite_schema LIMIT 0")
+  if not ready then return nil, err end
+  local copy = setmetatable({ resolves_names = true }, { __index = info })
+  local stmt = request.new_statement(conn, copy)
+  ready, err = request.run_internal(conn, "prepare", stmt)
+  request.close_statement(conn, stmt)
+  return ready and true, err
 end
 
 -- ---- linearizable reads ----

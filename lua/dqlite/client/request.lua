@@ -13,6 +13,7 @@ local last_insert_id = require "dqlite.client.last_insert_id"
 local lifecycle = require "dqlite.client.lifecycle"
 local options = require "dqlite.config.options"
 local own_rowid = require "dqlite.client.own_rowid"
+local quoted_names = require "dqlite.client.quoted_names"
 local statement_info = require "dqlite.client.statement_info"
 
 local pcall, type = pcall, type
@@ -28,7 +29,7 @@ local wants, run, enqueue, resume = core.wants, core.run, core.enqueue, core.res
 local READ, WRITE, PREFLIGHT, LOST = wants.READ, wants.WRITE, wants.PREFLIGHT, wants.LOST
 local DONE = false -- a handler returns this when the statement is over, then the result and error
 
-local PARSE_ERROR = 1005 -- DQLITE_PARSE
+local SQL_ERROR, PARSE_ERROR = 1, 1005 -- SQLITE_ERROR, DQLITE_PARSE
 
 -- ---- statement handles and metadata ----
 
@@ -144,13 +145,22 @@ handlers[wants.OPTIONS] = function(conn, retry, _, _, stmt, ...)
   return retry(conn.core, stmt, params)
 end
 
+local function failure_error(conn, code, text, stmt)
+  local context, hint = error_context(conn, stmt), nil
+  if code == SQL_ERROR and context.sql and not conn.settings.allows_strings then
+    text, hint = quoted_names.explain(text, context.sql)
+  end
+  local err = errors.from_failure(code, text, context)
+  return hint and errors.with(err, { message = err.message .. hint }) or err
+end
+
 -- The server returned an error. SQLITE_BUSY is retried where dqlite.client.busy_retry allows it.
 handlers[wants.FAILURE] = function(conn, retry, code, text, stmt, ...)
   if retry == run.prepare and code == PARSE_ERROR and conn.core:use_old_schema() then
     return retry(conn.core, stmt)
   end
   local info = request.info(conn, stmt)
-  local err = errors.from_failure(code, text, error_context(conn, stmt))
+  local err = failure_error(conn, code, text, stmt)
   if err.fatal then conn:close_after(err) end
   failures.note(conn, info, err)
   if info and info.inserts then own_rowid.note_insert(conn, info.text, true) end

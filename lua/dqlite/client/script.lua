@@ -74,7 +74,7 @@ local function read_run(conn, text, at, opened)
   local is_undone = opened or level and level.ends_on_failure
   for i = 1, is_undone and write_run.is_possible(conn) and write_run.MAX_WRITES or 0 do
     local statement, _, after, verb = next_statement(text, at)
-    if not verb or at > limit or level and level:must_inspect(statement) then break end
+    if not verb or at > limit then break end
     texts[i], at = statement, after
   end
   return texts, at

@@ -141,7 +141,8 @@ local ENDS = { commit = true, rollback = true }
 local function is_plain(info)
   return not (info.returning or info.fails or info.needs_guard or info.temporary or info.releases
     or info.disables_foreign_keys or info.suspected or info.control or info.reads_rowid
-    or info.escapes_quote or info.limits_pages or info.params > statement_info.MAX_PORTABLE_PARAMS)
+    or info.escapes_quote or info.limits_pages or info.needs_name_check
+    or info.params > statement_info.MAX_PORTABLE_PARAMS)
 end
 
 local function classify(info)
@@ -212,6 +213,10 @@ local function examine(text, scanned)
     commits = effect == "commit" or effect == "release",
     alters = alters(scanned), -- changes the state of the connection
     preparable = preparable,
+    -- Its names in double quotes are sent in backticks (src/lua/sql/quotes.h).
+    resolves_names = scanned.kind == "read" or scanned.kind == "change",
+    -- Backticks would end up in the new table's column names, so only a copy gets them.
+    needs_name_check = scanned.fills_table and effect == "define" and text:find('"', 1, true),
     -- SELECT * or RETURNING *: a schema change can alter the result's columns.
     unstable = scanned.star and (effect == "read" and scanned.kind == "read" or returning),
     returns_star = scanned.star and returning,

@@ -139,14 +139,19 @@ local function for_workers(given, loop)
   if loops.is_nginx(given.loop or loop) then given.loop = "nginx" end
 end
 
+local function new_pool(cluster, opts, adjust)
+  local for_connections, pool_opts = pool_options.split(opts)
+  for_workers(for_connections, cluster.settings.loop)
+  local settings = options.over(for_connections, cluster.settings)
+  return pools.new(cluster, adjust and adjust(settings) or settings, pool_opts)
+end
+
 --- Creates a pool of connections to the leader.
 -- @tparam[opt] ClusterPoolOptions opts connection options given here override the cluster's
 -- @treturn[nodiscard] dqlite.pool|nil
 -- @treturn dqlite.error|nil the error if the first `min_size` connections could not be opened
 function Cluster:pool(opts)
-  local for_connections, pool_opts = pool_options.split(opts)
-  for_workers(for_connections, self.settings.loop)
-  return pools.new(self, options.over(for_connections, self.settings), pool_opts)
+  return new_pool(self, opts)
 end
 
 -- ---- dqlite.connect ----
@@ -182,16 +187,16 @@ function clusters.resty_pool(where, opts)
   return new_keepalive_pool(where, settings)
 end
 
---- Creates a pool (see dqlite.create_pool).
+--- Creates a pool (see dqlite.create_pool). `adjust` may replace the connections' settings.
 -- @local
-function clusters.create_pool(where, opts)
-  if getmetatable(where) == Cluster.__name then return where:pool(opts) end
+function clusters.create_pool(where, opts, adjust)
+  if getmetatable(where) == Cluster.__name then return new_pool(where, opts, adjust) end
   local for_connections, pool_opts = pool_options.split(opts)
   for_workers(for_connections)
   local settings = options.cluster(for_connections)
   local cluster, err = endpoints.cluster(where, settings, new)
   if not cluster then return nil, err end
-  return pools.new(cluster, settings, pool_opts)
+  return pools.new(cluster, adjust and adjust(settings) or settings, pool_opts)
 end
 
 local NO_TEMPORARY_IN_NGINX = "nginx's sockets cannot reach a temporary database: run the tests"

@@ -152,7 +152,9 @@ end
 ---@param db table
 ---@param file table
 local function scan(job, context, db, file)
-  local total, is_valid, reason = 0, file.file:query(job.plan:source(job.args.where or "1"))
+  local query = job.plan:source(job.args.where or "1")
+  local total, is_valid, reason = 0, file.file:query(query)
+  if is_valid then is_valid, reason = file.file:query(core.with_backticks(query)) end
   if not is_valid then refuse_query(job, reason) end
   repeat
     context:progress("comparing", total)

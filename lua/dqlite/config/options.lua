@@ -317,6 +317,14 @@ function options.resty(given, settings)
   local own = options.over(given, settings or options.DEFAULTS)
   own.allows_equal_names = true
   own.has_sqlite_rules = true
+  own.allows_strings = true
+  return own
+end
+
+--- Returns the same settings, except that an unknown "name" is a string, as in SQLite.
+function options.allowing_strings(settings)
+  local own = setmetatable({ allows_strings = true }, settings)
+  own.__index = own
   return own
 end
 

@@ -29,6 +29,7 @@ local WEAK = { __mode = "k" } -- a cursor that was garbage-collected does not co
 -- @local
 function connection.new(handle, is_read_only)
   classes.state_of(handle):use_sqlite_rules()
+  classes.state_of(handle):allow_strings()
   return object.new(Connection, {
     handle = handle,
     is_read_only = is_read_only,

@@ -11,6 +11,7 @@ local histories = require "dqlite.shared.migration_history"
 local migration_list = require "dqlite.shared.migration_list"
 local migration_text = require "dqlite.shared.migration_text"
 local pool_options = require "dqlite.config.pool_options"
+local quoted_names = require "dqlite.client.quoted_names"
 local report = require "dqlite.loop.suspend".report
 local request = require "dqlite.client.request"
 local restore_mark = require "dqlite.shared.restore_mark"
@@ -49,6 +50,9 @@ local REMEDIES = {
   earlier = "Add a migration that replaces each referring table with a copy whose reference is"
     .. " correct or, if the missing table should exist, one that creates it",
 }
+
+local OPT_OUT = ". For a file that other databases have applied, add the comment "
+  .. migration_text.ALLOW_STRINGS
 
 local Step = {}
 Step.__index = Step
@@ -111,13 +115,11 @@ function Step:require_keys(info, fetchval)
 end
 
 -- Returns the function that approves each statement of the migration just before it runs.
-function Step:new_inspector(statements)
+function Step:new_inspector()
   return function(conn, info)
-    local done, err = self:require_keys(info, function(...)
+    return self:require_keys(info, function(...)
       return request.run_internal(conn, "fetchval", ...)
     end)
-    if not done or statements and statements.allows_strings then return done, err end
-    return migration_checks.check_names(conn, info, statements ~= nil)
   end
 end
 
@@ -133,11 +135,8 @@ function Step:run_text(conn, statements)
   if not (err and err.index) then return done, err end
   local below, hint = sql_text.locate(statements.texts[err.index], err)
   self.line = statements.lines[err.index] + below
+  if err.message:find(quoted_names.HINT, 1, true) then hint = OPT_OUT end
   return nil, errors.with(err, { message = err.message .. hint })
-end
-
-local function exempt_all()
-  return true
 end
 
 function Step:run_body(conn, body)
@@ -146,9 +145,10 @@ function Step:run_body(conn, body)
     statements, unreadable, self.line = migration_text.read(body, self.job.is_verbatim)
   end
   if unreadable then return nil, unreadable end
-  local level = classes.state_of(conn).level
-  level:set_inspector(self:new_inspector(statements),
-    statements and statements.allows_strings and exempt_all or migration_checks.has_no_strings)
+  local state = classes.state_of(conn)
+  local level = state.level
+  level:set_inspector(self:new_inspector())
+  if statements and statements.allows_strings then state:allow_strings() end
   local ok, done, err = pcall(function()
     if statements then return self:run_text(conn, statements) end
     return body(conn)

@@ -1,85 +1,13 @@
---- Checks on what a migration does to a database: its use of double quotes, and its foreign keys.
+--- Checks on what a migration does to the foreign keys of a database.
 -- @module dqlite.shared.migration_checks
 
 local core = require "dqlite.core"
 local errors = require "dqlite.error"
-local migration_text = require "dqlite.shared.migration_text"
-local request = require "dqlite.client.request"
-local statement_info = require "dqlite.client.statement_info"
 
-local concat, ipairs, pairs, tonumber = table.concat, ipairs, pairs, tonumber
+local ipairs, pairs, tonumber = ipairs, pairs, tonumber
 local READ_OPTIONS = require "dqlite.shared.migration_history".READ_OPTIONS
 
 local checks = {}
-
--- ---- double quotes ----
-
--- True for a query or a data change, which includes CREATE TABLE ... AS SELECT.
-local function evaluates_names(info)
-  if info.kind ~= "define" then return info.preparable end
-  local words = ""
-  for kind, value in core.tokens(info.text) do
-    if kind == "(" then return false end
-    if kind == "word" and value == "as" then return words:find "^create %a* ?table " end
-    if kind == "word" then words = words .. value .. " " end
-  end
-end
-
---- True if a statement has no "name" that SQLite could take for a string. The table and the columns
--- of an INSERT cannot be.
-function checks.has_no_strings(text)
-  if not text:find('"', 1, true) then return true end
-  local is_head = nil
-  for kind, value, first in core.tokens(text) do
-    if is_head == nil then is_head = value == "insert" or value == "replace" end
-    if kind == "word" and (value == "values" or value == "select" or value == "with") then
-      is_head = false
-    elseif kind == "name" and not is_head and text:sub(first, first) == '"' then
-      return false
-    end
-  end
-  return true
-end
-
--- Returns the text with backticks in place of double quotes, and the set of those names.
-local function with_backticks(text)
-  local parts, names, from = {}, {}, 1
-  for kind, name, first, last in core.tokens(text) do
-    if kind == "name" and text:sub(first, first) == '"' then
-      local spelling = text:sub(first + 1, last - 1):gsub('""', '"'):gsub("`", "``")
-      parts[#parts + 1] = text:sub(from, first - 1) .. " `" .. spelling .. "` "
-      names[name], from = true, last + 1
-    end
-  end
-  return concat(parts) .. text:sub(from), names
-end
-
---- Rejects a statement in which SQLite would take an unknown "name" for a string
--- (https://sqlite.org/quirks.html#dblquote). It never does that with backticks, so a copy of the
--- statement is prepared with those. Unlike SQLITE_DBCONFIG_DQS_DML, this works on every server and
--- leaves views and triggers alone.
--- @tparam table conn the state of a connection with a call in progress
--- @tparam table info from dqlite.client.statement_info
--- @tparam boolean can_opt_out whether the error mentions the comment that allows such strings
--- @treturn true|nil
--- @treturn dqlite.error|nil
-function checks.check_names(conn, info, can_opt_out)
-  if checks.has_no_strings(info.text) or not evaluates_names(info) then return true end
-  local text, names = with_backticks(info.text)
-  local stmt = request.new_statement(conn, statement_info.split(text)[1])
-  local is_valid, err = request.run_internal(conn, "prepare", stmt)
-  request.close_statement(conn, stmt)
-  if is_valid then return true end
-  local name, message = (err.raw or ""):match "^no such column: (.*)$", err.message
-  if name and names[name:lower()] then
-    message = ("%s. Correct the name or, if it is a string, put it in single quotes%s"):format(
-      message, can_opt_out and ". For a file that other databases have applied, add the comment "
-        .. migration_text.ALLOW_STRINGS or "")
-  end
-  return nil, errors.with(err, { message = message, sql = info.text })
-end
-
--- ---- foreign keys ----
 
 -- The prefix "temp." keeps a table of the same name from hiding a function.
 local KEYS = [[main.sqlite_schema AS child, temp.pragma_foreign_key_list(child.name, 'main') AS k

@@ -37,7 +37,7 @@ live.each("prepare", function(server)
   it("returns the number of parameters", function()
     for sql, n in pairs {
       ["SELECT 1"] = 0, ["SELECT ?"] = 1, ["SELECT ?, ?, ?"] = 3, ["SELECT ?7"] = 7,
-      ["SELECT :a, @a, $a, :a"] = 3, ["SELECT ?2, ?, :x, ?"] = 5, ["SELECT '?', \"a\" -- ?"] = 0,
+      ["SELECT :a, @a, $a, :a"] = 3, ["SELECT ?2, ?, :x, ?"] = 5, ["SELECT '?' \"a\" -- ?"] = 0,
       ["SELECT :größe, $a::b(c), :3"] = 3,
     } do
       local statement = prepare(sql)

@@ -35,7 +35,7 @@ live.each("script", function(server)
   it("splits statements as SQLite does", function()
     assert.equal(7, conn:script [==[
       INSERT INTO t VALUES ('a;b');
-      INSERT INTO t VALUES ("c;d' ;");
+      INSERT INTO t SELECT "c;d' ;" FROM (SELECT 'c;d'' ;' AS "c;d' ;");
       CREATE TABLE [x;y] (a);
       CREATE TABLE `z;` (a);
       CREATE TRIGGER g AFTER INSERT ON [x;y] BEGIN

@@ -230,6 +230,7 @@ describe("restore --table", function()
       "DROP TABLE gone; DROP TABLE rekeyed; CREATE TABLE rekeyed (k PRIMARY KEY, a)")
     for options, message in pairs {
       ["--where 'w = 1'"] = "--where: no such column: w",
+      ["--where '\"w\" <> 1'"] = "--where: no such column: w",
       ["--where 'json(v)'"] = "--where: malformed JSON",
       ["--where 0 --where 1"] = "option '--where' must be used at most 1 time",
       ["--table gone --table t"] = "option '--table' must be used at most 1 time",

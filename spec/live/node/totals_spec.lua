@@ -96,6 +96,8 @@ describe("the text of a total", function()
     { "SELECT 7, $1, :a, @b, ?9, ?, $c::d(e)", "SELECT ?, $1, :a, @b, ?9, ?, $c::d(e)" },
     { 'SELECT "A", "b c", "secret" x, `a`, [a] FROM "t" WHERE "id" IN ("secret") OR a = "secret"',
       'SELECT "A", "b c", ? x, `a`, [a] FROM "t" WHERE "id" IN (?) OR a = ?' },
+    { 'SELECT `t`/*"*/.`a`/*"*/, `a`/*"*/ AS `"```/*"*/, `a`/**/, `a` /*"*/ FROM `t`/*"*/',
+      'SELECT "t"."a", "a" AS """`", `a` , `a` FROM "t"' },
     { 'SELECT "e", "o"."d" "f" FROM "u" "o", "v" WHERE e IS DISTINCT FROM "secret" ORDER BY "f"',
       'SELECT "e", "o"."d" "f" FROM "u" "o", "v" WHERE e IS DISTINCT FROM ? ORDER BY "f"' },
     { 'SELECT "g" FROM (SELECT 2 * "secret" AS g) ORDER BY "secret"',

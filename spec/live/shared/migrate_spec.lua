@@ -344,7 +344,6 @@ describe("dqlite.migrate", function()
     } do
       assert.matches("single quotes", select(2, dqlite.migrate(pool, { USERS, named(fn) })).message)
     end
-    assert.equal("email", pool:transaction(function(tx) return tx:fetchval 'SELECT "email"' end))
   end)
 
   it("leaves valid names, views and triggers alone", function()

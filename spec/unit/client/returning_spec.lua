@@ -227,7 +227,7 @@ describe("the word RETURNING", function()
     } do
       local conn, server = fake.open "1.11.1"
       assert.same({ rows_affected = 1 }, conn:execute(text))
-      assert.same({ text }, server.applied)
+      assert.same({ (text:gsub('"a"', '`a`/*"*/')) }, server.applied)
     end
   end)
 

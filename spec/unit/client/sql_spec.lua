@@ -1,3 +1,4 @@
+local core = require "dqlite.core"
 local fake = require "spec.support.fake"
 local sql = require "dqlite.client.statement_info"
 
@@ -295,7 +296,10 @@ describe("a semicolon", function()
       EXEC_SQL = answer(fake.result(1, 1)),
       QUERY_SQL = answer(fake.rows { columns = { "temp_store" }, { 2 } }), -- in memory
     }, { statement_cache = 0 })
-    for i, text in ipairs(ONE) do wanted[i] = bare(text) end
+    for i, text in ipairs(ONE) do
+      wanted[i] = bare(text)
+      if wanted[i]:find "^SELECT" then wanted[i] = core.with_backticks(wanted[i]) end
+    end
     assert.equal(#ONE, conn:script(table.concat(ONE, "\n;\n")))
     assert.same(wanted, sent)
   end)

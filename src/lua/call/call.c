@@ -210,6 +210,11 @@ static int enqueue(lua_State *L, struct dql_session *s, int last,
   int refs = last + 1;
   if (s->call.is_abandoned) return dql_want(L, DQL_WANT_LOST);
   struct dql_statement *st = dql_find_statement(L, refs, 2);
+  if (st && st->has_quotes &&
+      st->allows_strings != s->options.allows_strings) {
+    dql_evict(L, s, st, 2);
+    st = nullptr;
+  }
   if (!st) return dql_want(L, DQL_WANT_TEXT);
   if (st->flags & DQL_NO_ROWS && call_kind != DQL_EXECUTE &&
       call_kind != DQL_QUERY && call_kind != DQL_PREPARE) {

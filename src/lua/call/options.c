@@ -78,6 +78,7 @@ static int session_configure(lua_State *L)
       bytes < (lua_Number)SIZE_MAX ? (size_t)bytes : SIZE_MAX;
   s->options.row_types = flag_field(L, "row_types");
   s->options.allows_equal_names = flag_field(L, "allows_equal_names");
+  s->options.allows_strings = flag_field(L, "allows_strings");
   s->options.is_linearizable = is_field(L, "consistency", "linearizable");
   keep_field(L, "null_by_name", DQL_NULL_BY_NAME);
   keep_field(L, "null_by_position", DQL_NULL_BY_POSITION);

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "lua/module.h"
+#include "lua/sql/quotes.h"
 #include "lua/value/bytes.h"
 #include "lua/value/numbering.h"
 
@@ -172,6 +173,15 @@ void dql_evict_if_long(lua_State *L, struct dql_session *s, int index)
   s->cache.count[0]--;
 }
 
+void dql_evict(lua_State *L, struct dql_session *s, struct dql_statement *st,
+               int index)
+{
+  if (st->state == DQL_PREPARED) dql_defer_finalize(s, st->id);
+  st->state = DQL_CLOSED;
+  s->cache.count[(st->flags & DQL_CACHEABLE) != 0]--;
+  remove_entry(L, index);
+}
+
 static bool is_set(lua_State *L, int index, const char *name)
 {
   lua_getfield(L, index, name);
@@ -221,6 +231,11 @@ new_statement(lua_State *L, const struct dql_session *s, int info)
   lua_getfield(L, info, "text");
   if (lua_type(L, -1) != LUA_TSTRING)
     luaL_error(L, "a statement needs SQL text");
+  struct dqc_bytes text = dql_check_bytes(L, -1);
+  st->has_quotes =
+      memchr(text.ptr, '"', text.len) && is_set(L, info, "resolves_names");
+  st->allows_strings = s->options.allows_strings;
+  if (st->has_quotes && !st->allows_strings) dql_use_backticks(L);
   lua_rawseti(L, -2, TEXT);
   lua_getfield(L, info, "numbering");
   if (lua_type(L, -1) == LUA_TNUMBER) {
@@ -303,6 +318,7 @@ static int session_new_statement(lua_State *L)
   push_statements(L);
   struct dql_statement *st = new_statement(L, s, 2);
   st->is_explicit = true;
+  st->has_quotes = false; /* it keeps the rule under which it was prepared */
   st->flags &= ~(uint32_t)DQL_CACHEABLE;
   lua_pushvalue(L, 4);
   lua_pushvalue(L, 4);
@@ -320,6 +336,7 @@ static int session_set_text(lua_State *L)
   luaL_checktype(L, 3, LUA_TSTRING);
   dql_getuservalue(L, 2);
   lua_pushvalue(L, 3);
+  if (!st->allows_strings) dql_use_backticks(L);
   lua_rawseti(L, -2, TEXT);
   return 0;
 }

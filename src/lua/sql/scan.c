@@ -129,7 +129,7 @@ static void push_text(lua_State *L, const struct dqc_sql *sql,
 /* clang-format off */
 #define FLAGS(X) X(explain) X(with) X(returning) X(star) X(wide) X(rollback)  \
   X(fails) X(reads_rowid) X(reads_changes) X(setter) X(temporary)             \
-  X(temporary_object) X(more) X(misnumbered)
+  X(temporary_object) X(more) X(misnumbered) X(fills_table)
 /* clang-format on */
 #define SET_FLAG(name) dql_setflag(L, #name, sql->name);
 #define ADD_FLAG(name) shape = shape * 2 + sql->name;

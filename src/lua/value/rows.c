@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "core/status.h"
+#include "lua/sql/quotes.h"
 #include "lua/value/bytes.h"
 #include "lua/value/numbering.h"
 
@@ -11,6 +12,7 @@ bool dql_push_columns(lua_State *L, const struct dqc_rows *rows)
 {
   struct dqc_bytes names = rows->names, name;
   bool seen[UINT8_MAX + 1] = {false}, may_repeat = false;
+  bool may_have_mark = names.len && memchr(names.ptr, '`', names.len);
   lua_createtable(L, (int)rows->columns, 0);
   for (int i = 1; !dqc_take_text(&names, &name); i++) {
     /* The name is followed by a NUL, so even an empty one can be indexed. */
@@ -18,10 +20,14 @@ bool dql_push_columns(lua_State *L, const struct dqc_rows *rows)
                              name.ptr[name.len - (name.len > 0)]);
     may_repeat |= seen[hash];
     seen[hash] = true;
-    dql_push_bytes(L, name);
+    if (may_have_mark) {
+      dql_push_as_written(L, name);
+    } else {
+      dql_push_bytes(L, name);
+    }
     lua_rawseti(L, -2, i);
   }
-  return may_repeat;
+  return may_repeat || may_have_mark;
 }
 
 bool dql_push_names_refusal(lua_State *L, int columns)

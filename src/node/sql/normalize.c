@@ -335,17 +335,29 @@ static void put(struct scan *s, const void *bytes, size_t n)
   s->length += n;
 }
 
+static void put_char(void *s, char c)
+{
+  put(s, &c, 1);
+}
+
+/* A name that our client has put in backticks gets its double quotes back. */
 static void put_token(struct scan *s)
 {
   struct dqc_bytes bytes = s->token.bytes, previous = s->previous.bytes;
+  const uint8_t *end = s->rest.ptr + s->rest.len;
   uint8_t kind = s->token.kind;
+  previous.len += dqc_token_mark(s->previous, end);
   if (s->length && previous.ptr + previous.len != bytes.ptr) put(s, " ", 1);
   if (is_value(s)) {
     s->has_unknown_name |= *bytes.ptr == '"';
     put(s, "?", 1);
     return;
   }
-  put(s, bytes.ptr, bytes.len);
+  if (dqc_token_mark(s->token, end)) {
+    dqc_token_requote(s->token, '"', put_char, s);
+  } else {
+    put(s, bytes.ptr, bytes.len);
+  }
   if (kind == DQC_TOKEN_WORD || kind == DQC_TOKEN_QUOTED) {
     s->words += s->next.kind != DQC_TOKEN_OPEN;
     note_alias(s);
