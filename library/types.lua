@@ -32,6 +32,8 @@
 
 ---@class dqlite.List: userdata
 
+---@class dqlite.RowParameter: userdata
+
 ---@class dqlite.Error
 ---@operator concat(any): string
 

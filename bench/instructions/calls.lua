@@ -96,6 +96,15 @@ function calls.execute(n)
   for i = 1, n do assert(conn:execute(text, { i, "user 000001", 0.5 })) end
 end
 
+function calls.execute_row(n)
+  local text = "INSERT INTO point (`id`, `name`, `score`) VALUES (?, ?, ?)"
+  local conn, row = canned.open_write(text, 1, "user 000001", 0.5), dqlite.row
+  for i = 1, n do
+    local fields = row { id = i, name = "user 000001", score = 0.5 }
+    assert(conn:execute("INSERT INTO point ?", { fields }))
+  end
+end
+
 -- An extra garbage collection cycle changes the count by a few percent, and merely moving a line of
 -- source can cause one. So allocations are counted, but their collection is not.
 collectgarbage "stop"

@@ -12,8 +12,8 @@ local FEW, MANY = 920, 4600 -- operations per run; multiples of the 46 rows in a
 local build, update = arg[1], arg[2] == "update"
 
 local CORE = { "encode", "decode", "scan" }
-local LUA = { "query", "execute", "pool_fetchval", "rows_by_name", "rows_by_position",
-  "rows_streamed", "blocking_conn", "blocking_pool" }
+local LUA = { "query", "execute", "execute_row", "pool_fetchval", "rows_by_name",
+  "rows_by_position", "rows_streamed", "blocking_conn", "blocking_pool" }
 local INTERPRETERS = { "lua5.4", "luajit" }
 
 -- Makes libc choose the same string functions on every processor.

@@ -40,7 +40,7 @@ local ONE, NONE = "SELECT a FROM t LIMIT 1", "SELECT a, b FROM t LIMIT 0"
 local INSERT, SECOND = "INSERT INTO t (b) VALUES (?)", "INSERT INTO t (b) VALUES ('five')"
 local DELETE = "DELETE FROM t WHERE a = ?"
 local RETURNING = DELETE .. " RETURNING a"
-local CREATE = "CREATE TABLE u (a)"
+local CREATE, COPY = "CREATE TABLE u (a)", 'CREATE TABLE u AS SELECT "a" FROM t'
 
 -- These statements fail. The last one returns a row first.
 local BROKEN, TAKEN = "DELETE FROM broken", "INSERT INTO t (a) VALUES (?)"
@@ -227,6 +227,13 @@ add("rows that are left in a transaction", within(in_turn(loop({}, 1), insert)),
 -- ---- writes ----
 
 add_versions("execute", insert, { right = INSERTED, writes = { INSERT }, lost = "doubt" })
+add("execute with a dqlite.row", function(conn)
+  return conn:execute("INSERT INTO t ?", { dqlite.row({ b = "four" }, { "b" }) })
+end, { right = INSERTED, writes = { "INSERT INTO t (`b`) VALUES (?)" }, lost = "doubt" })
+add("execute with names in double quotes", does("execute", 'DELETE FROM "t" WHERE a = 1'),
+  { right = CHANGED, writes = { 'DELETE FROM `t`/*"*/ WHERE a = 1' } })
+add("execute of CREATE TABLE AS with such names", does("execute", COPY),
+  { right = {}, writes = { COPY } })
 add("execute of DDL", does("execute", CREATE), { right = {}, writes = { CREATE }, lost = "doubt" })
 add("execute of OR FAIL", does("execute", "INSERT OR FAIL INTO t (b) VALUES (4)"),
   { right = INSERTED, writes = { "INSERT OR FAIL INTO t (b) VALUES (4)" } })

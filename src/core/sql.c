@@ -183,6 +183,13 @@ static void track_definition(struct scan *scan)
                   is(scan, "BEGIN");
 }
 
+bool dqc_sql_is_place_of_row(const struct dqc_token before[2])
+{
+  if (!dqc_token_is_name(before[0])) return false;
+  return dqc_token_is(before[0], "SET") || before[1].kind == DQC_TOKEN_DOT ||
+         dqc_token_is(before[1], "INTO") || dqc_token_is(before[1], "AS");
+}
+
 static void inspect_token(struct scan *scan)
 {
   struct dqc_sql *sql = scan->sql;
@@ -207,6 +214,8 @@ static void inspect_token(struct scan *scan)
   track_definition(scan);
   if (kind == DQC_TOKEN_PARAM && !scan->virtual_table) {
     scan->rc = dqc_param_count(sql, scan->text, scan->token.bytes);
+    if (sql->kind == DQC_SQL_CHANGE && dqc_sql_is_place_of_row(scan->before))
+      sql->takes_row = true;
   }
 }
 

@@ -10,6 +10,12 @@ local each, in_transaction, item = use.each, use.in_transaction, data.item
 
 local put = each(function(conn, i) return conn:execute(data.PUT, { item(i) }) end)
 
+local put_row = each(function(conn, i)
+  local id, name, price, stock, note = item(i)
+  return conn:execute("INSERT INTO sink ?",
+    { dqlite.row { id = id, name = name, price = price, stock = stock, note = note } })
+end)
+
 local put_literal_text = each(function(conn, i)
   return conn:execute("INSERT INTO bulk (id, body) VALUES (" .. i .. ", '" .. data.text() .. "')")
 end)
@@ -56,6 +62,9 @@ return {
   use.filling { title = "conn:execute, INSERT in a transaction", per = "call", count = 3000,
     ours = in_transaction(put), peers = { libpq = in_transaction(luasql.put_prepared) },
     sqlite = in_transaction(luasql.put) },
+  use.filling { title = "conn:execute, a dqlite.row in a transaction", per = "call", count = 3000,
+    is_extra = true, ours = in_transaction(put_row),
+    peers = { libpq = in_transaction(luasql.put_prepared) }, sqlite = in_transaction(luasql.put) },
   use.filling { title = "conn:fetchval, INSERT RETURNING", per = "call", count = 1000,
     ours = each(function(conn, i)
       return conn:fetchval(data.PUT .. " RETURNING id", { item(i) })

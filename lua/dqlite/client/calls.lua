@@ -68,6 +68,20 @@ function calls.check_params(info, ...)
   return calls.refuse_params(info, kind, reason)
 end
 
+--- Writes out the rows of a statement whose info has `takes_row`.
+-- @tparam table info
+-- @param ... the call's arguments after the statement
+-- @treturn string|nil the statement to run instead
+-- @treturn table its parameters, or the error
+-- @treturn table|nil the call's options
+function calls.expand(info, ...)
+  local given, opts = ...
+  if select("#", ...) > 1 then given, opts = options.split(info.params, ...) end
+  local text, params, reason = core.expand_rows(info.params, info.text, given)
+  if text then return text, params, opts end
+  return nil, outcome_of_check(info, nil, params, reason)
+end
+
 --- Runs all the checks that need no request to the server.
 -- @tparam table conn a connection with a call in progress
 -- @tparam table info from dqlite.client.statement_info
@@ -215,6 +229,20 @@ function calls.perform(conn, name, ...)
   local want, first, second = call[name](conn.core, ...)
   if not want then return first end
   return calls.resume(conn, name, want, first, second, core.keep_arguments(want, ...))
+end
+
+--- Like `perform`, for a statement whose info has `takes_row`. The other arguments follow its text.
+function calls.perform_expanded(conn, name, info, _, ...)
+  local text, params, opts = calls.expand(info, ...)
+  if not text then
+    lifecycle.check_usable(conn)
+    own_rowid.note_insert(conn, info.text, true)
+    return lifecycle.reject(conn, params)
+  end
+  if opts then return calls.perform(conn, name, text, params, opts) end
+  local want, first, second = call[name](conn.core, text, params)
+  if not want then return first end
+  return calls.resume(conn, name, want, first, second, text, params) -- nobody else has that table
 end
 
 return calls

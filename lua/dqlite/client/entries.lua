@@ -95,8 +95,23 @@ local function copy_entry(given, n)
   return entry
 end
 
+local add_entry
+
+-- Like `add_entry`, for a statement with rows, which it writes out.
+local function add_expanded(batch, entry, i, what, conn)
+  local info, n = examined[batch.texts[i]], batch.counts[i]
+  if batch.has_fields then check_fields(entry, i, what) end
+  local mistake = form_mistake(info, entry, n)
+  if mistake then errors.misuse(("entry %d of %s: %s"):format(i, what, mistake)) end
+  local text, params, reason = core.expand_rows(info.params, info.text, params_of(info, entry, n))
+  if params == "misuse" then errors.misuse(("entry %d of %s: %s"):format(i, what, reason)) end
+  if not text then return entry_error(i, params, reason, info) end
+  batch.texts[i], batch.counts[i] = text, 0
+  return add_entry(batch, { text, params = params, required = entry.required }, i, what, conn)
+end
+
 -- Validates entry `i` and adds a copy to the batch. Returns the error, if any.
-local function add_entry(batch, entry, i, what, conn)
+function add_entry(batch, entry, i, what, conn)
   local text, n, info = batch.texts[i], batch.counts[i], batch.infos[i - 1]
   if not text then
     errors.misuse(("entry %d of %s must be a table whose first value is the statement")
@@ -105,6 +120,7 @@ local function add_entry(batch, entry, i, what, conn)
   if batch.texts[i - 1] ~= text then
     info = examined[text]
     local kind, reason = refusal(info, what, conn)
+    if kind and info.takes_row then return add_expanded(batch, entry, i, what, conn) end
     if kind then return entry_error(i, kind, reason, info) end
   end
   batch.infos[i] = info

@@ -91,14 +91,15 @@ local SELF_DEADLOCK = "the database is locked by a transaction in the same corou
 -- Maps each want (a request from C, see src/lua/call/want.h), other than socket waits, to its
 -- handler. A handler receives the connection; `retry`, the C function that resends the statement
 -- (false if it is pipelined); the two values that came with the want; and the statement with its
--- parameters. It returns the next want with its values, or DONE, the result and the error.
+-- parameters. It returns the next want with its values, or DONE, the result and the error. BEGIN
+-- and TEXT have no values, so a caller that has the statement's info passes that.
 local handlers = {}
 
 -- C cannot begin the call by itself: for example, another coroutine's call is in progress, rows are
 -- left unread, the caller cannot yield, the server has closed an idle connection, or the arguments
 -- may be wrong.
-handlers[wants.BEGIN] = function(conn, retry, _, _, stmt, ...)
-  local info = request.info(conn, stmt)
+handlers[wants.BEGIN] = function(conn, retry, info, _, stmt, ...)
+  info = info or request.info(conn, stmt)
   local _, opts = options.split(info and info.params or 0, ...)
   local seconds = lifecycle.timeout_of(opts, conn.settings)
   local ready, err = lifecycle.begin(conn, stmt, seconds)
@@ -108,7 +109,7 @@ end
 
 -- C did not find the statement in its cache. New SQL text is classified, cached and retried; a
 -- closed handle or a value of another type is an error.
-handlers[wants.TEXT] = function(conn, retry, _, _, text, ...)
+handlers[wants.TEXT] = function(conn, retry, info, _, text, ...)
   if type(text) == "userdata" then
     return DONE, nil, errors.new {
       kind = "closed",
@@ -120,7 +121,7 @@ handlers[wants.TEXT] = function(conn, retry, _, _, text, ...)
   if type(text) ~= "string" then
     return DONE, nil, lifecycle.mistake("the statement must be a string, not a " .. type(text))
   end
-  local info = examined[text]
+  info = info or examined[text]
   if info.problem then
     return DONE, nil, errors.new { kind = info.problem, message = info.reason, sql = info.text }
   end

@@ -12,13 +12,15 @@ local options = require "dqlite.config.options"
 local preflight = require "dqlite.client.preflight"
 local request = require "dqlite.client.request"
 
-local error, setmetatable = error, setmetatable
+local error, select, setmetatable = error, select, setmetatable
 
 -- Given this argument, an iterator may return several rows at once, as a string in the format of
 -- the protocol.
 local ENCODED = {}
 
 local rows = { ENCODED = ENCODED }
+
+local NO_OPTIONS = options.new {}
 
 local next_row = core.session_methods.next_row
 
@@ -160,7 +162,11 @@ function rows.open(conn, stmt, ...)
   local settings = opts == nil and conn.settings or options.call(opts, conn.settings, "rows")
   local open_rows = info.returning and open_fetched or open
   local iterator, err -- on success, `err` holds the column names
-  if info.problem then
+  if info.takes_row then
+    stmt, params = calls.expand(info, ...)
+    if stmt then return rows.open(conn, stmt, params, opts or NO_OPTIONS) end
+    err = select(2, lifecycle.reject(conn, params))
+  elseif info.problem then
     err = calls.refuse(info.problem, info.reason, info)
   elseif info.yields_rows == false then
     err = calls.refuse("value", info.verb .. " yields no rows: use execute", info)

@@ -115,6 +115,9 @@ local function misplaced_number(scanned)
   end
 end
 
+local NEEDS_ROW = "a placeholder after SET or the table's name takes a dqlite.row, which cannot be"
+  .. " used here: pass it to execute or fetch or, for many rows, to atomic"
+
 -- Returns the kind and the reason of the error if the statement must not be sent.
 local function problem(text, scanned)
   if scanned.refusal then return "unsupported", scanned.refusal end
@@ -125,6 +128,10 @@ local function problem(text, scanned)
   if scanned.misnumbered then
     return "value", "parameters are numbered from ?1 to ?32766"
   end
+  if scanned.takes_row and scanned.has_named_uses then
+    return "value", "in a statement with a dqlite.row, each placeholder must be a plain ?"
+  end
+  if scanned.takes_row and not scanned.more then return "value", NEEDS_ROW end
   local parameter, position = misplaced_number(scanned)
   if parameter then
     return "value", ("write ?%.0f instead of %s, which SQLite numbers by its position in the text")
@@ -149,6 +156,8 @@ local function classify(info)
   info.plain = is_plain(info)
   info.is_read = info.yields_rows and not info.writes or false
   info.is_stateful = info.control or info.alters and not info.problem
+  info.takes_row = info.reason == NEEDS_ROW
+  info.is_special = info.is_stateful or info.depends_on or info.takes_row
   info.can_multiplex = info.plain and info.kind == "read" and not info.problem
   info.can_group = info.preparable and info.params <= statement_info.MAX_PORTABLE_PARAMS
     and not (info.fails or info.suspected or info.escapes_quote)
@@ -234,6 +243,8 @@ local function examine(text, scanned)
     escapes_quote = quoting.find_escaped_quote(text),
     is_read = false, -- yields rows and writes nothing, so the option `consistency` applies
     is_stateful = false, -- affects only later statements on its connection, so a pool refuses it
+    takes_row = false, -- its only problem is that core.expand_rows must write out its rows
+    is_special = false, -- a pool must check or change it first
     can_multiplex = false, -- a read that may share a connection (dqlite.pool.multiplex)
     can_batch = false, -- a write that may join a batch (dqlite.pool.batch)
     can_group = false, -- an atomic list with it may share a commit (dqlite.client.atomic)

@@ -195,7 +195,9 @@ end
 
 -- ---- what the function gets in place of a connection ----
 
-local methods, Tx = { strict = strict.new }, { __name = "dqlite.optimistic_transaction" }
+---@type table<string, fun(tx: table, ...): any>
+local methods = { strict = strict.new }
+local Tx = { __name = "dqlite.optimistic_transaction" }
 
 function methods:in_transaction() return Attempt.of(self) ~= false end
 
@@ -242,12 +244,21 @@ local function add_rowid_check(self)
   self.infos[position] = test
 end
 
+local function run_expanded(tx, name, info, ...)
+  local self, text, params, opts = tx[ATTEMPT], calls.expand(info, ...)
+  if not text then self:stop() end
+  self.verdict = false
+  if opts then return methods[name](tx, text, params, opts) end
+  return methods[name](tx, text, params)
+end
+
 for _, name in ipairs(calls.NAMES) do
   local has_counts = name == "execute" or name == "query"
   methods[name] = function(tx, text, ...)
     local self = enter(tx)
     self.verdict = LOCK -- in case this call raises
     local info = examined[text]
+    if info.takes_row then return run_expanded(tx, name, info, ...) end
     if info.reads_rowid then add_rowid_check(self) end
     local i = #self.infos + 1
     if info.problem or not info.can_group or i > extensions.LIST_MAX_STATEMENTS

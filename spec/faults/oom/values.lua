@@ -107,6 +107,9 @@ local scenarios = {
   scenario("parameters: an unknown name", {}, function(conn)
     return conn:fetch("SELECT :a", { b = 1 })
   end, calls.fails "value"),
+  scenario("parameters: a row with a table", {}, function(conn)
+    return conn:execute("UPDATE t SET ?", dqlite.row { a = 1, b = {} })
+  end, calls.fails "value"),
 
   reads("as they are", nil, { row {} }),
   reads("wrapped blobs", { blobs = "wrap" }, { row { [5] = dqlite.blob "\0\1\2" } }),

@@ -256,7 +256,10 @@ local function prepare(self, request, stream)
   local text = request.sql
   request.text = text
   local verb = text_of.verb(text)
-  if NEVER_PREPARED[verb] or control[verb] then return suffers("PREPARE of " .. verb, request) end
+  local is_name_check = text:find "^CREATE TABLE %w+ AS SELECT " -- see preflight.check_names
+  if NEVER_PREPARED[verb] and not is_name_check or control[verb] then
+    return suffers("PREPARE of " .. verb, request)
+  end
   local wrong = text_of.danger(text)
   if wrong then return suffers(wrong, request) end
   if request.schema == 1 and self.version == "1.14" then

@@ -32,6 +32,7 @@ describe("scan", function()
       returning = false, wide = false,
       star = false, rollback = false, setter = false, temporary = false, more = false,
       misnumbered = false, temporary_object = false, reads_rowid = false, reads_changes = false,
+      fills_table = false, takes_row = false,
       text = "SELECT 1", next = 9, params = 0, numbering = 0,
     }, core.scan "SELECT 1")
   end)

@@ -206,7 +206,7 @@ static int enqueue(lua_State *L, struct dql_session *s, int last,
                    enum dql_call_kind call_kind)
 {
   struct dql_params params;
-  struct dql_signature signature = {0, 0, 2};
+  struct dql_signature signature = {.text = 2};
   int refs = last + 1;
   if (s->call.is_abandoned) return dql_want(L, DQL_WANT_LOST);
   struct dql_statement *st = dql_find_statement(L, refs, 2);

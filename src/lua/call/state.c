@@ -102,6 +102,13 @@ static int session_leave(lua_State *L)
   return 0;
 }
 
+/* withdraw(): ends a call that has sent nothing, as if it had not begun. */
+static int session_withdraw(lua_State *L)
+{
+  dql_session_of(L)->call.is_active = false;
+  return 0;
+}
+
 /* is_busy() -> true if a call is in progress, or was aborted by a Lua error */
 static int session_is_busy(lua_State *L)
 {
@@ -492,6 +499,7 @@ const luaL_Reg dql_state_methods[] = {
     {"set_histogram", session_set_histogram},
     {"enter", session_enter},
     {"leave", session_leave},
+    {"withdraw", session_withdraw},
     {"is_busy", session_is_busy},
     {"is_idle", session_is_idle},
     {"take_write_flag", session_take_write_flag},

@@ -129,7 +129,7 @@ static void push_text(lua_State *L, const struct dqc_sql *sql,
 /* clang-format off */
 #define FLAGS(X) X(explain) X(with) X(returning) X(star) X(wide) X(rollback)  \
   X(fails) X(reads_rowid) X(reads_changes) X(setter) X(temporary)             \
-  X(temporary_object) X(more) X(misnumbered) X(fills_table)
+  X(temporary_object) X(more) X(misnumbered) X(fills_table) X(takes_row)
 /* clang-format on */
 #define SET_FLAG(name) dql_setflag(L, #name, sql->name);
 #define ADD_FLAG(name) shape = shape * 2 + sql->name;
@@ -156,6 +156,7 @@ static void push_scanned(lua_State *L, const struct dqc_sql *sql,
   FLAGS(SET_FLAG)
   if (sql->returning)
     set_size(L, "returning_at", sql->returning_end - sql->begin + 1);
+  if (sql->takes_row) dql_setflag(L, "has_named_uses", sql->named_uses > 0);
   set_size(L, "params", sql->params);
   set_operands(L, sql);
   dql_push_numbering(L, sql, text);

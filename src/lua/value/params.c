@@ -25,6 +25,7 @@ struct source {
   int names; /* index of the table of names */
   int first; /* index of the first argument */
   bool by_name; /* the keys of the table at `first` are names */
+  bool takes_rows;
 };
 
 /* ---- error messages for invalid parameters ---- */
@@ -147,7 +148,7 @@ static const char *from_arguments(lua_State *L, const struct source *from,
   for (size_t i = 0; i < params->count; i++) {
     enum dql_problem problem =
         dql_value_of(L, from->first + (int)i, &values[i], &text);
-    if (!problem) continue;
+    if (!problem || (from->takes_rows && text == dql_misplaced_row)) continue;
     if (!values[i].is_list) return problem_kind(L, from, problem, i + 1, text);
     params->has_lists = true;
   }
@@ -257,6 +258,8 @@ static const char *read_values(lua_State *L, const struct source *from,
     if ((lua_type(L, -1) > LUA_TTHREAD) == cdata) {
       enum dql_problem problem =
           dql_value_of(L, lua_gettop(L), &values[number - 1], &text);
+      if (from->takes_rows && text == dql_misplaced_row)
+        problem = DQL_VALUE_OK;
       if (problem && !values[number - 1].is_list)
         return problem_kind(L, from, problem, number, text);
       if (problem) params->has_lists = true;
@@ -367,10 +370,12 @@ const char *dql_params_of(lua_State *L, int first, int last,
                           struct dql_signature signature,
                           struct dql_params *params)
 {
-  struct source from = {signature.count, NULL, 0, first, false};
   bool may_be_encoded = signature.count > DQL_INLINE_PARAMS && first == last;
   if (may_be_encoded && dql_encoded_params(L, first, signature.count, params))
     return NULL;
+  struct source from = {.count = signature.count,
+                        .first = first,
+                        .takes_rows = signature.takes_rows};
   return read_params(L, &from, last, signature, params);
 }
 
@@ -389,14 +394,14 @@ static size_t size_of(const struct dql_params *params)
 static int check_arguments(lua_State *L, struct source *from, int last)
 {
   struct dql_params params;
-  struct dql_signature signature = {0, 0, 2};
+  struct dql_signature signature = {.text = 2};
   if (lua_type(L, 1) == LUA_TNUMBER) {
     signature.count = (size_t)lua_tonumber(L, 1);
   } else {
     signature.count = dql_check_numbering(L, 1)->count;
     signature.numbering = 1;
   }
-  *from = (struct source){signature.count, NULL, 0, 3, false};
+  *from = (struct source){.count = signature.count, .first = 3};
   const char *kind = read_params(L, from, last, signature, &params);
   if (!kind) {
     lua_pushnumber(L, (lua_Number)size_of(&params));

@@ -7,6 +7,10 @@
 #include "lua/value/boxed.h"
 #include "lua/value/bytes.h"
 
+const char dql_row_class[] = "dqlite.row";
+const char dql_misplaced_row[] =
+    "a dqlite.row can be used only as INSERT INTO t ? or SET ?";
+
 /* ---- from Lua, inferring the SQL type ---- */
 
 static enum dql_problem string_value(lua_State *L, int index,
@@ -38,6 +42,10 @@ static enum dql_problem other_value(lua_State *L, int index,
     return value->type == DQC_BLOB && value->as.bytes.len > DQC_VALUE_MAX
                ? DQL_UNSENDABLE
                : DQL_VALUE_OK;
+  }
+  if (dql_testclass(L, index, dql_row_class)) {
+    *text = dql_misplaced_row;
+    return DQL_UNSENDABLE;
   }
   return dql_number_of(L, index, value, text);
 }
