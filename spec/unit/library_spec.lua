@@ -222,7 +222,7 @@ describe("events", function()
     local arguments = {
       connected = { channel, 1 }, closed = { channel }, leader_changed = { "a", "b" },
       retried = { "err", 1 }, waited = { 1, true }, started = { "a", "SELECT 1" },
-      leaked = { "text" },
+      leaked = { "text" }, conflicted = { "SELECT 1", 1 },
     }
     for name, method in pairs(getmetatable(observer)) do
       local given = arguments[name]

@@ -24,6 +24,7 @@ local enqueue, next_result = request.enqueue, request.next_result
 ---@field method string decodes the rows of the last statement, if the function is waiting for them
 ---@field method_settings table|false its options
 ---@field note_sent fun(plan: table)
+---@field note_changed fun(plan: table, index: integer)
 
 ---@class dqlite.client.trial
 local trial = {}
@@ -63,8 +64,9 @@ end
 local function receive_failure(conn, plan, index, err)
   local results, failure = atomic.receive_failure(conn, plan, index, err)
   if results == false then return trial.REFUSED end
-  if failure.code == extensions.CONSTRAINT_CHANGED then return trial.CONFLICT end
-  return nil, failure
+  if failure.code ~= extensions.CONSTRAINT_CHANGED then return nil, failure end
+  plan:note_changed(index)
+  return trial.CONFLICT
 end
 
 --- Like atomic.receive, but stores the results in the plan.

@@ -45,6 +45,7 @@ local CONFLICT, LOCK = setmetatable({}, Verdict), setmetatable({}, Verdict)
 ---@field kind table|false the info of the application's first statement
 ---@field outer false? the scope of its coroutine before the run
 ---@field sent_at number
+---@field changed string? after a conflict, the statement whose result was different
 ---@field texts string[] the statements that events have not reported yet
 ---@field lazy_results table[] those of dqlite.pool.lazy_result
 ---@field confirmed integer how many statements the latest responses cover
@@ -161,6 +162,11 @@ end
 
 function Attempt:note_sent()
   self.sent_at = self.manager.pool.loop.now()
+end
+
+---@param index integer
+function Attempt:note_changed(index)
+  self.changed = self.infos[index].text
 end
 
 -- Sets the verdict. The pool has already retried what was certainly not applied.

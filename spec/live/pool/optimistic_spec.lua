@@ -83,6 +83,22 @@ describe("an optimistic transaction", function()
     assert.matches("\ndqlite_pool_optimistic_fallbacks_total 0\n", pool:metrics())
   end)
 
+  it("reports the statement whose result has changed", function()
+    local seen, second = {}, 'SELECT "n" FROM t WHERE id = 2'
+    open(node.address, { on_event = function(event)
+      if event.name == "conflict" then seen[#seen + 1] = event end
+    end })
+    assert(run(function(tx)
+      tx:fetchval(GET, 1)
+      tx:fetchval(second)
+      if runs == 1 then other:execute(ADD, 2) end -- found by the next trial
+      assert(tx:execute(NEW).last_insert_id)
+      if runs == 2 then other:execute(NEW) end -- found by the commit
+    end))
+    assert.same({ { name = "conflict", sql = second, tries = 1 },
+      { name = "conflict", sql = NEW, tries = 2 } }, seen)
+  end)
+
   it("sees one state without the lock, if it only reads", function()
     assert.equal(0, run(function(tx, is_first)
       local first = tx:fetchval(GET, 1)
