@@ -44,6 +44,8 @@ local function not_named(name)
 end
 
 local USE_LIST = "; for IN, dqlite.list packs a list into one value"
+local FOR_TABLES = "; use dqlite.list for IN (?), dqlite.row for the columns of an INSERT or"
+  .. " UPDATE, or text from cjson.encode for a JSON column"
 local USE_NULL = "; if the last value is nil, use dqlite.null instead"
 
 describe("parameters one by one", function()
@@ -63,7 +65,7 @@ describe("parameters one by one", function()
 
   it("must be SQL values", function()
     refused("misuse", "parameter 2: a function is not an SQL value", "SELECT ?, ?", 1, print)
-    refused("misuse", "parameter 1: a table is not an SQL value" .. USE_LIST,
+    refused("misuse", "parameter 1: a table is not an SQL value" .. FOR_TABLES,
       "SELECT ?, ?", {}, 1)
     local kind, reason = params("SELECT ?", "a\0b")
     assert.equal("value", kind)
@@ -178,7 +180,7 @@ describe("parameters by name", function()
 
   it("must be SQL values", function()
     refused("misuse", "':a': a function is not an SQL value", "SELECT :a", { a = print })
-    refused("misuse", "':a': a table is not an SQL value" .. USE_LIST, "SELECT :a", { a = {} })
+    refused("misuse", "':a': a table is not an SQL value" .. FOR_TABLES, "SELECT :a", { a = {} })
     local kind, reason = params("SELECT :a", { a = "a\0b" })
     assert.equal("value", kind)
     assert.matches("^':a': .*dqlite.blob", reason)

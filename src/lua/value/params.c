@@ -35,6 +35,10 @@ struct source {
 static const char use_list[] =
     "; for IN, dqlite.list packs a list into one value";
 
+static const char for_tables[] =
+    "; use dqlite.list for IN (?), dqlite.row for the columns of an INSERT or "
+    "UPDATE, or text from cjson.encode for a JSON column";
+
 /* Appended when a table has too few values, since Lua drops a final nil. */
 static const char use_null[] =
     "; if the last value is nil, use dqlite.null instead";
@@ -96,7 +100,7 @@ static const char *problem_kind(lua_State *L, const struct source *from,
   const char *what = label(L, from, number);
   if (problem == DQL_MISUSE) {
     lua_pushfstring(L, "%s: a %s is not an SQL value%s", what, text,
-                    strcmp(text, "table") == 0 ? use_list : "");
+                    strcmp(text, "table") == 0 ? for_tables : "");
     return "misuse";
   }
   lua_pushfstring(L, "%s: %s", what, text);
