@@ -51,6 +51,8 @@ local MAX_MISSING_SECONDS = 300 -- how long a feed that has worked waits for a m
 local FIND_NULL = "SELECT 1 FROM main.%s AS new WHERE %s LIMIT 1"
 local UNSUITABLE = "a feed needs '%s' to be an ordinary table with a PRIMARY KEY of up to "
   .. feed_triggers.MAX_KEY_COLUMNS .. " columns"
+local UNSUITABLE_INDEX = "the unique index '%s' is computed from the rowid or INTEGER PRIMARY KEY"
+  .. " of '%s', so a feed cannot see which rows REPLACE deletes: use an index that is not UNIQUE"
 local HAS_NULL = "a row of '%s' has NULL in its primary key, so a feed cannot tell it from others:"
   .. " update or delete such rows"
 
@@ -112,6 +114,9 @@ local function describe_tables(self, conn)
     if not info then
       errors.raise(errors.new { kind = "value", message = UNSUITABLE:format(errors.visible(name)),
         retryable = self.pool.loop.now() < self.read_at + MAX_MISSING_SECONDS })
+    elseif info.unsuitable_index then
+      errors.raise(errors.new { kind = "value", message = UNSUITABLE_INDEX:format(
+        errors.visible(info.unsuitable_index), errors.visible(info.name)) })
     elseif not is_listed[info.name] then
       tables[#tables + 1], is_listed[info.name] = info, true
       list = conn:fetchval("SELECT json_insert(?, '$[#]', ?)", { list, info.name })

@@ -29,18 +29,22 @@ local triggers = {
 ---@field sql string the name in double quotes
 ---@field literal string the name in single quotes
 ---@field has_rowid boolean
+---@field rowid string|false|nil the `id` of the column that stands for it
 ---@field columns dqlite.feed.Column[]
 ---@field key dqlite.feed.Column[]
 ---@field has_null string? the condition for a NULL in the key, if there can be one
 ---@field indexes table[] the unique indexes in which a row can displace one with another key
+---@field unsuitable_index string? one in which the triggers cannot find that row
 
 local READ_OPTIONS = triggers.READ_OPTIONS
 local ENTRY_BYTES, INTEGER_BYTES = 24, 8 -- the former without the table's name and the key
 local IS_DIRECTION = { asc = true, desc = true }
+local START_OVER = "UPDATE dqlite_feeds SET position = NULL;"
 
 -- The prefix "temp." keeps a table of the same name from hiding a function.
-local TABLE = [[SELECT name, printf('"%w"', name) AS sql, quote(name) AS literal, wr
-  FROM temp.pragma_table_list(?)
+local TABLE = [[SELECT name, printf('"%w"', name) AS sql, quote(name) AS literal, wr,
+  (SELECT sql FROM main.sqlite_schema WHERE type = 'table' AND name = t.name) AS definition
+  FROM temp.pragma_table_list(?) AS t
   WHERE schema = 'main' AND type = 'table' AND name NOT GLOB 'dqlite_feed*']]
 local COLUMNS = [[SELECT lower(name) AS id, name, printf('"%w"', name) AS sql, '' AS "collate", pk,
   hidden > 0 AS is_generated, NOT "notnull" AS is_nullable,
@@ -86,15 +90,88 @@ local function add_key_index(info, index)
   end
   if is_nullable then info.has_null = each(info.key, "new.$sql IS NULL", " OR ") end
   if not is_binary then insert(info.indexes, index) end
+  info.rowid = nil
   if not info.has_rowid then return end
   for _, column in ipairs(info.columns) do is_taken[column.id] = true end
   for _, alias in ipairs { "_rowid_", "rowid", "oid" } do
     if not is_taken[alias] then
       local rowid = { id = alias, sql = alias, collate = "" }
       insert(info.columns, rowid)
+      info.rowid = alias
       return insert(info.indexes, { terms = { rowid } })
     end
   end
+end
+
+-- Takes from CREATE INDEX what no PRAGMA tells. It sets `sql` in the terms that are expressions,
+-- and these fields of the index: `has_expression`, `where`, the set of its `names`, and the `guard`
+-- that must hold before an expression is computed.
+---@param index table
+local function parse_index(index)
+  local text, names, depth, i, from, to = index.sql or "", {}, 0, 1, nil, nil
+  for kind, value, first, last in core.tokens(text) do
+    names[value:lower()] = true
+    if kind == ")" then depth = depth - 1 end
+    local term = index.terms[i]
+    if term and from and (depth == 0 or depth == 1 and kind == ",") then
+      if not term.id then
+        term.sql = "(" .. text:sub(from, to) .. ")"
+        index.has_expression = true
+      end
+      i, from = i + 1, nil
+    elseif not term or depth > 0 and not (kind == "word" and IS_DIRECTION[value]) then
+      from, to = from or first, last
+    end
+    if kind == "(" then depth = depth + 1 end
+  end
+  for _, term in ipairs(index.terms) do names[term.id or ""] = true end
+  index.names = names
+  index.where = from and "(" .. text:sub(from + #"WHERE", to) .. ")" or "1"
+  -- JSON functions raise errors, which the index avoids for rows that its WHERE clause excludes.
+  local may_raise = index.has_expression and (text:lower():find "json" or text:find "%->")
+  index.guard = may_raise and index.where or "1"
+end
+
+---@param text string SQL
+---@param names table<string, boolean>
+---@return boolean
+local function mentions(text, names)
+  for kind, value in core.tokens(text) do
+    if (kind == "word" or kind == "name") and names[value:lower()] then return true end
+  end
+  return false
+end
+
+-- Returns the expressions of the generated columns in CREATE TABLE, as one text.
+---@param text string
+---@return string
+local function generated_of(text)
+  local parts, depth, is_generated = {}, 0, false
+  for kind, value, first, last in core.tokens(text) do
+    if kind == "(" then depth = depth + 1 elseif kind == ")" then depth = depth - 1 end
+    if depth == 1 then is_generated = kind == "word" and value == "as" end
+    if is_generated then insert(parts, text:sub(first, last)) end
+  end
+  return concat(parts, " ")
+end
+
+-- True if the rowid decides which row a new one displaces. A BEFORE trigger may not know it.
+---@param info dqlite.feed.Table
+---@param index table
+---@param definition string the table's
+---@return boolean
+local function depends_on_rowid(info, index, definition)
+  local id = info.rowid
+  if not id then return false end
+  local names = { [id] = true, rowid = true, _rowid_ = true, oid = true }
+  local is_passed_on = mentions(generated_of(definition), { [id] = true })
+  for _, column in ipairs(info.columns) do
+    names[column.id] = column.id == id or is_passed_on and column.is_generated == 1
+  end
+  for _, term in ipairs(index.terms) do
+    if term.id == id then return false end -- so it displaces no row with another key
+  end
+  return mentions(each(index.terms, "$sql") .. " " .. index.guard, names)
 end
 
 --- Returns nil unless there is such an ordinary table with a suitable primary key.
@@ -110,34 +187,16 @@ function triggers.describe(conn, name)
     if column.pk > 0 then info.key[column.pk] = column end
   end
   if not info.key[1] or info.key[triggers.MAX_KEY_COLUMNS + 1] then return nil end
+  info.rowid = info.key[1].id -- unless the key has an index
   for _, index in ipairs(conn:fetch(INDEXES, { name }, READ_OPTIONS)) do
     index.terms = conn:fetch(TERMS, { index.name }, READ_OPTIONS)
     if index.origin == "pk" then add_key_index(info, index) else insert(info.indexes, index) end
   end
-  return info
-end
-
--- Takes from CREATE INDEX what no PRAGMA tells: the text of its expressions, which it stores in the
--- terms, and its WHERE clause. Returns that clause, and the set of the names in the index.
----@param index table
----@return string
----@return table<string, true>
-local function parse_index(index)
-  local text, names, depth, i, from, to = index.sql or "", {}, 0, 1, nil, nil
-  for kind, value, first, last in core.tokens(text) do
-    names[value:lower()] = true
-    if kind == ")" then depth = depth - 1 end
-    local term = index.terms[i]
-    if term and from and (depth == 0 or depth == 1 and kind == ",") then
-      if not term.id then term.sql = "(" .. text:sub(from, to) .. ")" end
-      i, from = i + 1, nil
-    elseif not term or depth > 0 and not (kind == "word" and IS_DIRECTION[value]) then
-      from, to = from or first, last
-    end
-    if kind == "(" then depth = depth + 1 end
+  for _, index in ipairs(info.indexes) do
+    parse_index(index)
+    if depends_on_rowid(info, index, row.definition) then info.unsuitable_index = index.name end
   end
-  for _, term in ipairs(index.terms) do names[term.id or ""] = true end
-  return from and "(" .. text:sub(from + #"WHERE", to) .. ")" or "1", names
+  return info
 end
 
 -- Returns the columns on which an index may depend. A BEFORE UPDATE trigger computes a generated
@@ -175,6 +234,17 @@ local function differs_from_old(info, prefix)
     each(info.key, "old.$sql"))
 end
 
+-- Returns a FROM clause that finds the new row if the index has it, but `equals` misses it.
+---@param info dqlite.feed.Table
+---@param index table
+---@param equals string
+---@return string
+local function find_misjudged(info, index, equals)
+  return ("FROM %s WHERE %s AND CASE WHEN %s THEN %s AND (%s) IS NOT 1 END"):format(info.sql,
+    each(info.key, "$sql = (SELECT new.$sql)$collate", " AND "), index.where,
+    each(index.terms, "$sql NOTNULL", " AND "), equals)
+end
+
 -- REPLACE fires no trigger for the rows that it deletes, so these log the row that is in the way.
 -- SQLite refuses to drop a column that a trigger needs. The outer query, named `new`, supplies the
 -- columns that no longer exist.
@@ -182,26 +252,29 @@ end
 ---@param index table
 ---@param add fun(event: string, condition: string?, body: string)
 local function add_displaced(info, index, add)
-  local where, names = parse_index(index)
-  local used, fallbacks = columns_of(info, names), {}
+  local used, fallbacks = columns_of(info, index.names), {}
   local outer = ("FROM (SELECT %s) AS new"):format(each(used, "NULL AS $sql"))
-  -- JSON functions raise errors, which the index avoids for rows that its WHERE clause excludes.
-  local may_raise = (index.sql or ""):lower():find "json" or (index.sql or ""):find "%->"
   local row = ("FROM (SELECT %s) AS %s WHERE %s"):format(each(used, "new.$sql AS $sql"), info.sql,
-    may_raise and where or "1")
+    index.guard)
   local equals = each(index.terms, "$sql = (SELECT $sql $row)$collate", " AND ", { row = row })
   for _, column in ipairs(used) do
     if column.has_fallback == 1 then insert(fallbacks, column) end
   end
-  for _, event in ipairs { "BEFORE INSERT", "BEFORE UPDATE" } do
-    local match = ("FROM %s WHERE %s AND %s AND %s"):format(info.sql, where, equals,
-      event == "BEFORE UPDATE" and differs_from_old(info, "") or "1")
-    add(event, ("(SELECT CASE WHEN %s THEN EXISTS (SELECT 1 %s) END %s)")
-      :format(index.sql and index.still_exists or "1", match, outer),
+  local function exists(match)
+    return ("(SELECT CASE WHEN %s THEN EXISTS (SELECT 1 %s) END %s)")
+      :format(index.sql and index.still_exists or "1", match, outer)
+  end
+  for _, event in ipairs { "INSERT", "UPDATE" } do
+    local match = ("FROM %s WHERE %s AND %s AND %s"):format(info.sql, index.where, equals,
+      event == "UPDATE" and differs_from_old(info, "") or "1")
+    add("BEFORE " .. event, exists(match),
       log_key(info, "(SELECT (SELECT $sql $match) $outer)", { match = match, outer = outer }))
     if fallbacks[1] then -- the trigger cannot see the value that is stored
-      add(event, ("(SELECT %s %s)"):format(each(fallbacks, "(SELECT new.$sql) IS NULL", " OR "),
-        outer), "UPDATE dqlite_feeds SET position = NULL;")
+      add("BEFORE " .. event, ("(SELECT %s %s)")
+        :format(each(fallbacks, "(SELECT new.$sql) IS NULL", " OR "), outer), START_OVER)
+    end
+    if index.has_expression then -- `new` has no affinity, so `equals` may have missed the row
+      add("AFTER " .. event, exists(find_misjudged(info, index, equals)), START_OVER)
     end
   end
 end

@@ -168,6 +168,44 @@ describe("a feed", function()
     end)
   end
 
+  for _, terms in ipairs { "(iif(b = 1, a, NULL))", "(a ->> 0) WHERE b = 1",
+    "(iif(b = 1, 1, a))" } do
+    it("follows REPLACE with an index that depends on affinity: " .. terms, function()
+      db:script([[DROP TABLE t; CREATE TABLE t (id INTEGER PRIMARY KEY, a, b TEXT);
+        INSERT INTO t VALUES (1, '[1]', 1), (2, '[1]', 0); CREATE UNIQUE INDEX i ON t ]] .. terms)
+      receiver:catch_up(pool)
+      for _, text in ipairs { "REPLACE INTO t VALUES (3, '[1]', 1)",
+        "UPDATE OR REPLACE t SET b = 1 WHERE id = 2" } do
+        db:execute(text)
+        receiver:catch_up(pool)
+      end
+    end)
+  end
+
+  it("refuses a unique index that is computed from an automatic key", function()
+    local function create(terms, generated)
+      db:script(([[DROP TABLE t; CREATE TABLE t (Id INTEGER PRIMARY KEY, a, g AS (%s),
+        CHECK (id > 0)); CREATE UNIQUE INDEX i ON t %s]]):format(generated or "lower(a)", terms))
+    end
+    for _, case in ipairs { { '("ID" % 10)' }, { "(g)", "(a) + id % 10" }, { "(g + 1)", "[id]" },
+      { "(a ->> 0) WHERE id > 5" }, { "(a ->> 0) WHERE rowid > 5" } } do
+      create(case[1], case[2])
+      assert.matches("index 'i' is computed from", live.fails("value", receiver:run(pool)).message)
+    end
+    db:script [[DROP TABLE t; CREATE TABLE t (id PRIMARY KEY, a);
+      CREATE UNIQUE INDEX i ON t (a ->> 0) WHERE oid > 5]]
+    live.fails("value", receiver:run(pool))
+    for _, case in ipairs { { "(id % 10, id)" }, { "(lower(a)) WHERE id > 0" }, { "(a ->> 'id')" },
+      { "(g)" }, { "(a)", "id" } } do
+      create(case[1], case[2])
+      receiver:catch_up(pool)
+      for _ = 1, 2 do
+        db:execute [[REPLACE INTO t (a) VALUES ('{"id": 1}')]]
+        assert.not_matches("reset", receiver:catch_up(pool))
+      end
+    end
+  end)
+
   it("sees the writes of other triggers, and those after which they stop", function()
     db:script [[CREATE TRIGGER stop AFTER INSERT ON t BEGIN
       UPDATE t SET a = new.id WHERE id = 1; SELECT RAISE(IGNORE); END]]
