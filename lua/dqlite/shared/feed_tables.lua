@@ -167,7 +167,7 @@ end
 
 local ENTRIES = [[SELECT id, op, tbl FROM dqlite_feed_batches WHERE batch = ? AND id > ?
   ORDER BY id LIMIT ?]]
-local ROWS = [[SELECT b.id AS dqlite_id, t.%s NOTNULL AS dqlite_found, %s, t.*
+local ROWS = [[SELECT b.id AS dqlite_feed_id, t.%s NOTNULL AS dqlite_feed_found, %s, t.*
   FROM dqlite_feed_batches AS b LEFT JOIN main.%s AS t ON %s
   WHERE b.batch = ? AND b.id > ? AND b.id <= ? AND b.tbl = ? AND %s]]
 
@@ -177,17 +177,17 @@ local ROWS = [[SELECT b.id AS dqlite_id, t.%s NOTNULL AS dqlite_found, %s, t.*
 ---@param params any[]
 ---@param found table<integer, dqlite.Change>
 local function read_rows(conn, info, params, found)
-  local text = ROWS:format(info.key[1].sql, each(info.key, "b.k$i AS dqlite_k$i"), info.sql,
+  local text = ROWS:format(info.key[1].sql, each(info.key, "b.k$i AS dqlite_feed_k$i"), info.sql,
     each(info.key, "t.$sql IS b.k$i$collate AND t.$sql IS b.k$i COLLATE BINARY", " AND "),
     each(info.key, "b.k$i NOTNULL", " AND "))
   for _, row in ipairs(conn:fetch(text, params)) do
     local change = { op = "delete", table = info.name, key = {} }
     for i, column in ipairs(info.key) do
-      change.key[column.name], row["dqlite_k" .. i] = row["dqlite_k" .. i], nil
+      change.key[column.name], row["dqlite_feed_k" .. i] = row["dqlite_feed_k" .. i], nil
     end
-    if row.dqlite_found == 1 then change.op, change.row = "set", row end
-    found[row.dqlite_id] = change
-    row.dqlite_id, row.dqlite_found = nil, nil
+    if row.dqlite_feed_found == 1 then change.op, change.row = "set", row end
+    found[row.dqlite_feed_id] = change
+    row.dqlite_feed_id, row.dqlite_feed_found = nil, nil
   end
 end
 

@@ -79,7 +79,7 @@ local function open_with_feed()
     ["^SELECT DISTINCT value"] = row { "value" },
     ["^SELECT printf"] = row { "text" },
     ["^SELECT id, op"] = row({ "id", "tbl" }, { 1, "t" }),
-    ["^SELECT b.id"] = row({ "dqlite_id", "dqlite_k1" }, { 1, 7 }),
+    ["^SELECT b.id"] = row({ "dqlite_feed_id", "dqlite_feed_k1" }, { 1, 7 }),
     ["SET batch = %?2"] = function(request) batch = request.params[2] end,
     ["^SELECT tables"] = function()
       return row({ "tables", "batch", "position", "head", "has_batch", "is_current" },

@@ -141,7 +141,7 @@ describe("a feed", function()
 
   it("follows tables and columns with any name", function()
     db:script [[CREATE TABLE new ("$sql" TEXT PRIMARY KEY, "a'""b" UNIQUE, _rowid_);
-      CREATE TABLE "it's ""%s$i" (old PRIMARY KEY, changes); CREATE TABLE json_each (a);
+      CREATE TABLE "it's ""%s$i" (old PRIMARY KEY, dqlite_id); CREATE TABLE json_each (a);
       CREATE TABLE pragma_table_list (a); CREATE TABLE pragma_schema_version (a)]]
     receiver = new_receiver { "new", [[it's "%s$i]] }
     receiver:catch_up(pool)
