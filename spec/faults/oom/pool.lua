@@ -146,10 +146,10 @@ return {
   end, { 1 }),
   pools("watch", function(pool) return pool:watch "SELECT alive"() end, { { { alive = 7 } } }),
   scenario("feed", open_with_feed, function(pool)
-    return pool:feed("f", { "t" }, function(changes) return nil, changes end)
-  end, calls.gives(nil, { { op = "delete", table = "t", key = { a = 7 } } }), function(_, ...)
-    return after(false, ...) -- a lock hides a failure of its release
-  end),
+    local done, changes = pool:feed("f", { "t" }, function(changes) return nil, changes end)
+    local _ = {} -- raises if memory is still short, which the release of a lock does not report
+    return done, changes
+  end, calls.gives(nil, { { op = "delete", table = "t", key = { a = 7 } } }), after),
   scenario("drop_feed", open_with_feed, function(pool) return pool:drop_feed "f" end, { true },
     after),
   pools("stats", function(pool) return pool:stats().size end, { 1 }),
