@@ -38,7 +38,6 @@ local triggers = {
 
 local READ_OPTIONS = triggers.READ_OPTIONS
 local ENTRY_BYTES, INTEGER_BYTES = 24, 8 -- the former without the table's name and the key
-local IS_DIRECTION = { asc = true, desc = true }
 local START_OVER = "UPDATE dqlite_feeds SET position = NULL;"
 
 -- The prefix "temp." keeps a table of the same name from hiding a function.
@@ -54,8 +53,8 @@ local INDEXES = [[SELECT i.name, i.origin, s.sql,
   FROM temp.pragma_index_list(?, 'main') AS i LEFT JOIN main.sqlite_schema AS s ON s.name = i.name
     AND s.type = 'index' WHERE i."unique"]]
 local TERMS = [[SELECT lower(name) AS id, printf('"%w"', name) AS sql,
-  printf(' COLLATE "%w"', upper(coll)) AS "collate" FROM temp.pragma_index_xinfo(?, 'main')
-  WHERE key]]
+  printf(' COLLATE "%w"', upper(coll)) AS "collate", iif("desc", 'desc', 'asc') AS direction
+  FROM temp.pragma_index_xinfo(?, 'main') WHERE key]]
 local DROPS = [[SELECT printf('DROP TRIGGER main."%w"', name) FROM main.sqlite_schema
   WHERE type = 'trigger' AND ]] .. statement_info.IS_FEED_TRIGGER
 
@@ -109,17 +108,19 @@ end
 ---@param index table
 local function parse_index(index)
   local text, names, depth, i, from, to = index.sql or "", {}, 0, 1, nil, nil
+  local expression_end -- `to`, without a final ASC or DESC, which can also be names of columns
   for kind, value, first, last in core.tokens(text) do
     names[value:lower()] = true
     if kind == ")" then depth = depth - 1 end
     local term = index.terms[i]
     if term and from and (depth == 0 or depth == 1 and kind == ",") then
       if not term.id then
-        term.sql = "(" .. text:sub(from, to) .. ")"
+        term.sql = "(" .. text:sub(from, expression_end) .. ")"
         index.has_expression = true
       end
       i, from = i + 1, nil
-    elseif not term or depth > 0 and not (kind == "word" and IS_DIRECTION[value]) then
+    elseif not term or depth > 0 then
+      expression_end = term and kind == "word" and value == term.direction and to or last
       from, to = from or first, last
     end
     if kind == "(" then depth = depth + 1 end

@@ -156,6 +156,8 @@ describe("a feed", function()
     ["the default in place of NULL"] = { "a NOT NULL DEFAULT 'x', b", "(a)", "SET a = NULL" },
     ["a generated column"] = { "a, b, g AS (a || b)", "(g)", "SET a = 'x'" },
     ["a partial index with affinity"] = { "a, b TEXT", "(a) WHERE b = 1", "SET a = 'x'" },
+    ["a column named desc"] = { "a, desc", "(desc, lower(a) ASC, 1 + desc, desc || a DESC)",
+      "SET a = 'x'" },
     ["an index on JSON"] = { "a, b", "(a ->> 0) WHERE json_valid(a)", "SET a = 'y'" },
   } do
     it("follows an UPDATE OR REPLACE with " .. name, function()
