@@ -280,7 +280,8 @@ local function add_displaced(info, index, add)
   end
 end
 
---- Appends the CREATE TRIGGER statements for a table to a list.
+--- Appends the CREATE TRIGGER statements for a table to a list. The last one fires first.
+--- Keys are logged before the write if possible, since RAISE(FAIL) can skip the AFTER triggers.
 ---@param info dqlite.feed.Table
 ---@param texts string[]
 function triggers.append(info, texts)
@@ -288,16 +289,20 @@ function triggers.append(info, texts)
     insert(texts, ('CREATE TRIGGER main."dqlite_feed %d" %s ON %s%s BEGIN %s END'):format(
       #texts + 1, event, info.sql, condition and " WHEN " .. condition or "", body))
   end
+  local log_old, log_new = log_key(info, "old.$sql"), log_key(info, "new.$sql")
+  local has_moved = differs_from_old(info, "new.")
+  add("BEFORE UPDATE", nil, log_new)
   for _, index in ipairs(info.indexes) do add_displaced(info, index, add) end
-  local log_new = log_key(info, "new.$sql")
   if info.has_null then
     log_new = ("SELECT RAISE(ABORT, 'a feed follows ''%s'', so its primary key cannot be NULL')"
       .. " WHERE %s; %s"):format(info.literal:sub(2, -2), info.has_null, log_new)
   end
-  add("BEFORE UPDATE", differs_from_old(info, "new."), log_key(info, "old.$sql"))
+  add("BEFORE UPDATE", has_moved, log_old)
+  add("BEFORE DELETE", nil, log_old)
   add("AFTER INSERT", nil, log_new)
-  add("AFTER UPDATE", nil, log_new)
-  add("AFTER DELETE", nil, log_key(info, "old.$sql"))
+  add("AFTER UPDATE", ("%s AND (SELECT %s FROM dqlite_feed_log ORDER BY seq DESC) IS NOT 1")
+    :format(has_moved, each(info.key, "k$i = new.$sql", " AND ") .. " AND tbl = " .. info.literal),
+    log_new)
 end
 
 --- Drops the triggers of all feeds. That changes the schema, so the feeds start over.

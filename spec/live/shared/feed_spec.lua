@@ -216,6 +216,25 @@ describe("a feed", function()
     assert.equal("set id=2, set id=1", receiver:catch_up(pool))
   end)
 
+  it("sees a write that a foreign key's action stops before the AFTER triggers", function()
+    db:script [[INSERT INTO t VALUES (2, 2); CREATE TABLE child (id REFERENCES t ON DELETE SET NULL
+      ON UPDATE SET NULL); INSERT INTO child VALUES (1), (2);
+      CREATE TRIGGER stop AFTER UPDATE ON child BEGIN SELECT RAISE(FAIL, 'no'); END]]
+    receiver:catch_up(pool)
+    for _, text in ipairs { "DELETE FROM t WHERE id = 1", "UPDATE t SET id = 3 WHERE id = 2" } do
+      live.fails("constraint", pool:with(function(conn) return conn:execute(text) end))
+    end
+    assert.equal("delete id=1, delete id=2, set id=3", receiver:catch_up(pool))
+  end)
+
+  it("sees a key that REPLACE takes from a default", function()
+    db:script [[DROP TABLE t; CREATE TABLE t (id PRIMARY KEY DEFAULT 7) WITHOUT ROWID;
+      INSERT INTO t VALUES (1)]]
+    receiver:catch_up(pool)
+    db:execute "UPDATE OR REPLACE t SET id = NULL"
+    assert.equal("delete id=1, set id=7", receiver:catch_up(pool))
+  end)
+
   it("is independent of other feeds, and starts over if its tables change", function()
     db:execute "CREATE TABLE u (id INTEGER PRIMARY KEY)"
     local other = new_receiver({ "u", "t", "T" }, "other")
