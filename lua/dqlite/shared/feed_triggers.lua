@@ -24,6 +24,14 @@ local triggers = {
 ---@field is_nullable? integer
 ---@field has_fallback? integer REPLACE stores the default instead of NULL
 
+---@class dqlite.feed.Index
+---@field terms dqlite.feed.Column[]
+---@field has_expression boolean
+---@field names table<string, true> those in its definition
+---@field still_exists string an SQL condition
+---@field where string its WHERE clause, or "1"
+---@field guard string the condition under which its expressions may be computed
+
 ---@class dqlite.feed.Table
 ---@field name string
 ---@field sql string the name in double quotes
@@ -102,12 +110,12 @@ local function add_key_index(info, index)
   end
 end
 
--- Takes from CREATE INDEX what no PRAGMA tells. It sets `sql` in the terms that are expressions,
--- and these fields of the index: `has_expression`, `where`, the set of its `names`, and the `guard`
--- that must hold before an expression is computed.
+-- Takes from CREATE INDEX what no PRAGMA tells, and sets `sql` in the terms that are expressions.
 ---@param index table
+---@return dqlite.feed.Index
 local function parse_index(index)
   local text, names, depth, i, from, to = index.sql or "", {}, 0, 1, nil, nil
+  local has_expression = false
   local expression_end -- `to`, without a final ASC or DESC, which can also be names of columns
   for kind, value, first, last in core.tokens(text) do
     names[value:lower()] = true
@@ -116,7 +124,7 @@ local function parse_index(index)
     if term and from and (depth == 0 or depth == 1 and kind == ",") then
       if not term.id then
         term.sql = "(" .. text:sub(from, expression_end) .. ")"
-        index.has_expression = true
+        has_expression = true
       end
       i, from = i + 1, nil
     elseif not term or depth > 0 then
@@ -126,11 +134,12 @@ local function parse_index(index)
     if kind == "(" then depth = depth + 1 end
   end
   for _, term in ipairs(index.terms) do names[term.id or ""] = true end
-  index.names = names
-  index.where = from and "(" .. text:sub(from + #"WHERE", to) .. ")" or "1"
+  local where = from and "(" .. text:sub(from + #"WHERE", to) .. ")" or "1"
   -- JSON functions raise errors, which the index avoids for rows that its WHERE clause excludes.
-  local may_raise = index.has_expression and (text:lower():find "json" or text:find "%->")
-  index.guard = may_raise and index.where or "1"
+  local may_raise = has_expression and (text:lower():find "json" or text:find "%->")
+  return { terms = index.terms, still_exists = index.sql and index.still_exists or "1",
+    has_expression = has_expression, names = names, where = where,
+    guard = may_raise and where or "1" }
 end
 
 ---@param text string SQL
@@ -158,7 +167,7 @@ end
 
 -- True if the rowid decides which row a new one displaces. A BEFORE trigger may not know it.
 ---@param info dqlite.feed.Table
----@param index table
+---@param index dqlite.feed.Index
 ---@param definition string the table's
 ---@return boolean
 local function depends_on_rowid(info, index, definition)
@@ -193,9 +202,11 @@ function triggers.describe(conn, name)
     index.terms = conn:fetch(TERMS, { index.name }, READ_OPTIONS)
     if index.origin == "pk" then add_key_index(info, index) else insert(info.indexes, index) end
   end
-  for _, index in ipairs(info.indexes) do
-    parse_index(index)
-    if depends_on_rowid(info, index, row.definition) then info.unsuitable_index = index.name end
+  for i, index in ipairs(info.indexes) do
+    info.indexes[i] = parse_index(index)
+    if depends_on_rowid(info, info.indexes[i], row.definition) then
+      info.unsuitable_index = index.name
+    end
   end
   return info
 end
@@ -237,7 +248,7 @@ end
 
 -- Returns a FROM clause that finds the new row if the index has it, but `equals` misses it.
 ---@param info dqlite.feed.Table
----@param index table
+---@param index dqlite.feed.Index
 ---@param equals string
 ---@return string
 local function find_misjudged(info, index, equals)
@@ -250,7 +261,7 @@ end
 -- SQLite refuses to drop a column that a trigger needs. The outer query, named `new`, supplies the
 -- columns that no longer exist.
 ---@param info dqlite.feed.Table
----@param index table
+---@param index dqlite.feed.Index
 ---@param add fun(event: string, condition: string?, body: string)
 local function add_displaced(info, index, add)
   local used, fallbacks = columns_of(info, index.names), {}
@@ -263,7 +274,7 @@ local function add_displaced(info, index, add)
   end
   local function exists(match)
     return ("(SELECT CASE WHEN %s THEN EXISTS (SELECT 1 %s) END %s)")
-      :format(index.sql and index.still_exists or "1", match, outer)
+      :format(index.still_exists, match, outer)
   end
   for _, event in ipairs { "INSERT", "UPDATE" } do
     local match = ("FROM %s WHERE %s AND %s AND %s"):format(info.sql, index.where, equals,
