@@ -79,7 +79,7 @@ function calls.expand(info, ...)
   if select("#", ...) > 1 then given, opts = options.split(info.params, ...) end
   local text, params, reason = core.expand_rows(info.params, info.text, given)
   if text then return text, params, opts end
-  return nil, outcome_of_check(info, nil, params, reason)
+  return nil, calls.refuse_params(info, params, reason)
 end
 
 --- Runs all the checks that need no request to the server.
