@@ -2,19 +2,37 @@
 -- (src/lua/sql/quotes.h).
 -- @module dqlite.client.quoted_names
 
+local core = require "dqlite.core"
+
 ---@class dqlite.client.quoted_names
 local quoted_names = {}
 
 --- Ends the message for a name in double quotes that matches no column.
 quoted_names.HINT = ". Correct the name or, if it is a string, put it in single quotes"
 
--- Returns a name in double quotes, if the statement has it in that form.
+---@param text string
+---@param old string
+---@param new string
+---@return string
+local function replace(text, old, new)
+  if not text:find(old, 1, true) then return text end
+  local pattern = old:gsub("%p", "%%%0")
+  return (text:gsub(pattern, { [old] = new }))
+end
+
+-- A name has its mark only where the message quotes a whole expression.
+---@param message string
 ---@param sql string
----@param name string
----@return string|false
-local function find(sql, name)
-  local quoted = '"' .. name:gsub('"', '""') .. '"'
-  return sql:find(quoted, 1, true) ~= nil and quoted
+---@return string
+local function as_written(message, sql)
+  for kind, _, first, last in core.tokens(sql) do
+    if kind == "name" and sql:sub(first, first) == '"' then
+      local written = sql:sub(first, last)
+      local marked = core.with_backticks(written)
+      message = replace(replace(message, marked, written), marked:match "^.*`", written)
+    end
+  end
+  return message
 end
 
 --- Returns the server's message as if it had received the statement as written, and what to add.
@@ -24,8 +42,11 @@ end
 ---@return string? hint
 function quoted_names.explain(message, sql)
   local unknown = message:match "^no such column: (.*)$"
-  if unknown then return message, find(sql, unknown) and quoted_names.HINT or nil end
-  return (message:gsub("`(.*)`", function(name) return find(sql, (name:gsub("``", "`"))) end))
+  if unknown and sql:find('"' .. unknown:gsub('"', '""') .. '"', 1, true) then
+    return message, quoted_names.HINT
+  end
+  if unknown or not message:find("`", 1, true) then return message end
+  return as_written(message, sql)
 end
 
 return quoted_names

@@ -89,6 +89,16 @@ live.each("a name in double quotes", function(server)
     end
   end)
 
+  it("appears as written in an error that has several names, or a subquery's column", function()
+    for sql, ending in pairs {
+      ['SELECT * FROM t LEFT "a" "%1" JOIN t'] = 'LEFT "a" "%1"',
+      ['SELECT * FROM (SELECT `id`+"x`y"+"id" FROM t) a, (SELECT `id`+"x`y"+"id" FROM t) a'] =
+        '+"x`y"+"id"',
+    } do
+      assert.equal(ending, live.fails("sql", conn:fetch(sql)).message:sub(-#ending))
+    end
+  end)
+
   it("is still a string in the schema", function()
     local view = [[CREATE VIEW v AS SELECT "text" AS "a"]]
     assert(conn:execute(view))
