@@ -255,3 +255,19 @@ void dqc_token_requote(struct dqc_token token, char quote,
   }
   put(out, quote);
 }
+
+void dqc_token_unmark_all(struct dqc_bytes text, void (*put)(void *, char),
+                          void *out)
+{
+  while (text.len > 0) {
+    struct dqc_token token = dqc_token_first(text);
+    size_t mark = dqc_token_mark(token, text.ptr + text.len);
+    if (mark) {
+      dqc_token_requote(token, '"', put, out);
+    } else {
+      for (size_t i = 0; i < token.bytes.len; i++) put(out, (char)text.ptr[i]);
+    }
+    text.ptr += token.bytes.len + mark;
+    text.len -= token.bytes.len + mark;
+  }
+}

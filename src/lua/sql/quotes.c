@@ -21,8 +21,7 @@ static bool needs_backticks(struct dqc_token token, const uint8_t *begin)
          (first == begin || first[-1] != '`');
 }
 
-/* Pushes the text, converted to `quote`. */
-static void push_converted(lua_State *L, struct dqc_bytes text, char quote)
+static void push_with_backticks(lua_State *L, struct dqc_bytes text)
 {
   const uint8_t *copied = text.ptr, *end = text.ptr + text.len;
   luaL_Buffer out;
@@ -30,13 +29,12 @@ static void push_converted(lua_State *L, struct dqc_bytes text, char quote)
   for (const uint8_t *at = text.ptr; at < end;) {
     struct dqc_token token =
         dqc_token_first((struct dqc_bytes){at, (size_t)(end - at)});
-    size_t mark = quote == '"' ? dqc_token_mark(token, end) : 0;
-    at += token.bytes.len + mark;
-    if (quote == '"' ? !mark : !needs_backticks(token, text.ptr)) continue;
+    at += token.bytes.len;
+    if (!needs_backticks(token, text.ptr)) continue;
     luaL_addlstring(&out, (const char *)copied,
                     (size_t)(token.bytes.ptr - copied));
-    dqc_token_requote(token, quote, add_char, &out);
-    if (!mark) luaL_addstring(&out, DQC_QUOTE_MARK);
+    dqc_token_requote(token, '`', add_char, &out);
+    luaL_addstring(&out, DQC_QUOTE_MARK);
     copied = at;
   }
   luaL_addlstring(&out, (const char *)copied, (size_t)(end - copied));
@@ -47,13 +45,16 @@ void dql_use_backticks(lua_State *L)
 {
   struct dqc_bytes text = dql_check_bytes(L, -1);
   if (!memchr(text.ptr, '"', text.len)) return;
-  push_converted(L, text, '`');
+  push_with_backticks(L, text);
   lua_replace(L, -2);
 }
 
 void dql_push_as_written(lua_State *L, struct dqc_bytes name)
 {
-  push_converted(L, name, '"');
+  luaL_Buffer out;
+  luaL_buffinit(L, &out);
+  dqc_token_unmark_all(name, add_char, &out);
+  luaL_pushresult(&out);
 }
 
 /* with_backticks(sql) -> the result of dql_use_backticks */
