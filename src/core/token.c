@@ -236,7 +236,7 @@ bool dqc_token_names(struct dqc_token token, const char *name)
 
 size_t dqc_token_mark(struct dqc_token token, const uint8_t *end)
 {
-  constexpr size_t len = sizeof DQC_QUOTE_MARK - 1;
+  const size_t len = sizeof DQC_QUOTE_MARK - 1;
   if (token.kind != DQC_TOKEN_QUOTED || *token.bytes.ptr != '`') return 0;
   const uint8_t *next = token.bytes.ptr + token.bytes.len;
   if ((size_t)(end - next) < len) return 0;
