@@ -65,8 +65,9 @@ end
 function use.in_transaction(side)
   return function(conn, ...)
     assert(conn:execute "BEGIN")
-    side(conn, ...)
-    assert(conn:execute "COMMIT")
+    local ok, err = pcall(side, conn, ...) -- an older tree may lack what a use needs
+    assert(conn:execute(ok and "COMMIT" or "ROLLBACK"))
+    if not ok then error(err, 0) end
   end
 end
 
