@@ -143,7 +143,8 @@ describe("a commit", function()
     local admin = node:send("TRANSFER", { id = target.id })
     opened[#opened + 1] = admin
     eventually("the transfer has begun", function()
-      return select(2, ask(node.address, "TRANSFER", { id = target.id })).kind == "not_leader"
+      -- One to a voter could overtake the first. One to no member can only be refused.
+      return select(2, ask(node.address, "TRANSFER", { id = 999 })).kind == "not_leader"
     end)
     faults.set(node.dir, "hold")
     assert.equal("FAILURE", writer:receive().name)
