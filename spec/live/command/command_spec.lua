@@ -196,8 +196,7 @@ t      paid    BOOLEAN  yes          0
 
 Reading these invalid values crashes an unguarded node. The following statements show them safely:
   SELECT quote("due") FROM "t" WHERE typeof("due") NOT IN ('integer', 'text', 'null');
-What to do: replace them using an UPDATE with the same condition. In a view, select +column.
-status 1
+All members are guarded, so these values are harmless until you add an unguarded one.
 ]] },
   { "luadqlite check shop | grep SELECT | luadqlite sql shop", 'quote("due")\n2.5\n' },
   { [[luadqlite sql shop "UPDATE t SET due = datetime(due, 'auto') WHERE a = 2"

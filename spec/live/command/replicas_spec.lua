@@ -102,6 +102,20 @@ describe("luadqlite check", function()
     assert.matches("no copy is confirmed by a majority", run("check", "shop"))
   end)
 
+  it("fails for invalid dates only if a member is unguarded or does not respond", function()
+    nodes = cluster.start { nodes = 1 }
+    run("sql", "shop", "CREATE TABLE t (due DATE); INSERT INTO t VALUES (2.5)")
+    local spare = nodes:add_node "spare"
+    assert.matches("All members are guarded[^\n]*\n$", run("check", "shop"))
+    assert.matches('"WRONG VALUES":1}]\n$', run("--json", "check", "shop"))
+    spare:stop()
+    assert.matches("What to do: replace them.*status 1\n$", run("check", "shop"))
+    spare.guarded = false
+    spare:restart()
+    assert.matches("What to do: replace them.*status 1\n$", run("check", "shop"))
+    assert.matches("status 1\n$", run("--json", "check", "shop"))
+  end)
+
   it("does not vouch for a node that is down, nor compare without a quorum", function()
     start(3)
     local leader, followers = nodes:leader(), nodes:followers()
