@@ -61,7 +61,7 @@ local function connect(self, is_quiet)
   if self.conn then self.conn:close() end
   if not is_quiet then self.context:progress "looking for the leader" end
   self.conn = cancel.wait_for(function()
-    return shell_statement.connect(self.context, self.database, true)
+    return shell_statement.connect(self.context, self.database)
   end)
   classes.state_of(self.conn):use_sqlite_rules()
   self.context:progress()

@@ -219,7 +219,9 @@ function sql.run(args, context)
     return run_dot_command(args, context, format)
   end
   context:progress "looking for the leader"
-  local conn, failed = shell_statement.connect(context, args.database, not args.insert_into)
+  local create
+  if args.insert_into then create = false end
+  local conn, failed = shell_statement.connect(context, args.database, create)
   context:progress()
   if not conn then error(failed, 0) end
   local self = {

@@ -228,6 +228,8 @@ options.LEADER_READ = options.new { consistency = "leader" }
 
 -- ---- building settings ----
 
+local CR = 13
+
 -- Derives the values that represent NULL from the `null` option. By default, NULL is nil in rows
 -- keyed by name and dqlite.null in arrays; the option overrides both.
 local function set_null(settings)
@@ -253,6 +255,10 @@ local function build_settings(given, base)
   for name, value in pairs(base) do settings[name] = value end
   for name, value in pairs(given) do settings[name] = value end
   settings.__index = settings -- per-call settings use this table as their metatable
+  -- A name from a file with CRLF line endings would hide the real database behind an empty one.
+  if given.create == nil and given.database and given.database:byte(-1) == CR then
+    settings.create = false
+  end
   if settings.array_mt == nil then settings.array_mt = default_array_mt() end
   if settings.redirect then settings.redirect = policy.of(settings.redirect) end
   if settings.tls or base.tls then

@@ -3,6 +3,7 @@
 -- @module dqlite.node.paths
 
 local check = require "dqlite.util.check"
+local errors = require "dqlite.error"
 local node_core = require "dqlite.node_core"
 local tls = require "dqlite.config.tls"
 
@@ -30,6 +31,17 @@ function paths.absolute(path)
   if not (current and node_core.storage.is_directory(current)) then return path end
   local absolute = current:gsub("/$", "") .. "/" .. path
   return #absolute <= paths.MAX_DIR_BYTES and absolute or path
+end
+
+--- Refuses a new directory whose name ends with a CR. The node would start without its data, which
+-- are in the directory that a file with CRLF line endings means.
+---@param dir string
+---@return true?
+---@return dqlite.Error?
+function paths.check_line_ending(dir)
+  if not dir:find "\r$" or (node_core.storage.list(dir) or {})[1] then return true end
+  return errors.refuse("the directory's name '%s' ends with a carriage return, as in a file with"
+    .. " CRLF line endings", errors.visible(dir))
 end
 
 --- Returns a copy of the option `tls`. Only existing files change: any other value may be a key.

@@ -46,6 +46,7 @@ function handshake.missing(database, channel)
   local text = channel and not channel.core:is_guarded()
     and "the database %s " .. handshake.MAY_BE_NEW .. ": see docs/existing-clusters.md"
     or "there is no database %s, or it has no tables"
+  if database:find "\r$" then text = text .. ". Its name ends with a carriage return" end
   return text:format(errors.visible(database))
 end
 
