@@ -13,6 +13,10 @@
 -- and from a PRAGMA that changes a setting, or a temporary table, until `set_keepalive`. The
 -- `dqlite` module offers more, such as transactions that roll back and retry automatically.
 --
+-- SQL's `last_insert_rowid()` is rejected unless an INSERT in the same transaction has added a row.
+-- So is SQL with a backslash, since `ngx.quote_sql_str` would otherwise allow SQL injection. Write
+-- `char(92)` instead.
+--
 -- As in lua-resty-mysql, a port, a size or a time can also be given as a string, such as "9001".
 --
 -- `err` is a one-line string. `last_error` returns the full error value, which indicates whether a

@@ -104,7 +104,16 @@ int luadqlite_preload_tls(struct lua_State *L);
  *
  * Waiting coroutines are never resumed. Open transactions are rolled back; a
  * write or COMMIT that was already sent may or may not be applied. The locks of
- * running pool:lock functions are released first, for at most 2 seconds.
+ * running pool:lock functions are released first, for at most 2 seconds; after
+ * that, they are left to expire. A node in the state blocks the loop while it
+ * stops.
+ *
+ * The script must first join its luv threads, and remains responsible for its
+ * child processes and file descriptors. Its finalizers must not open connections,
+ * or start luv handles or requests. A state that has used an asynchronous
+ * fs_scandir closes only when the loop has no active requests, including the
+ * program's own. Recent versions of luv crash if uv.new_work is used after a
+ * state that used it has been closed.
  *
  * Without luv_set_loop, it calls lua_close and `on_closed` before it returns, so
  * the state must not be running Lua code. Such a program does not need libuv.
