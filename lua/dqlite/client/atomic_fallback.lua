@@ -70,7 +70,9 @@ function Run:receive(n)
   local conn, step = self.conn, self.steps[n]
   if not conn.channel.stream then return false end
   if step ~= BEGIN then
-    return self:record(step, request.next_result(conn, self.plan.infos[step].text))
+    local info = self.plan.infos[step]
+    if info.reads_rowid and not self.err then own_rowid.note_use(conn, self.doubts, step) end
+    return self:record(step, request.next_result(conn, info.text))
   end
   local _, err = request.next_result(conn, BEGIN)
   if err and failures.is_nested_begin(err) then return true end
@@ -99,10 +101,14 @@ function Run:pipelined()
     trusts_writes, self.err = window.is_safe(self.conn)
     if self.err then return end
   end
-  self.steps = steps_of(infos, trusts_writes)
+  self.steps, self.doubts = steps_of(infos, trusts_writes), {}
   last_insert_id.defer_checks(self.conn)
   self.err = window.run(self.conn, "an atomic list", nil, self) or self.err
   last_insert_id.check_ids(self.conn, request)
+  if not self.conn.channel.stream then return end
+  -- A wrong ID is undone with the list, and may be the cause of a later statement's failure.
+  local position, err = own_rowid.find_wrong_use(self.conn, request, self.doubts, infos)
+  if err then self.err = fallback.blame(err, position) end
 end
 
 function Run:one_by_one()
@@ -119,7 +125,7 @@ end
 -- transaction. Preflight checks need the earlier statements to have finished.
 local function can_pipeline(plan, scope)
   for _, info in ipairs(plan.infos) do
-    if not (info.plain and info.preparable) then return false end
+    if not info.can_pipeline then return false end
   end
   return scope == "transaction"
 end

@@ -46,14 +46,21 @@ function own_rowid.note_insert(conn, text, has_failed)
 end
 
 -- Returns true if the latest INSERT into a rowid table has added a row, or nil and an error.
-local function resolve_doubt(conn, request)
-  local inserts = conn.doubtful_inserts
+-- `known` remembers which tables have rowids.
+local function resolve_doubt(conn, request, inserts, known)
   for i = #inserts, 1, -1 do
-    local has_rowid = last_insert_id.has_rowid(conn, request, inserts[i])
+    local name = (inserts[i].schema or "") .. "\0" .. inserts[i].table
+    if known[name] == nil then
+      known[name] = last_insert_id.has_rowid(conn, request, inserts[i]) ~= false
+    end
     if not conn.channel.stream then return nil, conn.channel:closed_error() end
-    if has_rowid ~= false then return inserts[i].has_added end
+    if known[name] then return inserts[i].has_added end
   end
   return inserts.was_valid
+end
+
+local function refuse(info)
+  return errors.new { kind = "value", message = NOT_OWN, sql = info.text }
 end
 
 --- Rejects a statement that would get a wrong ID. All earlier statements must have finished.
@@ -64,13 +71,39 @@ end
 function own_rowid.check(conn, request, info)
   local state = info.reads_rowid and conn.core:own_rowid()
   if state == IN_DOUBT then
-    local is_valid, err = resolve_doubt(conn, request)
+    local is_valid, err = resolve_doubt(conn, request, conn.doubtful_inserts, {})
     if err then return nil, err end
     state = is_valid and VALID or NONE
     conn.core:set_own_rowid(state)
   end
   if state ~= NONE then return true end
-  return nil, errors.new { kind = "value", message = NOT_OWN, sql = info.text }
+  return nil, refuse(info)
+end
+
+-- ---- lists that are pipelined in a transaction, and checked before its commit ----
+
+--- Records a use of the function, unless it is certainly valid. Its response must be the next.
+---@param doubts table[]
+---@param position integer that of the statement
+function own_rowid.note_use(conn, doubts, position)
+  local state = conn.core:own_rowid()
+  if state ~= NONE and state ~= IN_DOUBT then return end
+  local inserts = state == IN_DOUBT and core.copy(conn.doubtful_inserts) or {}
+  doubts[#doubts + 1] = { position = position, inserts = inserts }
+end
+
+--- Finds the first of those uses that has got a wrong ID.
+---@param doubts table[]
+---@param infos table[] the statements of the list
+---@return integer? position
+---@return dqlite.Error?
+function own_rowid.find_wrong_use(conn, request, doubts, infos)
+  local known = {}
+  for i = 1, #doubts do
+    local position = doubts[i].position
+    local is_valid, err = resolve_doubt(conn, request, doubts[i].inserts, known)
+    if not is_valid then return position, err or refuse(infos[position]) end
+  end
 end
 
 -- ---- lists that are sent before any of their results is known ----

@@ -143,17 +143,19 @@ end
 local BEGINS = { begin = true, savepoint = true, rollback_to = true }
 local ENDS = { commit = true, rollback = true }
 
--- True if the statement can be sent directly, without the checks in dqlite.client.preflight.
--- Transaction control never is, so that Lua sees each transaction begin and end.
+-- True if the statement needs none of the checks in dqlite.client.preflight, except that of its use
+-- of last_insert_rowid(). Transaction control does, so Lua sees each transaction begin and end.
 local function is_plain(info)
   return not (info.returning or info.fails or info.needs_guard or info.temporary or info.releases
-    or info.disables_foreign_keys or info.suspected or info.control or info.reads_rowid
+    or info.disables_foreign_keys or info.suspected or info.control
     or info.escapes_quote or info.limits_pages or info.needs_name_check
     or info.params > statement_info.MAX_PORTABLE_PARAMS)
 end
 
 local function classify(info)
-  info.plain = is_plain(info)
+  local is_sendable = is_plain(info)
+  info.plain = is_sendable and not info.reads_rowid
+  info.can_pipeline = is_sendable and info.preparable
   info.is_read = info.yields_rows and not info.writes or false
   info.is_stateful = info.control or info.alters and not info.problem
   info.takes_row = info.reason == NEEDS_ROW
@@ -248,6 +250,7 @@ local function examine(text, scanned)
     can_multiplex = false, -- a read that may share a connection (dqlite.pool.multiplex)
     can_batch = false, -- a write that may join a batch (dqlite.pool.batch)
     can_group = false, -- an atomic list with it may share a commit (dqlite.client.atomic)
+    can_pipeline = false, -- such a list need not wait for each result (atomic_fallback.lua)
     plain = false, -- true if it can be sent without any preflight check
     -- False, or the time when a node closed the connection while running this read, and so may have
     -- been crashed by it (dqlite.client.typed_columns).

@@ -39,6 +39,13 @@ local function entries_of(texts)
   return list
 end
 
+-- Such a list cannot share a commit, and is pipelined.
+local function long_list(texts)
+  local list = entries_of(texts)
+  for _ = 1, 100 do list[#list + 1] = { "DELETE FROM tags WHERE 0" } end
+  return list
+end
+
 local function one_by_one(texts)
   return function(conn)
     for _, text in ipairs(texts) do
@@ -56,6 +63,7 @@ local ROUTES = {
     return pool:transaction(one_by_one(texts), { mode = "optimistic" })
   end,
   atomic = function(pool, texts) return pool:atomic(entries_of(texts)) end,
+  ["a long list"] = function(pool, texts) return pool:atomic(long_list(texts)) end,
   once = function(pool, texts) return pool:once(tostring(texts), entries_of(texts)) end,
   pipeline = function(pool, texts) return pool:pipeline(entries_of(texts)) end,
   script = function(pool, texts) return pool:script(table.concat(texts, ";")) end,
@@ -104,6 +112,22 @@ live.each("last_insert_rowid() through a pool", function(server)
       end
     end)
   end
+
+  it("is checked in a long list as of each use, also if a statement fails", function()
+    local old = IGNORE:format "old"
+    reset()
+    assert(pool:atomic(long_list { NEW, TAG, TAG, USE, old }))
+    for _, case in ipairs {
+      { TAG, USE, NEW, USE, kind = "value", index = 2 },
+      { NEW, TAG, TAG, USE, old, USE, kind = "value", index = 6 },
+      { old, USE, OTHERS, kind = "value", index = 2 },
+      { NEW, OTHERS, USE, kind = "constraint", index = 2 },
+    } do
+      reset()
+      assert.equal(case.index, live.fails(case.kind, pool:atomic(long_list(case))).index)
+      assert.equal(0, pool:fetchval "SELECT count(*) FROM links")
+    end
+  end)
 
   it("is an error at the start of a function, and after a failed INSERT", function()
     reset()
