@@ -149,6 +149,37 @@ describe("leaving a transaction's function in nginx", function()
     assert.equal(1, db:execute "DELETE FROM t".rows_affected)
   end)
 
+  it("takes no longer because of other requests' transactions", function()
+    start()
+    local steps = nginx_cluster.inside(server) [[
+      local function count_steps()
+        local steps = 0
+        debug.sethook(function() steps = steps + 1 end, "", 1)
+        pcall(ngx.redirect)
+        debug.sethook()
+        return steps
+      end
+      local writers = 0
+      local function work(conn)
+        conn:execute "INSERT INTO t VALUES (1)"
+        writers = writers + 1
+        await(function() return kept.is_over end)
+        return nil, "undone"
+      end
+      jit.off()
+      jit.flush()
+      assert(pool:ping())
+      local alone = count_steps()
+      for _ = 1, 50 do
+        ngx.timer.at(0, function() pool:transaction(work, { mode = "optimistic" }) end)
+      end
+      await(function() return writers == 50 end)
+      local crowded = count_steps()
+      kept.is_over = true
+      return { alone = alone, crowded = crowded }]]
+    assert.is_true(steps.crowded < steps.alone + 50)
+  end)
+
   it("wraps each function once, however often the library is loaded", function()
     start()
     assert.is_true(nginx_cluster.inside(server) [[
