@@ -63,6 +63,7 @@ function channels.new(loop, address, settings, name)
     filter = false, -- the TLS filter, unless nginx handles TLS itself
     -- A field that starts as false, not nil, can be assigned without allocating, even in LuaJIT.
     dialling = false, -- the stream that is being connected
+    dialled_at = false, -- when that began
     failover = false, -- finds a new leader while a response is overdue (dqlite.leader.failover)
     settings = false, -- the connection settings that `failover` uses to dial other nodes
     is_pinging = false, -- true while a ping awaits its response
@@ -113,6 +114,7 @@ function Channel:dial(deadline)
   if self.loop.later_finalize then
     self.finalizer = cleanup.on_collect(coroutines.bind(self.on_gc, self))
   end
+  self.dialled_at = self.loop.now()
   local stream, kind, reason, cause = connect(self, deadline)
   self.stream, self.dialling, self.last_call_at = stream or false, false, self.loop.now()
   if not stream then return dial_failed(self, kind, reason, cause) end
@@ -170,7 +172,8 @@ end
 function Channel:fail(kind, reason, about, cause)
   self.unsent = self.core:is_unsent()
   if self.filter and kind == "closed" then
-    reason, cause = loop_tls.explain(self.filter, self.tls, reason)
+    local seconds = self.loop.now() - self.dialled_at
+    reason, cause = loop_tls.explain(self.filter, self.tls, reason, seconds)
   end
   if self.new_leader and kind == "closed" then kind = "not_leader" end
   local write = about and about.write and not self.unsent or false

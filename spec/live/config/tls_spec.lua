@@ -1,7 +1,9 @@
 -- The option `tls`, with real TLS proxies in front of servers. nginx has a spec of its own,
 -- spec/nginx/tls_spec.lua, as it makes the handshake itself.
+local clock = require "spec.support.library_clock"
 local dqlite = require "dqlite"
 local live = require "spec.support.live"
+local loop_tls = require "dqlite.loop.tls"
 local nginx = require "spec.support.nginx"
 local proxy = require "spec.support.proxy"
 local scratch = require "spec.support.scratch"
@@ -113,6 +115,22 @@ live.each("TLS", function(server)
     for _, name in ipairs { "stranger", "late" } do
       refuses("closed", "Does it accept the client certificate", "demanding", as(name))
     end
+  end)
+
+  it("does not blame its certificate if the handshake took longer than a node allows", function()
+    local handshake = loop_tls.handshake
+    finally(function()
+      loop_tls.handshake = handshake
+      clock.reset()
+    end)
+    function loop_tls.handshake(...)
+      clock.shift(6)
+      return handshake(...)
+    end
+    local patience = { timeout = clock.HOUR, connect_timeout = clock.HOUR }
+    local message = live.fails("closed", ask("demanding", nil, patience)).message
+    assert.matches("may have taken longer than the 5 seconds", message)
+    assert.not_matches("certificate", message)
   end)
 
   it("names the file that cannot be used", function()
