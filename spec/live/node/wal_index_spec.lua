@@ -149,13 +149,13 @@ describe("a commit", function()
     faults.set(node.dir, "hold")
     assert.equal("FAILURE", writer:receive().name)
     assert.equal("FAILURE", admin:receive().name)
-    target:thaw()
-    local pool = assert(dqlite.create_pool(nodes:addresses(), patient { database = "shop" }))
+    local pool = assert(dqlite.create_pool(node.address, patient { database = "shop" }))
     opened[#opened + 1] = pool
     assert.equal(0, pool:fetchval(COUNT))
     assert(pool:execute "INSERT INTO padding VALUES (zeroblob(20000))")
     assert.equal(1, pool:fetchval(COUNT))
     assert.equal("ok", pool:fetchval "PRAGMA integrity_check")
+    target:thaw() -- not earlier, since it may still act on the transfer and interrupt that write
   end)
 end)
 
