@@ -133,8 +133,21 @@ local function intercept(self, info)
   return info.writes or info.control
 end
 
--- SQLite rejects the START TRANSACTION of other databases.
-local BEGINNINGS = { begin = true, savepoint = true, start = true }
+-- True if a word has all letters of a keyword, or all but one.
+local function resembles(word, keyword)
+  local missing = 0
+  for letter in keyword:gmatch "." do
+    if not word:find(letter, 1, true) then missing = missing + 1 end
+  end
+  return missing <= 1
+end
+
+-- True if a statement that has failed was meant to begin a transaction, even with a typo. SQLite
+-- rejects the START TRANSACTION of other databases.
+local function is_beginning(text)
+  local word = first_word(text) or ""
+  return word == "start" or resembles(word, "begin") or resembles(word, "savepoint")
+end
 
 local BEGIN_LINES = { begin = true, ["begin deferred"] = true, ["begin immediate"] = true,
   ["begin exclusive"] = true, start = true }
@@ -172,7 +185,7 @@ local function follow_transaction(self, info, job, err)
   local was_open = self.transaction == "open"
   if self.conn:in_transaction() then
     self.transaction = "open"
-  elseif err and not was_open and BEGINNINGS[first_word(info.text)] then
+  elseif err and not was_open and is_beginning(info.text) then
     fail_to_begin(self)
   elseif was_open and (info.ends or info.releases and job.is_applied and self.conn:is_open()) then
     self.transaction = nil

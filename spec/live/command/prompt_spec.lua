@@ -209,7 +209,8 @@ describe("the prompt", function()
     paste("SAVEPOINT s;\rINSERT INTO t VALUES (1);\rDELETE FROM u;\rRELEASE s;", "no such table")
     for _, line in ipairs { "START TRANSACTION;", "BEGIN WORK;", "BEGIN TRANSACTION '\233';",
       "PRAGMA foreign_keys = ON\rBEGIN;", "SELECT 1\r  begin; -- an alias", "# fix\rSAVEPOINT s;",
-      "SELECT 1\rBEGIN IMMEDIATE TRANSACTION;", "SAVEPOINT s\rDELETE FROM t;" } do
+      "SELECT 1\rBEGIN IMMEDIATE TRANSACTION;", "SAVEPOINT s\rDELETE FROM t;", "BEGN;",
+      "BEIGN IMMEDIATE;", "EGIN;", "SAVEPONT s;" } do
       paste(line, "No transaction was started")
     end
     enter(screen, "SELECT 'a\rBEGIN;' AS\rbegin_at, 7 * 7 AS begin;", "49\n")
