@@ -70,6 +70,14 @@ local function sleep_until(self, time)
   if broken then errors.misuse(broken) end
 end
 
+-- A node also aborts a read that takes too long while others write a lot.
+---@param err dqlite.Error
+---@return boolean
+local function needs_fewer_rows(err)
+  return err.kind == "policy" or errors.cause_of(err) == "oversized" or limits.is_too_large(err)
+    or err.name == "SQLITE_ABORT_ROLLBACK"
+end
+
 -- Repeats an attempt until the cluster answers, with fewer rows if it was too large.
 ---@param self dqlite.feed.Consumer
 ---@param attempt fun(): any, any
@@ -80,9 +88,7 @@ local function persist(self, attempt)
     local result, err = attempt()
     if result or not errors.is_error(err) or must_end(self) then return result, err end
     local now = self.pool.loop.now()
-    local is_too_large = err.kind == "policy" or errors.cause_of(err) == "oversized"
-      or limits.is_too_large(err)
-    if is_too_large then
+    if needs_fewer_rows(err) then
       if self.max_rows == 1 then return nil, err end
       self.max_rows = math.ceil(self.max_rows / SHRINK_FACTOR)
     elseif (err.retryable or err.ambiguous) and now < self.deadline then

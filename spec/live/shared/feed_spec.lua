@@ -9,6 +9,7 @@ local new_receiver = require "spec.support.receiver"
 local nodes = require "spec.support.nodes"
 local operator = require "spec.live.command.operator"
 local patient = require "spec.support.patient"
+local probe = require "dqlite.cluster.probe"
 local raises = require "spec.support.raises"
 local scratch = require "spec.support.scratch"
 local stderr = require "spec.support.stderr"
@@ -677,6 +678,30 @@ describe("a feed on a node with limits", function()
     receiver:catch_up(pool)
     new_receiver({ "t" }, "second"):catch_up(pool)
     assert(pool:drop_feed "copy")
+  end)
+
+  it("reads again if the node has aborted its read, since it was slow", function()
+    local node = nodes.start { max_wal_size = 1000000 }
+    local writer, has_stalled = full_node.pool(node, "shop"), false
+    assert(writer:script(TABLE .. "; CREATE TABLE filler AS SELECT 1 AS a"))
+    local function stall(conn)
+      has_stalled = conn:fetchval "SELECT count(*) FROM t"
+      eventually("the read is aborted", function()
+        assert(writer:execute "UPDATE filler SET a = randomblob(1000000)")
+        dqlite.sleep(0.2)
+        return not assert(probe.show(node.address, patient(), "DATABASES"))[1].reader_id
+      end)
+    end
+    pool = full_node.pool(node, "shop")
+    local transaction = pool.transaction
+    rawset(pool, "transaction", function(_, fn, opts)
+      return transaction(pool, function(conn)
+        if not has_stalled and opts and opts.mode == "read" then stall(conn) end
+        return fn(conn)
+      end, opts)
+    end)
+    assert.equal(COPY, new_receiver { "t" }:catch_up(pool))
+    assert.is_truthy(has_stalled)
   end)
 
   it("takes smaller batches if one is too large for a transaction", function()
