@@ -82,6 +82,7 @@ end
 local function on_error(self, err)
   if err.kind == "timeout" then self.read_seconds = 2 * self.read_seconds end -- it may be slow
   if reason_to_end(self.pool) or err.retryable then return end
+  if err.name == "SQLITE_ABORT_ROLLBACK" then return end -- the node had to empty its WAL
   if self.rows and is_missing(err) then
     local now = self.pool.loop.now()
     if not self.missing_since then log(self, "WARN", "is waiting", err) end
