@@ -21,6 +21,15 @@ local NOT_OWN = "last_insert_rowid() would be the ID of another row, since this 
   .. " INSERT, if any, has added none or was rolled back: after an upsert or INSERT OR IGNORE, get"
   .. " the ID with RETURNING or a SELECT"
 
+-- The result of core.scan_insert by text, until the next garbage collection.
+local scanned = setmetatable({}, { __mode = "v" })
+
+local function scan_insert(text)
+  local insert = scanned[text] or core.scan_insert(text)
+  scanned[text] = insert
+  return insert
+end
+
 --- Starts the checks for a new caller.
 function own_rowid.reset(conn)
   conn.core:set_own_rowid(NONE)
@@ -31,7 +40,7 @@ end
 ---@param has_failed? boolean
 function own_rowid.note_insert(conn, text, has_failed)
   local state, has_inserted, is_reported = conn.core:own_rowid()
-  local insert = state and text and core.scan_insert(text)
+  local insert = state and text and scan_insert(text)
   if not (insert and insert.table) then return end
   local has_added = has_inserted and not (has_failed or insert.updates)
   if has_added and is_reported then return end -- so its table has no rowids
