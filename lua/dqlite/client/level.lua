@@ -181,7 +181,8 @@ end
 -- Gives a level to the transaction that a BEGIN or SAVEPOINT statement has opened.
 local function open_implicitly(conn, info)
   local level = setmetatable({ conn = conn, state = "open", error = false, parent = false,
-    scoped = false, opened_by = info.kind, counts_failures = true, read_only = false }, Level)
+    scope = false, scoped = false, opened_by = info.kind, counts_failures = true,
+    ends_on_failure = false, read_only = false, inspect = false }, Level)
   level:enter "transaction"
   return level
 end
