@@ -148,13 +148,26 @@ function Run:enqueue(i, info)
     params_of(info, self.entries[i], self.counts[i]))
 end
 
+-- Reads the results of all statements before the i-th, ahead of dqlite.client.window.
+function Run:drain(i)
+  for earlier = self.drained + 1, i - 1 do
+    if not self:receive(earlier) then self.stopped = true end
+  end
+  self.drained = i - 1
+end
+
 function Run:send(i)
   local info = self.infos[i]
+  if self.checks_rowid and info and info.reads_rowid then self:drain(i) end
   if not info or self.stopped or self.conn.fatal_error then return false end
   local doubt, err = self:enqueue(i, info)
   if err then
     self:fail(i, err)
     self.refused[i] = true
+    if self.checks_rowid then -- an earlier INSERT's result must not outdate this failure
+      self:drain(i)
+      own_rowid.note_insert(self.conn, info.text, true)
+    end
   else
     self.in_doubt[i] = doubt or nil
   end
@@ -231,10 +244,11 @@ local function run(conn, batch)
     has_failed = false,
     mistake = nil, -- a misuse error to raise at the end
     checks_rowid = batch.first.reads_rowid and conn.core:own_rowid() ~= nil,
+    drained = 0, -- the number of statements that `drain` has covered
     stopped = false,
   }, Run)
   local has_lone = batch.first.needs_name_check or batch.first.returning and has_lone_write(self)
-  if self.checks_rowid or has_lone then max_in_flight = 1 end
+  if has_lone then max_in_flight = 1 end
   local is_autocommit = not conn.core:transaction()
   last_insert_id.defer_checks(conn)
   -- After "not leader", the later responses show which writes were not applied. A transaction is

@@ -129,6 +129,16 @@ live.each("last_insert_rowid() through a pool", function(server)
     end
   end)
 
+  it("is an error in a pipeline after an INSERT that was too large to send", function()
+    reset()
+    pool:close()
+    pool = assert(dqlite.create_pool(server.address, server:options { max_message_size = 65536 }))
+    local large = { "INSERT INTO users (name) VALUES (?)", ("x"):rep(70000) }
+    local results = live.fails("value", pool:pipeline { { NEW }, large, { USE } }).results
+    assert.equal(8, results[1].last_insert_id)
+    assert_refused(nil, results[3].error)
+  end)
+
   it("is an error at the start of a function, and after a failed INSERT", function()
     reset()
     assert_refused(pool:transaction(one_by_one { USE }, { mode = "optimistic" }))

@@ -4,6 +4,8 @@
 local dqlite = require "dqlite"
 local assert_raises = require "spec.support.raises"
 local fake = require "spec.support.fake"
+local guarded = require "spec.support.fake.guarded"
+local own_rowid = require "dqlite.client.own_rowid"
 local outcomes = require "spec.support.outcomes"
 local sqlite_rules = require "spec.support.sqlite_rules"
 local state_of = require "dqlite.util.class".state_of
@@ -425,5 +427,35 @@ describe("an entry with too few parameters", function()
 
   it("gets no hint if it states its length", function()
     assert.matches("given$", message_of { TWO, 1, n = 1 })
+  end)
+end)
+
+describe("a pipeline whose uses of last_insert_rowid() are checked", function()
+  local INSERT, USE = "INSERT INTO t VALUES (1)", "UPDATE t SET a = last_insert_rowid()"
+  local BEFORE, AFTER = "UPDATE t SET b = 1", "UPDATE t SET b = 2"
+  local LIST = { { INSERT }, { BEFORE }, { USE }, { AFTER } }
+  local server, conn
+
+  before_each(function()
+    server = guarded(fake.server())
+    conn = fake.connect(server)
+    own_rowid.reset(state_of(conn))
+    server:on(INSERT, { fake.result(7, 1) })
+    server:log()
+  end)
+
+  after_each(fake.verify)
+
+  it("waits only before each use", function()
+    assert(conn:pipeline(LIST))
+    assert.same({ { "EXEC_SQL " .. INSERT, "EXEC_SQL " .. BEFORE },
+      { "EXEC_SQL " .. USE, "EXEC_SQL " .. AFTER } }, server:log(true))
+  end)
+
+  it("reports the rest as not sent if the connection is lost during that wait", function()
+    server:on(INSERT, { "close" })
+    local results = select(2, conn:pipeline(LIST)).results
+    assert.is_true(results[2].error.ambiguous)
+    for i = 3, 4 do assert.matches("was not sent", results[i].error.message) end
   end)
 end)
