@@ -398,7 +398,8 @@ end
 
 add("BEGIN inside of BEGIN, and COMMIT", in_turn(does("execute", "BEGIN"), function(conn)
   local strict = conn:strict()
-  local err = dqlite.error_behind(select(2, pcall(strict.execute, strict, "BEGIN")))
+  local _, raised = pcall(strict.execute, strict, "BEGIN")
+  local err = dqlite.error_behind(raised) or error(raised, 0) -- such as a lack of memory
   if err.code ~= 1 then return nil, err end
   return insert(conn)
 end, does("execute", "COMMIT")),

@@ -16,12 +16,23 @@ local function after_close(_, conn, server)
   if conn:is_open() or server.closed ~= 1 then return "it is not closed" end
 end
 
+-- If memory runs out between two calls, the transaction outlives its coroutine, and must be ended.
+local function after_open_transaction(ok, conn, server)
+  local is_checked, result = pcall(calls.after, ok, conn, server)
+  if is_checked then return result end
+  if not tostring(result):find "run COMMIT or ROLLBACK first" then error(result, 0) end
+  assert(conn:rollback())
+  return calls.after(ok, conn, server)
+end
+
 local function afterwards(call)
   if call.closes then return after_close end
   if call.partial then return calls.after end
   local check = calls.all_or_nothing(call.writes or {})
   return function(ok, conn, server)
-    if call.by_hand and conn:in_transaction() then return calls.after(ok, conn, server) end
+    if call.by_hand and conn:in_transaction() then
+      return after_open_transaction(ok, conn, server)
+    end
     return check(ok, conn, server)
   end
 end

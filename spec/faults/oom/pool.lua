@@ -113,9 +113,19 @@ return {
     return pool:with(function(conn)
       local tx, err = conn:begin()
       if not tx then return nil, err end
+      return conn:fetchval "SELECT alive"
+    end)
+  end, { 7 }),
+  calls.with("raises", pools("with: a write left uncommitted", function(pool)
+    local _, err = pool:with(function(conn)
+      local tx, err = conn:begin()
+      if not tx then return nil, err end
       return insert(conn)
     end)
-  end, { 1 }),
+    error(err, 0)
+  end, function(raised)
+    if not tostring(raised):find "leaves a transaction open" then return tostring(raised) end
+  end)),
   pools("with", function(pool) return pool:with(insert) end, { 1 }),
   calls.with("raises", pools("with: an error raised", function(pool)
     pool:with(function() error("no", 0) end)
