@@ -59,6 +59,9 @@ void dqn_stop_meter(struct dqn_meter *meter, sqlite3_stmt *stmt) {}
 void dqn_charge(const struct dqn_client *client, const char *sql, struct dqn_meter *meter) {}
 void dqn_reset_transaction(struct dqn_client *client) {}
 
+/* Only a request outside a list is tested for a commit. */
+bool dqn_begins_with(const char *sql, const char *word) { abort(); }
+
 /* Nothing is sent to the client. */
 struct dqc_frame dqn_frame_of(uv_buf_t response) { abort(); }
 void dqn_force_error(struct dqn_client *client, int code, const char *message) { abort(); }
