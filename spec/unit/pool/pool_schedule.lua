@@ -131,9 +131,16 @@ local function leak(self)
   self.schedule:collect_soon()
 end
 
+-- The call raises if its function succeeds with uncommitted writes.
 local function with(self)
-  call(self, "with", nil, self.pool.with, self.pool,
-    function(conn) return use_and_break_off(self, conn) end)
+  local is_left_open
+  local ok, raised = pcall(call, self, "with", nil, self.pool.with, self.pool, function(conn)
+    local done, err = use_and_break_off(self, conn)
+    is_left_open = done and conn:in_transaction()
+    return done, err
+  end)
+  if ok or is_left_open and tostring(raised):find "leaves a transaction open" then return end
+  error(raised, 0)
 end
 
 local function transaction(self)
