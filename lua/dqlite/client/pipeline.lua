@@ -138,8 +138,8 @@ function Run:enqueue(i, info)
     if runs_alone and not err then
       self.results[i], err = calls.run(conn, call_name(self, info), info, info.text,
         params_of(info, self.entries[i], self.counts[i]))
-      self.stopped = not conn.channel.stream
     end
+    self.stopped = not conn.channel.stream
     conn.core:set_pipelined(true)
     if err or runs_alone then return nil, err end
   end
@@ -150,9 +150,7 @@ end
 
 -- Reads the results of all statements before the i-th, ahead of dqlite.client.window.
 function Run:drain(i)
-  for earlier = self.drained + 1, i - 1 do
-    if not self:receive(earlier) then self.stopped = true end
-  end
+  for earlier = self.drained + 1, i - 1 do self:receive(earlier) end
   self.drained = i - 1
 end
 

@@ -458,4 +458,12 @@ describe("a pipeline whose uses of last_insert_rowid() are checked", function()
     assert.is_true(results[2].error.ambiguous)
     for i = 3, 4 do assert.matches("was not sent", results[i].error.message) end
   end)
+
+  it("reports the rest as not sent if it is lost while an INSERT's table is looked up", function()
+    server:on(INSERT, { fake.failure(19, "constraint failed") })
+    server.answers.table_list = { "close" }
+    local results = select(2, conn:pipeline(LIST)).results
+    assert.equal("closed", results[3].error.kind)
+    assert.matches("was not sent", results[4].error.message)
+  end)
 end)
