@@ -30,7 +30,7 @@ describe("a module with bytecode", function()
     source, saved = dir.path .. "/dqlite/probe.lua", dir.path .. "/dqlite/bytecode/dqlite.probe"
     header = core.bytecode_header(bytecode.COMPILER, source, TEXT, CODE)
     subprocess.succeed(("mkdir -p %s/dqlite/bytecode && cp %s %s/dqlite"):format(dir.path,
-      search("dqlite.core", package.cpath), dir.path))
+      subprocess.quote(search("dqlite.core", package.cpath)), dir.path))
     scratch.write(source, TEXT)
     scratch.write(saved, header .. CODE)
   end)
