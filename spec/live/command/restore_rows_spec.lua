@@ -4,6 +4,7 @@ local dqlite = require "dqlite"
 local eventually = require "spec.support.eventually"
 local history = require "spec.support.round_trip.history"
 local leashed = require "spec.support.leashed"
+local node_core = require "dqlite.node_core"
 local operator = require "spec.live.command.operator"
 local patient = require "spec.support.patient"
 local plain = require "spec.support.round_trip.plain"
@@ -76,6 +77,10 @@ describe("restore --table", function()
         statements = history.one_table(generator)
         db:script(table.concat(statements, ";\n"))
         keys = db:fetchcol "SELECT name FROM pragma_table_info('t') WHERE pk"
+      end
+      local width = db:fetchval "SELECT count(*) FROM pragma_table_info('t')"
+      if width > 255 and node_core.version_number() < 11200 then
+        return pending "this libdqlite takes at most 255 parameters"
       end
       local is_b_in_key = table.concat(keys):find "b"
       db:execute "PRAGMA foreign_keys = OFF"
