@@ -187,7 +187,18 @@ local function recover_all(cluster)
   return newest
 end
 
+-- Clients learn the members when they connect. To one that knew only two, of which one has been
+-- replaced since, the other has kept half of the cluster, so there would be no tie.
+local function reconnect_clients(cluster)
+  local successor = others(cluster, model.leader(cluster))[1]
+  eventually("the leader changes", function()
+    return select(2, cluster:run("transfer", successor.address)) == 0
+  end)
+  checks.cluster(cluster)
+end
+
 split("recovers on every machine", function(cluster)
+  reconnect_clients(cluster)
   for _, machine in ipairs(cluster) do machine:crash() end
   local kept = recover_all(cluster)
   model.take_image(kept)
