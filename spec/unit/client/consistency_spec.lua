@@ -1,6 +1,6 @@
 -- The option `consistency`, as each kind of node sees it, on every route that a read can take.
 -- Tags: #waits
-local core = require "dqlite.core"
+local clock = require "spec.support.library_clock"
 local dqlite = require "dqlite"
 local fake = require "spec.support.fake"
 local network = require "spec.support.fake.network"
@@ -40,6 +40,7 @@ local function sign_responses(peer, extra)
 end
 
 -- Makes the node of one connection. It gets one request at a time, since decoding drops the header.
+-- Each confirmed read starts a new lease of 100 ms in real time, so the node sets the clock back.
 local function new_node(kind, peer)
   local node = fake.server()
   local receive = node.receive
@@ -53,8 +54,9 @@ local function new_node(kind, peer)
     while bytes ~= "" do
       local size, index = 8 + 8 * bytes:byte(1), #node.sent + 1
       receive(node, peer, bytes:sub(1, size))
-      local request = node.sent[index]
-      if request and request.name ~= "PREPARE" then count(request, bytes:byte(7) > 0, peer) end
+      local request, is_flagged = node.sent[index], bytes:byte(7) > 0
+      if request and request.name ~= "PREPARE" then count(request, is_flagged, peer) end
+      if is_flagged then clock.shift(-clock.HOUR) end
       bytes = bytes:sub(size + 1)
     end
     seen.pipelined = math.max(seen.pipelined, peer.reads)
@@ -62,15 +64,14 @@ local function new_node(kind, peer)
   return node
 end
 
--- After this read, a connection relies on the lease for longer than any test lasts.
+-- After this read, a connection relies on the lease.
 local function trust_lease(conn)
-  core.set_clock_offset(1e6)
   local _, err = conn:fetch(FIRST_READ, LEADER)
-  core.set_clock_offset(0)
   assert.is_nil(err)
 end
 
 local function run(kind, consistency, fn, opts)
+  clock.shift(100 * clock.HOUR) -- so that it stays positive when the nodes set it back
   world, seen = virtual_loop.new(1), { flagged = 0, barriers = 0, pipelined = 0 }
   local net = network.new(world)
   net.latency = 0.001
@@ -135,6 +136,7 @@ end
 
 for name, kind in pairs(NODES) do
   describe("on " .. name .. ", `consistency`", function()
+    after_each(clock.reset)
     after_each(fake.verify)
 
     local function expect(n, ...)
